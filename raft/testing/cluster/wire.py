@@ -12,6 +12,7 @@ from raft.core import messages as ms
 from raft.node.context import NodeContext
 from raft.node.health.divergence import DivergenceWatch
 from raft.node.turn.turn import Turn
+from raft.testing.cluster.links import Links
 from raft.testing.cluster.world import World
 from raft.transport.greeting import Identity
 from raft.transport.wire import SnapshotChunk, StateDigest
@@ -31,61 +32,57 @@ class WiredNode(Protocol):
 AnyNode = TypeVar("AnyNode", bound=WiredNode)
 
 
-class Wire(Generic[AnyNode]):
+class Wire(Links, Generic[AnyNode]):
     """Carries messages between the nodes of a world; cut links lose them.
 
     Attributes:
         nodes: those that are up, by id.
-        cut: the links (from, to) that carry nothing.
         drop: loses those messages of which it returns True, as a full buffer would.
         delay: how many seconds a message takes; those of a link never overtake each other.
     """
 
     def __init__(self, world: World) -> None:
+        super().__init__()
         self.world = world
         self.nodes: dict[str, AnyNode] = {}
-        self.cut: set[tuple[str, str]] = set()
         self.drop: Callable[[str, str, ms.Message], bool] = lambda *_: False
         self.delay: Callable[[], float] = lambda: DELAY_SECONDS
-        self._latest: dict[tuple[str, str], float] = {}
 
     def isolate(self, *ids: str) -> None:
         """Cut off `ids`, together, from all others."""
-        self.sever((one, other) for one in ids for other in self.nodes if other not in ids)
+        self.separate(ids, self.nodes)
 
     def sever(self, pairs: Iterable[tuple[str, str]]) -> None:
         """Cut the links between the two of each pair, and let both notice."""
-        for one, other in pairs:
-            self.cut |= {(one, other), (other, one)}
+        super().sever(pairs)
         for one, other in sorted(self.cut):
             if one in self.nodes:
                 self.nodes[one].context.turns.post(ev.Unreachable(other))
 
     def heal(self) -> None:
         """Open all links."""
-        self.cut.clear()
+        self.open()
 
     def carry(
         self, sender: str, receiver: str, message: ms.Message | StateDigest, *beside: Any
     ) -> bool:
-        """Take a message; False where it cannot be sent."""
+        """Take a message; False if it cannot be sent."""
         node = self.nodes.get(receiver)
         if node is None or (sender, receiver) in self.cut:
             return False
         if isinstance(message, StateDigest) or not self.drop(sender, receiver, message):
             if isinstance(message, ms.AppendEntries):
-                # What travels is the records: who receives sums them up.
+                # What travels is the records: the receiver sums them up.
                 message = evolve(message, entries=ms.Entries(message.prev_log_index + 1))
-            now, link = self.world.seconds(), (sender, receiver)
-            moment = max(now + self.delay(), self._latest.get(link, 0.0))
-            self._latest[link] = moment
+            now = self.world.seconds()
+            moment = self.arrival((sender, receiver), now + self.delay())
             self.world.callLater(moment - now, self.arrive, sender, receiver, message, *beside)
         return True
 
     def arrive(
         self, sender: str, receiver: str, message: ms.Message | StateDigest, *beside: Any
     ) -> None:
-        """Hand a message to its receiver, where that is up and can be reached."""
+        """Hand a message to its receiver, if that is up and can be reached."""
         if receiver not in self.nodes or (sender, receiver) in self.cut:
             return
         node = self.nodes[receiver]

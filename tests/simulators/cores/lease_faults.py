@@ -103,7 +103,7 @@ class LeaseFaults:
         self.rng.shuffle(voters)
         keepers = voters[: (len(voters) + 1) // 2]
         for stray in voters[len(keepers) :]:
-            self.network.isolate_pair(leader.id, stray)
+            self.network.sever([(leader.id, stray)])
         begin, lasting = self._between(1.0, 2.2), self._between(1.5, 3)
         self.faults.hush(begin + lasting)
         self._later(begin, self._crash, leader, keepers)

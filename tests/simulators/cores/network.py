@@ -9,10 +9,10 @@ from typing import Protocol
 from attrs import Factory, define, field
 
 from raft.core.messages import Message, RequestVoteResult
+from raft.testing.cluster.links import Link, Links
 from tests.simulators.cores.swarm import Swarm
 from tests.simulators.cores.timeline import Timeline
 
-Link = tuple[str, str]
 Packet = tuple[str, str, Message, object]
 """(sender, receiver, message, what travels beside it: entries or a snapshot)."""
 
@@ -31,22 +31,17 @@ class Listener(Protocol):
 
 
 @define(eq=False)
-class Network:
+class Network(Links):
     """Directed links between nodes, with the swarm's loss, delays and duplicates."""
 
     swarm: Swarm
     timeline: Timeline
     listeners: dict[str, Listener] = Factory(dict)
-    cut: set[Link] = Factory(set)
-    """Links over which nothing passes, in this direction."""
-    slow: dict[Link, float] = Factory(dict)
-    """How much longer (seconds) what is sent over a link takes, for links that are slow."""
     delivered: int = 0
     dropped: int = 0
     _rng: random.Random = field(init=False)
     _resets: dict[Link, int] = Factory(dict)
     """How often the connection of a link was reset: what was on its way then is lost."""
-    _last_arrival: dict[Link, float] = Factory(dict)
     _museum: deque[Packet] = field(factory=lambda: deque(maxlen=MUSEUM_SIZE))
     """Old messages, which may come back."""
     _votes: deque[Packet] = field(factory=lambda: deque(maxlen=MUSEUM_SIZE))
@@ -54,13 +49,12 @@ class Network:
     _loss: float = field(init=False)
     _duplicate: float = field(init=False)
     _delay: tuple[float, float] = field(init=False)
-    _in_order: bool = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         """Start with the swarm's troubles."""
         self._rng = random.Random(f"{self.swarm.seed}/network")
         self._loss, self._duplicate = self.swarm.loss, self.swarm.duplicate
-        self._delay, self._in_order = self.swarm.delay_seconds, self.swarm.in_order
+        self._delay, self.in_order = self.swarm.delay_seconds, self.swarm.in_order
 
     def send(self, sender: str, receiver: str, message: Message, attachment: object) -> None:
         """Put a message on its way, or lose it."""
@@ -86,12 +80,7 @@ class Network:
 
     def _carry(self, link: Link, packet: Packet) -> None:
         low, high = self._delay
-        moment = self.timeline.now + low + (high - low) * self._rng.random()
-        if self.slow:
-            moment += self.slow.get(link, 0.0)
-        if self._in_order:
-            moment = max(moment, self._last_arrival.get(link, 0.0))
-            self._last_arrival[link] = moment
+        moment = self.arrival(link, self.timeline.now + low + (high - low) * self._rng.random())
         self.timeline.at(moment, self._arrive, link, self._resets.get(link, 0), packet)
 
     def _arrive(self, link: Link, resets: int, packet: Packet) -> None:
@@ -148,12 +137,7 @@ class Network:
         self.open()
         self._museum.clear()
         self._loss = self._duplicate = 0.0
-        self._delay, self._in_order = HEALED_DELAY_SECONDS, False
-
-    def open(self) -> None:
-        """Open all links that are cut, and let none be slow."""
-        self.cut.clear()
-        self.slow.clear()
+        self._delay, self.in_order = HEALED_DELAY_SECONDS, False
 
     def partition(self, kind: str, rng: random.Random, leader: str | None = None) -> None:
         """Cut links in the shape of `kind`; what was cut before is opened."""
@@ -167,15 +151,7 @@ class Network:
 
     def isolate(self, node: str, friends: frozenset[str] = frozenset()) -> None:
         """Cut `node`, with its `friends`, from all others."""
-        inside = friends | {node}
-        others = [other for other in self.listeners if other not in inside]
-        for one in sorted(inside):
-            for other in others:
-                self.cut.update(((one, other), (other, one)))
-
-    def isolate_pair(self, one: str, other: str) -> None:
-        """Cut two nodes from each other."""
-        self.cut.update(((one, other), (other, one)))
+        self.separate(friends | {node}, self.listeners)
 
 
 def cut_links(kind: str, ids: list[str]) -> list[Link]:

@@ -1,0 +1,47 @@
+"""The links of a simulated network of messages: which are cut, and when a message arrives."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from attrs import Factory, define
+
+Link = tuple[str, str]
+"""(sender, receiver)."""
+
+
+@define(eq=False, kw_only=True)
+class Links:
+    """Directed links between nodes. A subclass carries the messages.
+
+    Attributes:
+        cut: the links that carry nothing.
+        slow: the additional seconds that a message takes, for links that are slow.
+        in_order: whether the messages of a link never overtake each other.
+    """
+
+    cut: set[Link] = Factory(set)
+    slow: dict[Link, float] = Factory(dict)
+    in_order: bool = True
+    _last_arrival: dict[Link, float] = Factory(dict)
+
+    def arrival(self, link: Link, earliest: float) -> float:
+        """Return when a message arrives that a quick and empty link would deliver at `earliest`."""
+        moment = earliest + self.slow.get(link, 0.0)
+        if self.in_order:
+            moment = self._last_arrival[link] = max(moment, self._last_arrival.get(link, 0.0))
+        return moment
+
+    def sever(self, pairs: Iterable[Link]) -> None:
+        """Cut both links between the two nodes of each pair."""
+        for one, other in pairs:
+            self.cut |= {(one, other), (other, one)}
+
+    def separate(self, inside: Collection[str], nodes: Collection[str]) -> None:
+        """Cut the nodes `inside`, together, from all other `nodes`."""
+        self.sever((one, other) for one in inside for other in nodes if other not in inside)
+
+    def open(self) -> None:
+        """Let no link be cut or slow."""
+        self.cut.clear()
+        self.slow.clear()
