@@ -32,7 +32,7 @@ async def until(true: Callable[[], Any], seconds: float = 8.0) -> Any:
     for _ in range(int(seconds / POLL_SECONDS)):
         if found := true():
             return found
-        await deferLater(reactor, POLL_SECONDS, lambda: None)  # type: ignore[arg-type]
+        await deferLater(reactor, POLL_SECONDS, lambda: None)
     raise AssertionError(f"did not happen within {seconds} s")
 
 
@@ -76,7 +76,7 @@ class Nodes:
         def maybe(peer: str, message: ms.Message, *beside: Any) -> bool:
             return (id, peer) not in self.cut and send(peer, message, *beside)
 
-        node.network.send = maybe  # type: ignore[method-assign]
+        node.network.send = maybe
         return node
 
     async def found(self, ids: Iterable[str] = "abc", **changes: Any) -> list[RaftService]:
@@ -113,7 +113,7 @@ class Nodes:
                 if id in ids
                 and node.serves
                 and node.context.server.role is out.Role.LEADER
-                and node.context.server.commit_index >= node.context.server.state.first_index  # type: ignore[union-attr]
+                and node.context.server.commit_index >= node.context.server.state.first_index
             ]
 
         await until(found)

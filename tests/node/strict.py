@@ -49,5 +49,5 @@ class Sick(Strict):
     error = OSError(5, "canary")
 
     @property
-    def mended(self) -> bool:  # type: ignore[override]
+    def mended(self) -> bool:
         return not Path(f"{sys.argv[-1]}.ill").exists()

@@ -171,7 +171,7 @@ def test_who_sees_a_majority_can_lead_in_any_shape(shape: object, seed: int) -> 
     world.run(1.0)
     ids = sorted(wire.nodes)
     random.Random(seed).shuffle(ids)
-    wire.sever(shape(ids))  # type: ignore[operator]
+    wire.sever(shape(ids))
     world.run(4 * T)
     serves(world, leader_of(wire, seconds=BOUND))
     agree(world, wire)

@@ -583,11 +583,11 @@ async def test_histories_are_linearizable_through_partitions_and_elections(nodes
 
     clients = [Deferred.fromCoroutine(client(f"c{n}")) for n in range(4)]
     for _ in range(3):
-        await deferLater(reactor, 0.3, lambda: None)  # type: ignore[arg-type]
+        await deferLater(reactor, 0.3, lambda: None)
         leader = await nodes.leader()
         nodes.isolate(leader.id)
         await nodes.leader([each.id for each in nodes.others(leader)])
-        await deferLater(reactor, 0.2, lambda: None)  # type: ignore[arg-type]
+        await deferLater(reactor, 0.2, lambda: None)
         nodes.cut.clear()
     stop = True
     await gatherResults(clients)

@@ -72,7 +72,7 @@ class Journal:
         return [PLAIN.encode_result(each) for each in [self.applied]]
 
     def restore(self, chunks: Any) -> None:
-        self.applied = list(PLAIN.decode_result(b"".join(chunks)))  # type: ignore[arg-type]
+        self.applied = list(PLAIN.decode_result(b"".join(chunks)))
 
 
 class Node(WholeNode):

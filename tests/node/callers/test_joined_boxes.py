@@ -42,7 +42,7 @@ class Door:
         self.world.run(0.2)
         later = self.world.callLater
         # Turn after turn without time between them would be one moment without an end.
-        self.world.callLater = lambda delay, *call, **named: later(  # type: ignore[method-assign]
+        self.world.callLater = lambda delay, *call, **named: later(
             max(delay, 0.0005), *call, **named
         )
         network = Network(self.world, random.Random(1))

@@ -309,7 +309,7 @@ def test_all_that_is_written_in_one_turn_fits_into_messages() -> None:
         sizes.append(len(beside[0]))
         return carry(sender, receiver, message, *beside)
 
-    wire.carry = measured  # type: ignore[method-assign]
+    wire.carry = measured
     world.run(1.0, lambda: all(each.fired for each in told))
     assert [each.value[1] for each in small] == list(range(2000))
     assert [each.value[1] for each in told] == [b"x" * (1 << 20)] * 20

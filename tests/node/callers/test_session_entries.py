@@ -131,9 +131,7 @@ class Hold:
     def __init__(self, followers: list[RaftService], last: int) -> None:
         self.kept: list[Callable[[], object]] | None = []
         for follower in followers:
-            follower.network.send = partial(  # type: ignore[method-assign]
-                self.send, follower.network.send, last
-            )
+            follower.network.send = partial(self.send, follower.network.send, last)
 
     def send(self, send: Any, last: int, peer: str, message: Any, *beside: Any) -> bool:
         acknowledges = isinstance(message, AppendEntriesResult) and message.match_index > last
@@ -310,7 +308,7 @@ async def test_a_session_that_nobody_uses_expires_and_one_that_is_kept_does_not(
     def keep() -> bool:
         if not written:
             written.append(leader.keep_sessions([kept.id]))
-            written[0].addCallback(lambda _: written.clear())  # type: ignore[attr-defined]
+            written[0].addCallback(lambda _: written.clear())
         return leader.status()["session_expired_count"] == 1
 
     await until(keep)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -28,8 +27,10 @@ from raft.errors import (
 )
 from raft.formats.records import SessionLimits
 from raft.node.callers.forwarding import Forwarder
+from raft.node.callers.session_entries import SessionEntries
 from raft.node.callers.write_once import WriteOnce
 from raft.node.context import Serving
+from raft.node.requests.pending import PendingRequests
 from raft.numbering import OpenedSession
 from tests.core.cluster import leader
 from tests.node.running import Nodes, outcome, until
@@ -180,14 +181,16 @@ def test_what_the_last_copy_came_to_says_nothing_of_those_before(
     """S7."""
     clock, sessions, answers = Clock(), count(1), iter(told)
 
-    def opened(*_: object, anywhere: bool) -> Deferred[OpenedSession]:
-        return succeed(OpenedSession(next(sessions).to_bytes(16), 60.0, 10, 1000))
+    class AlwaysOpening(SessionEntries):
+        def open(self, *_: object, anywhere: bool) -> Deferred[OpenedSession]:
+            return succeed(OpenedSession(next(sessions).to_bytes(16), 60.0, 10, 1000))
 
     context = a_context(leader(), clock)
     serving = Serving(context.turns, 1.0, is_begun=True)
-    entries: Any = SimpleNamespace(open=opened)
+    forwarder = Forwarder(context, lambda _: "")
+    entries = AlwaysOpening(context, PendingRequests(context), forwarder, lambda: 0)
     writes = WriteOnce(
-        *(context, serving, Forwarder(context, lambda _: ""), entries),
+        *(context, serving, forwarder, entries),
         lambda *_: fail(next(answers, told[-1])),
     )
     seen: list[Any] = []

@@ -214,7 +214,7 @@ async def test_who_has_diverged_tells_its_status_and_stays_set_aside_after_a_res
 async def asked(node: RaftService, ask: Callable[[Any], Any]) -> Any:
     from twisted.internet import reactor
 
-    port = node.client_port.getHost().port  # type: ignore[union-attr]
+    port = node.client_port.getHost().port
     client = await dial(reactor, f"tcp:127.0.0.1:{port}", 3.0)
     try:
         return await ask(client)
@@ -311,7 +311,7 @@ async def test_who_compares_no_digests_is_not_judged(nodes: Nodes) -> None:
         sent.extend([peer] if was_sent else [])
         return was_sent
 
-    leader.network.send_digest = watched  # type: ignore[method-assign]
+    leader.network.send_digest = watched
     await diverging(nodes, older)
     await until(lambda: len(sent) > 2)
     assert older.id not in sent

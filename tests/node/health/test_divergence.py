@@ -232,7 +232,7 @@ def test_who_gets_no_answers_stops_all_the_same(told: list[str]) -> None:
             return True
         return carry(sender, receiver, message, *beside)
 
-    wire.carry = hushed  # type: ignore[method-assign]
+    wire.carry = hushed
     world.run(3.0, lambda: guard_of(wrong).narrowing)
     silent[0] = True
     began = world.seconds()
@@ -266,7 +266,7 @@ def test_who_can_reach_nobody_stops_at_once() -> None:
     wrong = followers[0]
     diverge(world, leader, wrong, after=20)
     guard = guard_of(wrong)
-    guard.network.send_digest = lambda *_: False  # type: ignore[method-assign]
+    guard.network.send_digest = lambda *_: False
     index = wrong.applied
     for node in (leader, followers[1]):
         guard.heard(node.id, StateDigest(index, 7, 0))
@@ -326,7 +326,7 @@ def sent_digests(node: Node) -> list[StateDigest]:
         told.append(digest)
         return send(peer, digest)
 
-    node.port.send_digest = watched  # type: ignore[method-assign]
+    node.port.send_digest = watched
     return told
 
 
@@ -615,7 +615,7 @@ def test_who_knows_that_it_has_diverged_answers_nothing_from_its_state() -> None
             return True
         return carry(sender, receiver, message, *beside)
 
-    wire.carry = hushed  # type: ignore[method-assign]
+    wire.carry = hushed
     diverge(world, leader, leader, after=0)
     world.run(3.0, lambda: guard_of(leader).narrowing)
     silent[0] = True
@@ -675,7 +675,7 @@ def test_who_is_wrong_too_is_not_asked_for_the_first_entry() -> None:
     wrong, alike = followers[:2]
     guard = guard_of(wrong)
     diverge(world, leader, wrong, alike)
-    guard.network.send_digest = lambda *_: True  # type: ignore[method-assign]
+    guard.network.send_digest = lambda *_: True
     world.run(3.0, lambda: guard.narrowing)
     narrowing = guard.narrowing
     assert narrowing is not None

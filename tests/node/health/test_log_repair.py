@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.task import Clock
 
 from raft.node.health.log_repair import RETRY_SECONDS, LogRepair
 from raft.storage import repair
+from raft.storage.directory import DataDirectory
 from raft.storage.repair import DONE, FETCHING
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.test_repair import GOLDEN
@@ -31,9 +31,8 @@ class FullDisk(ImaginedDisk):
 def test_a_disk_that_is_full_is_asked_again() -> None:
     """D1, D4: otherwise the status would speak of a repair under way until the next start."""
     disk, clock = FullDisk(), Clock()
+    directory = DataDirectory.load(PATH, "a", "", disk)
     repair.begin(disk, PATH, GOLDEN)
-    identity = SimpleNamespace(server_id="a")
-    directory: Any = SimpleNamespace(files=disk, path=PATH, identity=identity)
     repairing = LogRepair(clock, directory, GOLDEN)
     disk.is_full = True
     repairing.ended()
@@ -52,9 +51,8 @@ def test_a_disk_that_is_full_is_asked_again() -> None:
 def test_a_node_that_stops_asks_no_more() -> None:
     """The next start finds by itself that the log is as far as it was."""
     disk, clock = FullDisk(), Clock()
+    directory = DataDirectory.load(PATH, "a", "", disk)
     repair.begin(disk, PATH, GOLDEN)
-    identity = SimpleNamespace(server_id="a")
-    directory: Any = SimpleNamespace(files=disk, path=PATH, identity=identity)
     repairing = LogRepair(clock, directory, GOLDEN)
     disk.is_full = True
     repairing.ended()

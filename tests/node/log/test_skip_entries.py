@@ -247,7 +247,7 @@ def test_a_leader_that_does_not_know_what_is_committed_skips_nothing() -> None:
             return True
         return carry(sender, receiver, message, *beside)
 
-    wire.carry = without_acknowledgements  # type: ignore[method-assign]
+    wire.carry = without_acknowledgements
     world.run(3.0, lambda: any(node.leads for node in rest))
     new = next(node for node in rest if node.leads)
     assert "does not know yet what is committed" in str(asked(new, poison).value)

@@ -262,7 +262,7 @@ async def test_a_server_that_moves_is_followed_by_an_address_in_the_log(nodes: N
     every = [nodes.start(id, peer_endpoint="tcp:0", allow_plaintext=True) for id in "abc"]
 
     for node in every:
-        node._found_address(f"tcp:127.0.0.1:{node.peer_port.getHost().port}")  # type: ignore[attr-defined]
+        node._found_address(f"tcp:127.0.0.1:{node.peer_port.getHost().port}")
 
     def at(host: str) -> list[Member]:
         ports = [node.peer_port.getHost().port for node in every]
@@ -298,7 +298,7 @@ async def test_the_status_tells_what_each_member_is(nodes: Nodes) -> None:
     roles = {row["id"]: row["role"] for row in rows}
     assert roles == {**dict.fromkeys("abc", "voter"), "d": "learner", "e": "joining"}
     assert status["joint"] is False
-    assert set(status["target"]) == set("abcde")  # type: ignore[call-overload]
+    assert set(status["target"]) == set("abcde")
     nodes.cut.clear()
     await added
     assert leader.status()["target"] == []
@@ -386,7 +386,7 @@ async def test_what_would_leave_no_live_majority_is_refused_unless_forced(nodes:
     await dead.stopService()
     server = leader.context.server
     since = server.options.election_timeout_seconds + 0.1
-    await until(lambda: server.now - server.state.progress[dead.id].heard_at > since)  # type: ignore[union-attr]
+    await until(lambda: server.now - server.state.progress[dead.id].heard_at > since)
     error = await outcome(leader.remove(alive.id))
     assert isinstance(error, BadConfiguration)
     assert voters(leader) == set("abc")
@@ -479,7 +479,7 @@ async def test_who_could_not_be_told_and_stayed_connected_dials_again(nodes: Nod
     nodes.cut |= {(leader.id, deaf.id), (other.id, deaf.id)}
     await leader.remove(deaf.id)
     # It asks for votes meanwhile, and is not heard; when its time is over, nobody tells it.
-    await until(lambda: deaf.id not in leader.context.server.state.progress)  # type: ignore[union-attr]
+    await until(lambda: deaf.id not in leader.context.server.state.progress)
     await until(lambda: deaf.status()["removed"])
 
 

@@ -48,9 +48,9 @@ async def test_a_transfer_that_is_given_up_fails_when_it_is(nodes: Nodes) -> Non
     send = leader.network.send
 
     def lossy(peer: str, message: ms.Message, *beside: object) -> bool:
-        return not isinstance(message, ms.TimeoutNow) and send(peer, message, *beside)  # type: ignore[arg-type]
+        return not isinstance(message, ms.TimeoutNow) and send(peer, message, *beside)
 
-    leader.network.send = lossy  # type: ignore[method-assign, assignment]
+    leader.network.send = lossy
     error = await outcome(leader.transfer_leadership(heir.id, LONG_SECONDS))
     assert isinstance(error, Timeout)
     assert "leads on" in str(error)

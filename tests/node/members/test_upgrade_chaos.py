@@ -83,7 +83,7 @@ class Chaos:
                     await node.write(["add", f"x{number % 3}", 1], 0.2)
             except RaftError:
                 pass
-            await deferLater(reactor, 0.001)  # type: ignore[arg-type]
+            await deferLater(reactor, 0.001)
 
     async def step(self) -> None:
         from twisted.internet import reactor
@@ -103,13 +103,13 @@ class Chaos:
             for node in self.nodes.all.values():
                 if node.serves and node.leader() == node.id:
                     node.transfer_leadership(timeout=0.3).addErrback(lambda _: None)
-        await deferLater(reactor, self.chance.uniform(0.02, 0.3))  # type: ignore[arg-type]
+        await deferLater(reactor, self.chance.uniform(0.02, 0.3))
         await self.mend()
         self.check()
 
     def check(self) -> None:
         """Any two servers have applied the same, as the same version, as far as both are."""
-        seen = [node.replica.machine.seen for node in self.nodes.all.values()]  # type: ignore[attr-defined]
+        seen = [node.replica.machine.seen for node in self.nodes.all.values()]
         for one, other in pairwise(sorted(seen, key=len)):
             assert one == other[: len(one)]
 

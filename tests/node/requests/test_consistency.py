@@ -130,7 +130,7 @@ def test_what_was_waiting_in_a_stalled_process_is_not_taken_for_news() -> None:
     beat = [m for to, m in leader.port.sent if to == follower.id][-1]
     told = []
     for at in (now, now + HEARTBEAT, now + 10.0, now + 10.0 + HEARTBEAT):
-        currency.heard(leader.id, beat)  # type: ignore[arg-type]
+        currency.heard(leader.id, beat)
         currency.judge(server, replica, at)
         told.append(currency.age_seconds(server, replica, at))
     assert told == pytest.approx([math.inf, 0.0, 10.0 - HEARTBEAT, 0.0])
@@ -311,9 +311,7 @@ def test_a_query_that_takes_work_waits_for_it_while_others_are_answered(consiste
     leader = leader_of(wire)
     world.run(0.2)
     later = world.callLater
-    world.callLater = lambda delay, *call, **named: later(  # type: ignore[method-assign]
-        max(delay, 0.0005), *call, **named
-    )
+    world.callLater = lambda delay, *call, **named: later(max(delay, 0.0005), *call, **named)
     slow = [leader.read(["slow"], consistency=consistency) for _ in range(3)]
     world.run(0.03)
     assert not slow[0].fired

@@ -12,7 +12,7 @@ from raft.node.requests.reads import ReadBatch, Reads
 
 
 def batch(**terms: object) -> ReadBatch:
-    return ReadBatch([b"q"], 100.0, lambda _: None, ReadTerms(**terms))  # type: ignore[arg-type]
+    return ReadBatch([b"q"], 100.0, lambda _: None, ReadTerms(**terms))
 
 
 def asked(*batches: ReadBatch, lease: bool = False) -> Reads:
@@ -52,7 +52,7 @@ def test_a_lease_that_ended_before_the_answer_asks_a_quorum() -> None:
     for read, now, answered in ((early, 1.9, True), (late, 2.0, False)):
         reads = asked(read, lease=True)
         reads.confirm(1, 5, valid_until=2.0)
-        found = reads.ready(5, lambda now=now: now)  # type: ignore[misc]
+        found = reads.ready(5, lambda now=now: now)
         assert (found == [read]) is answered
         assert (reads.queued == [read]) is not answered
 

@@ -119,7 +119,7 @@ async def test_a_new_cluster_takes_it_as_it_is_and_keeps_it_over_a_restart(
     await leader.write(["set", "behind", 2])
     # The machine never sees an earlier time than it has seen, and time goes on from there.
     times = [leader.entry(at)["time"] for at in (index - 1, index, index + 1)]
-    assert times[0] <= times[1] < 3600 < times[2]  # type: ignore[operator]
+    assert times[0] <= times[1] < 3600 < times[2]
     await alike(*new.all.values())
     fixed = new.fixed(follower)
     await follower.stopService()
@@ -340,7 +340,7 @@ async def test_a_leader_after_a_backup_goes_on_from_its_time_whoever_restored_it
     after = await nodes.leader()
     assert after is not leader
     written = await after.write_indexed(["set", "k", 2])
-    assert after.entry(written.index)["time"] > 3600  # type: ignore[operator]
+    assert after.entry(written.index)["time"] > 3600
     await nodes.stop()
 
 

@@ -61,9 +61,7 @@ def installing(machine: type[Gradual] = Gradual) -> tuple[World, Wire, Node, Nod
     world, wire, leader, behind = compacted(machine)
     # A turn takes time, so that the next one is not in the same advance of the clock.
     later = world.callLater
-    world.callLater = lambda delay, *call, **named: later(  # type: ignore[method-assign]
-        max(delay, 0.0005), *call, **named
-    )
+    world.callLater = lambda delay, *call, **named: later(max(delay, 0.0005), *call, **named)
     wire.heal()
     world.run(5.0, lambda: behind.snapshots.installing.is_active)
     assert behind.machine.steps < STEPS
@@ -174,11 +172,11 @@ def test_a_later_snapshot_takes_the_place_of_an_unfinished_one() -> None:
         meta, content = replica.snapshot()
         offers.append((meta, Chunks(*content)))
     restoring = Installing(replicas[2], lambda: 0.0)
-    restoring.begin(*offers[0])  # type: ignore[arg-type]
+    restoring.begin(*offers[0])
     assert not restoring.advance(1.0)
     with pytest.raises(StateMachineFailed, match="not restored"):
         replicas[2].snapshot()
-    restoring.begin(*offers[1])  # type: ignore[arg-type]
+    restoring.begin(*offers[1])
     assert offers[0][1].closed
     while not restoring.advance(1.0):
         assert restoring.is_active
@@ -202,7 +200,7 @@ def test_a_durable_machine_waits_for_the_mark_of_the_latest_snapshot(tmp_path: P
     replica.open()
     restoring = Installing(replica, lambda: 0.0)
     for meta, chunks in offers:
-        restoring.begin(meta, chunks)  # type: ignore[arg-type]
+        restoring.begin(meta, chunks)
         assert restoring.is_active
         assert restoring.is_held
     restoring.marked(10)
@@ -212,7 +210,7 @@ def test_a_durable_machine_waits_for_the_mark_of_the_latest_snapshot(tmp_path: P
     assert restoring.advance(1.0)
     assert replica.last_applied == 20
     with pytest.raises(StateMachineFailed, match="of the machine 'kv'"):
-        restoring.begin(evolve(offers[1][0], index=30, machine="kv"), Chunks())  # type: ignore[arg-type]
+        restoring.begin(evolve(offers[1][0], index=30, machine="kv"), Chunks())
     replica.close()
 
 

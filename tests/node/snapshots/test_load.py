@@ -38,9 +38,7 @@ class Watched(KeyValueStore):
 def turns_take_time(world: World) -> None:
     """Let the next turn of the reactor come in a later advance of the clock."""
     later = world.callLater
-    world.callLater = lambda delay, *call, **named: later(  # type: ignore[method-assign]
-        max(delay, 0.0005), *call, **named
-    )
+    world.callLater = lambda delay, *call, **named: later(max(delay, 0.0005), *call, **named)
 
 
 def test_a_snapshot_is_made_by_small_pieces_between_turns() -> None:
@@ -115,7 +113,7 @@ def slow_down(world: World, wire: Wire) -> None:
             delay = free_at[0] - world.seconds()
         world.callLater(delay, arrive, sender, receiver, message, *beside)
 
-    wire.arrive = slow  # type: ignore[method-assign]
+    wire.arrive = slow
 
 
 def test_a_follower_a_snapshot_behind_catches_up_under_load_by_one_snapshot() -> None:

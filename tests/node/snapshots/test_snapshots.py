@@ -48,7 +48,7 @@ class Bulky(Journal):
     def restore(self, chunks: Any) -> None:
         content = b"".join(chunks)
         length = int.from_bytes(content[:4], "big")
-        self.applied = list(PLAIN.decode_result(content[4 : 4 + length]))  # type: ignore[arg-type]
+        self.applied = list(PLAIN.decode_result(content[4 : 4 + length]))
         assert len(content) == 4 + length + self.ballast
 
 
@@ -104,7 +104,7 @@ class Chunks:
                     return True
             return carry(sender, receiver, message, *beside)
 
-        wire.carry = watched  # type: ignore[method-assign]
+        wire.carry = watched
 
 
 def test_a_follower_far_behind_is_caught_up_while_writes_go_on() -> None:
@@ -529,7 +529,7 @@ class Slow:
         self.calls: list[Any] = []
         self.world = world
         self.pool = world.pool
-        world.pool = self  # type: ignore[assignment]
+        world.pool = self
 
     def callInThreadWithCallback(self, *call: Any, **named: Any) -> None:
         self.calls.append((call, named))
@@ -645,7 +645,7 @@ def test_a_slow_receiver_is_not_drowned_in_what_it_has_already() -> None:
         free_at[0] = max(free_at[0], world.seconds()) + len(beside[1].chunk) / 200_000
         world.callLater(free_at[0] - world.seconds(), arrive, sender, receiver, message, *beside)
 
-    wire.arrive = slow  # type: ignore[method-assign]
+    wire.arrive = slow
     wire.heal()
     caught_up(world, behind, leader, 120.0)
     assert leader.snapshots.sending.sent_bytes < 2 * Bulky.ballast

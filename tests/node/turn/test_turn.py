@@ -91,7 +91,7 @@ def test_a_write_that_went_to_the_log_is_unknown_when_the_node_fails_in_the_same
         flush()
         raise StorageDamaged("x.wal", 7, "a read for another peer found this")
 
-    leader.port.flush = broken  # type: ignore[method-assign]
+    leader.port.flush = broken
     world.run()
     assert isinstance(told.value, OutcomeUnknown)
     assert [type(each) for each in leader.failures] == [StorageDamaged]
@@ -346,7 +346,7 @@ def test_entries_are_applied_in_slices_and_each_is_answered_with_its_slice() -> 
         counts.append(0)
         return turn(*asked)
 
-    node.replica.apply = counted  # type: ignore[method-assign]
+    node.replica.apply = counted
     told += [node.write(["add", n]) for n in range(100)]
     world.run()
     assert [each.value[1] for each in told] == list(range(100))
