@@ -223,7 +223,7 @@ def use_monotonic_time(reactor: Any) -> None:
 
     Twisted's reactors keep wall time: set an hour forward, every election timeout of every
     node would pass at once. A delayed call keeps the time at which it was made, so the clock is
-    changed only while there is none; where there is one, the clock stays.
+    changed only while there is none; if there is one, the clock stays.
     """
     if not IReactorTime(reactor).getDelayedCalls():
         reactor.seconds = elapsed_seconds

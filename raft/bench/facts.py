@@ -16,7 +16,7 @@ SYNC_BYTES = 4096
 
 
 def machine(directory: Path | None) -> dict[str, object]:
-    """Return processor, system, versions, and the disk of `directory`, where there is one."""
+    """Return processor, system, versions, and the disk of `directory`, if there is one."""
     return {
         "processor": _cpu_model(),
         "cores": os.cpu_count() or 0,

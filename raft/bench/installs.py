@@ -65,7 +65,7 @@ async def _leave_behind(stand: Stand, reached: int) -> None:
     client = stand.cluster.client()
     path = stand.directory / "backup"
     try:
-        # The leader's own log is the one that must begin later: who has written knows it.
+        # The leader's own log is the one that must begin later: the writer knows it.
         await client.write(["set", "leave behind", 1])
         for _ in range(MOST_SNAPSHOTS):
             await client.backup(str(path), LONG_SECONDS)

@@ -1,4 +1,4 @@
-"""A closed loop: so many operations outstanding, each answer followed by the next operation.
+"""A closed loop: a fixed number of operations is outstanding, and each answer starts the next.
 
 What this costs is in every figure, because the load runs on the machine that it loads. So
 an operation here is: a command made, one Deferred, which the measured side makes anyway, two
@@ -24,10 +24,10 @@ from raft.errors import InvariantViolated, RaftError
 KEYS = 10_000
 KEY_BYTES = 16
 PREPARED = 1 << 14
-"""So many keys are drawn before a run, and repeated in a circle."""
+"""The number of keys that are drawn before a run, and repeated in a circle."""
 
 STATE_BYTES = 64 << 20
-"""Where values are large, fewer keys are used: the state of a long run must stay within memory."""
+"""If values are large, fewer keys are used: the state of a long run must stay within memory."""
 
 READ_SHARE = 0.9
 ZIPF = 0.99
@@ -56,7 +56,7 @@ class Operations:
 
 
 def keys(value_bytes: int = 1, prefix: str = "") -> list[str]:
-    """Return all keys that are read and written, where values have so many bytes."""
+    """Return all keys that are read and written, for values of this size."""
     count = min(KEYS, max(1, STATE_BYTES // value_bytes))
     return [f"{prefix}key-{number:0{KEY_BYTES - 4}d}" for number in range(count)]
 
@@ -79,7 +79,7 @@ def operations(kind: str, value_bytes: int, seed: int, prefix: str = "") -> Oper
 
 
 class Loop:
-    """Operations on their way, from a start to `stop`; when one begins, is said by who inherits.
+    """Operations on their way, from a start to `stop`; a subclass says when one begins.
 
     Attributes:
         latencies: of each operation answered in the measured span, in seconds.
@@ -127,7 +127,7 @@ class Loop:
 
 
 class Load(Loop):
-    """A closed loop: so many operations outstanding."""
+    """A closed loop: a fixed number of operations is outstanding."""
 
     def __init__(
         self,
@@ -153,7 +153,7 @@ class Load(Loop):
     async def measure(self, seconds: float, count: int = 0) -> float:
         """Take the times of what is answered within `seconds`; return how long it truly was.
 
-        With a `count` it ends with so many answers, if these come earlier.
+        With a `count` it ends after `count` answers, if these come earlier.
         """
         self.latencies = array("d")
         self.failures = {}
@@ -164,7 +164,7 @@ class Load(Loop):
         try:
             await self._counted
         except CancelledError:
-            # So many were answered.
+            # All `count` operations were answered.
             pass
         self._counted = None
         self._measuring = False

@@ -1,4 +1,4 @@
-"""A cluster under load: orders to those who put it on, and the figures of a span of it.
+"""A cluster under load: orders to the workers, and the figures of a span of it.
 
 `Stand` is one that was started here, `RunningStand` one that somebody else runs. The load always
 comes from processes of its own; this one only gives orders and sleeps while something is measured.
@@ -48,7 +48,7 @@ class Loaded(ABC):
 
     Attributes:
         task: what is measured.
-        leader: who leads, as it was found last.
+        leader: the leader, as it was found last.
         nodes: how many servers hold a copy and vote.
     """
 
@@ -102,7 +102,7 @@ class Loaded(ABC):
 
     @abstractmethod
     async def prepare(self) -> None:
-        """Start the cluster, or find it; learn who leads."""
+        """Start the cluster, or find it; find the leader."""
 
     @abstractmethod
     async def statuses(self) -> Statuses:
@@ -116,7 +116,7 @@ class Loaded(ABC):
     # -- Load ----------------------------------------------------------------------------------
 
     async def start_load(self, outstanding: int, value_bytes: int, **special: object) -> None:
-        """Keep so many operations outstanding, until `stop_load`; `special` goes into the job."""
+        """Keep operations outstanding, until `stop_load`; `special` goes into the job."""
         await self._connect()
         workload, plan, count = self.task.workload, self.task.plan, len(self._loaders)
         jobs = [
@@ -182,7 +182,7 @@ class Loaded(ABC):
     # -- What a span of it took ----------------------------------------------------------------
 
     async def measured(self, seconds: float, count: int = 0) -> Row:
-        """Return the figures of so many seconds, or of the first `count` answers in them.
+        """Return the figures of `seconds`, or of the first `count` answers in them.
 
         Raises:
             InvariantViolated: nothing was answered.
@@ -217,7 +217,7 @@ class Loaded(ABC):
     def told(self, before: Figures, after: Figures, seconds: float, rate: float) -> Row:
         """Return what processes used and nodes counted between two moments.
 
-        `rate` is how many operations a second were answered, or 0 where that has no meaning.
+        `rate` is how many operations a second were answered, or 0 if that has no meaning.
         """
         nodes = {id: "leader" if id == self.leader else "follower" for id in after.counts}
         roles = nodes | {each.path.stem: "load" for each in self._outside}

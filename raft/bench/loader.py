@@ -1,4 +1,4 @@
-"""One generator of load, as seen from who measures: orders out, answers in."""
+"""One generator of load, as the measuring process sees it: orders out, answers in."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class _Answers(Protocol):
             waiting.callback(json.loads(line))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """End who waits: the worker is gone."""
+        """Fail the waiting callers: the worker is gone."""
         if self._waiting is not None:
             waiting, self._waiting = self._waiting, None
             waiting.errback(InvariantViolated("the process that puts load on has ended"))
@@ -94,7 +94,7 @@ class Loader:
         return answer
 
     def close(self) -> None:
-        """Leave the worker, and end it where it is a process of its own."""
+        """Leave the worker, and end it if it is a process of its own."""
         if self._answers.transport is not None:
             self._answers.transport.loseConnection()
         if self.process is not None:

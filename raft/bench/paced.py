@@ -1,4 +1,4 @@
-"""An open loop: so many operations a second, whether or not those before are answered.
+"""An open loop: a fixed rate of operations, whether or not those before are answered.
 
 A closed loop slows down with what it loads, so it can never offer too much. This one offers what
 it was told. A latency runs from the moment at which the operation was *due*: one that is issued

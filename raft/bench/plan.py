@@ -49,7 +49,7 @@ class Plan:
         megabytes: of W8: the size of the snapshot that is installed, in MB (10^6 bytes).
         growth: of W9: it writes 10 to the power of this.
         sizes: of W9: how many servers, in turn.
-        running: the cluster to be measured; one of our own for each workload where it is None.
+        running: the cluster to be measured; one of our own for each workload if it is None.
     """
 
     runs: int = 3

@@ -1,4 +1,4 @@
-"""W0 to W6: so many operations outstanding, for each number and size of the workload."""
+"""W0 to W6: a closed loop, for each number and size of the workload."""
 
 from __future__ import annotations
 

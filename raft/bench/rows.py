@@ -122,7 +122,7 @@ def blank(workload: Workload, outstanding: int | None, value_bytes: int) -> Row:
 def over_runs(runs: Sequence[Row]) -> Row:
     """Return what every process used and every node counted: medians, of memory the most.
 
-    Those of the last run are told; who came or went meanwhile counts where it was there.
+    Those of the last run are told; a process counts in the runs that it was in.
     """
     counted = [node for run in runs for node in run["nodes"].values()]
     processes: dict[str, Row] = {
@@ -155,7 +155,7 @@ def _each(runs: Sequence[Row], part: str, name: str, key: str) -> list[float]:
 
 
 def median(found: Sequence[float | None]) -> float | None:
-    """Return the median, or None where one of `found` is not known or there are none."""
+    """Return the median, or None if one of `found` is not known or there are none."""
     known = [each for each in found if each is not None]
     return round(statistics.median(known), 3) if known and len(known) == len(found) else None
 
@@ -167,9 +167,9 @@ def used(
     roles: Mapping[str, str],
     rate: float,
 ) -> dict[str, Row]:
-    """Return what each of `roles` used in so many seconds; None of what nobody tells.
+    """Return what each of `roles` used in `seconds`; None of what nobody tells.
 
-    `rate` a second were answered. Who began meanwhile, has used what it has used.
+    `rate` a second were answered. A process that began meanwhile counts from zero.
     """
     found = {}
     for name, role in roles.items():
@@ -201,13 +201,13 @@ def _cost(run: Row) -> float | None:
 
 
 def most_resident(processes: Mapping[str, Row]) -> int | None:
-    """Return the resident bytes of the largest node; None where none is told."""
+    """Return the resident bytes of the largest node; None if none is told."""
     nodes = [each["resident_bytes"] for each in processes.values() if each["role"] != "load"]
     return max((each for each in nodes if each is not None), default=None)
 
 
 def mebibytes(size_bytes: int | None) -> float | None:
-    """Return a size in MiB, or None where it is not known."""
+    """Return a size in MiB, or None if it is not known."""
     return None if size_bytes is None else round(size_bytes / MIB, 1)
 
 
@@ -225,7 +225,7 @@ def most_term(counts: Counts) -> int:
 def synced(
     before: Counts, after: Counts, seconds: float, begun: Container[str] = ()
 ) -> dict[str, Row]:
-    """Return how often each node synced in so many seconds, and what was in it.
+    """Return how often each node synced in `seconds`, and what was in it.
 
     The nodes of `begun` were started meanwhile and count from there.
     """

@@ -23,9 +23,9 @@ from raft.errors import BadConfiguration, CommandError, CommandFailed, RaftError
 from raft.transport.endpoints import require_private
 
 FIND_SECONDS = 5.0
-"""How long the cluster may take to tell who leads."""
+"""How long the cluster may take to name its leader."""
 REMOVAL_ROUNDS = 3
-"""So many may fail in part; as many others follow as it takes."""
+"""The number of rounds that may fail in part; rounds that succeed have no limit."""
 LEFT_SHOWN = 1000
 
 NOT_KV = (
@@ -89,7 +89,7 @@ class RunningStand(Loaded):
         self.nodes = sum(1 for each in listed if each["voter"])
 
     async def _find_leader(self, client: RaftClient) -> None:
-        """Learn who leads, which may change: not every workload can follow."""
+        """Find the leader, which may change: not every workload can follow."""
         self.leader, address = await client.leader(FIND_SECONDS)
         require_private(address, self._running.allow_plaintext)
         self._members[self.leader] = address
@@ -107,7 +107,7 @@ class RunningStand(Loaded):
             raise BadConfiguration(f"there are keys already that begin with {found[0][0]!r}")
 
     async def start_load(self, outstanding: int, value_bytes: int, **special: object) -> None:
-        """Keep so many operations outstanding, on whoever leads now."""
+        """Keep operations outstanding on the present leader."""
         if self._client is not None:
             await self._find_leader(self._client)
         self._written |= set(keys(value_bytes, self._running.prefix))

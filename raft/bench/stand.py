@@ -71,7 +71,7 @@ class Stand(Loaded):
         Raises:
             Timeout: no leader was elected; what was started has been ended.
         """
-        # Said again for the type: those who start a cluster do more to it than load it.
+        # Said again for the type: a workload does more to its own cluster than load it.
         await super().__aenter__()
         return self
 
@@ -92,6 +92,6 @@ class Stand(Loaded):
         return await self.cluster.statuses()
 
     async def number(self, id: str, key: str) -> int:
-        """Return a number of a node's status; -1 where it does not answer."""
+        """Return a number of a node's status; -1 if it does not answer."""
         status = await self.cluster.status(id)
         return -1 if status is None else int(str(status.get(key, -1)))

@@ -1,7 +1,7 @@
-"""Who puts load on a cluster when told to: one line of JSON in, one line of JSON out.
+"""A worker puts load on a cluster when told to: one line of JSON in, one line of JSON out.
 
 `python -m raft.bench.worker SOCKET` is a process of its own; `raft.bench.inside` puts the same
-into a node's. The orders are `start` (a job), `measure` (for so many seconds) and `stop`.
+into a node's. The orders are `start` (a job), `measure` (for a given time) and `stop`.
 Latencies go into a file, not through the socket: there may be millions.
 """
 
@@ -36,7 +36,7 @@ class Worker:
     """Does jobs, one at a time."""
 
     def __init__(self, reactor: Any, node: RaftService | None = None) -> None:
-        """Load `node` where a job says "inside"; other jobs say whom."""
+        """Load `node` if a job says "inside"; other jobs name their target."""
         self._reactor = reactor
         self._node = node
         self._load: Load | Paced | None = None

@@ -27,7 +27,7 @@ class Workload:
     Attributes:
         name: W0 and so on.
         text: what it is, for people.
-        target: who issues: "inside" the leader, one "client", or "connections" of their own.
+        target: the source: "inside" the leader, one "client", or "connections" of their own.
         operations: "write", "read" or "mixed".
         measure: what measures it, by name in `raft.bench.measures`.
         spread: whether reads are spread over all members.

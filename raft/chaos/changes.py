@@ -149,7 +149,7 @@ async def reconcile(stage: Stage, size: int) -> None:
     """Once all is healed: finish what changes of members have begun, and restore the size.
 
     Raises:
-        RaftError: the cluster cannot say who its members are.
+        RaftError: the cluster cannot name its members.
     """
     for id in list(stage.damaged):
         if not await rejoin(stage, id):
@@ -161,7 +161,7 @@ async def reconcile(stage: Stage, size: int) -> None:
             stage.down.discard(node.id)
     for id in [id for id in stage.cluster.nodes if id not in members]:
         _retire(stage, id)
-    # Learners go first, then who came first.
+    # Learners go first, then the oldest member.
     for id in sorted(members, key=lambda each: members[each])[: max(0, len(members) - size)]:
         if not await remove(stage, id):
             stage.violated(f"{id} cannot be removed")

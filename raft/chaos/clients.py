@@ -1,7 +1,7 @@
 """Clients that write and read while everything goes wrong, and note what they are told.
 
 Each kind does something of its own: what must be linearizable goes into a history; what must not
-be lost, into a ledger; who reads stale states must at least never go back.
+be lost, into a ledger; a reader of stale states must at least never go back.
 """
 
 from __future__ import annotations
@@ -115,11 +115,11 @@ class Notes:
         return wrong
 
 
-Step = Callable[["Worker"], Awaitable[object]]
+Step = Callable[["ChaosClient"], Awaitable[object]]
 
 
 @define(eq=False)
-class Worker:
+class ChaosClient:
     """One client, which takes one step after another until it is told to stop."""
 
     name: str
@@ -165,7 +165,7 @@ class Worker:
         return outcome, result
 
 
-async def registers(worker: Worker) -> None:
+async def registers(worker: ChaosClient) -> None:
     """Put, read, compare-and-set and delete a few keys; the history is judged."""
     chance, client = worker.chance, worker.client
     key = f"{worker.notes.phase}/{chance.choice(KEYS)}"
@@ -182,7 +182,7 @@ async def registers(worker: Worker) -> None:
         await worker.ask(client.write(["delete", key], CALL_SECONDS), True)
 
 
-async def lists(worker: Worker) -> None:
+async def lists(worker: ChaosClient) -> None:
     """Append to a few lists, and read them; a list grows to a few dozen values."""
     chance, client = worker.chance, worker.client
     number = next(worker.numbers)
@@ -194,7 +194,7 @@ async def lists(worker: Worker) -> None:
         await worker.ask(client.write(command, CALL_SECONDS), True)
 
 
-async def ledger(worker: Worker) -> None:
+async def ledger(worker: ChaosClient) -> None:
     """Write keys of its own, each once, and note on the disk what is acknowledged."""
     notes, number = worker.notes, next(worker.numbers)
     key = f"{notes.prefix}{worker.name}/{number}"
@@ -208,13 +208,13 @@ async def ledger(worker: Worker) -> None:
             notes.refused[key] = number
 
 
-async def counter(worker: Worker) -> None:
-    """Count up under one key, for those who read stale states."""
+async def counter(worker: ChaosClient) -> None:
+    """Count up under one key, for the readers of stale states."""
     key = f"{worker.notes.phase}/counter"
     await worker.ask(worker.client.write(["set", key, next(worker.numbers)], CALL_SECONDS), True)
 
 
-async def stale_reads(worker: Worker) -> None:
+async def stale_reads(worker: ChaosClient) -> None:
     """Read from anybody, as old as it may be; with `monotonic`, what is seen never goes back."""
     key = f"{worker.notes.phase}/counter"
     outcome, found = await worker.ask(
@@ -231,7 +231,7 @@ async def stale_reads(worker: Worker) -> None:
         worker.seen[key] = max(before, seen)
 
 
-async def lease_reads(worker: Worker) -> None:
+async def lease_reads(worker: ChaosClient) -> None:
     """Read by lease from the leader; the history is judged like any other."""
     key = f"{worker.notes.phase}/{worker.chance.choice(KEYS)}"
     await worker.ask(worker.client.read(["get", key], CALL_SECONDS, consistency="lease"), False)
@@ -240,7 +240,7 @@ async def lease_reads(worker: Worker) -> None:
 def drawn(draw: Callable[[random.Random], Value]) -> Step:
     """Return a step that writes what `draw` draws; what the machine refuses is an answer."""
 
-    async def commands(worker: Worker) -> None:
+    async def commands(worker: ChaosClient) -> None:
         await worker.ask(worker.client.write(draw(worker.chance), CALL_SECONDS), True)
 
     return commands
@@ -258,7 +258,7 @@ KINDS: Final[tuple[tuple[Step, Options], ...]] = (
     (registers, {"spread_reads": True}),
     (ledger, {"sessions": False}),
 )
-"""What clients do, and how they are made; the first so many of these are run."""
+"""What clients do, and how they are made; a run takes them in this order."""
 
 LEASES: Final[tuple[Step, Options]] = (lease_reads, {})
 UNRECORDED: Final = frozenset({ledger, counter, stale_reads})
@@ -277,7 +277,7 @@ class Crowd:
         leases: bool,
         draw: Callable[[random.Random], Value] | None = None,
     ) -> None:
-        """Make so many clients; those whose results are judged write into `history`.
+        """Make the clients; the judged ones write into `history`.
 
         With `draw`, all of them write what it draws and nothing else: nobody here knows what
         the machine's results should be.
@@ -294,7 +294,7 @@ class Crowd:
             client = make(timeout_seconds=CALL_SECONDS, **given)
             name = "pqrstuvwxyz"[number]
             own = random.Random(chance.getrandbits(64))
-            self.workers.append(Worker(name, client, notes, own, step))
+            self.workers.append(ChaosClient(name, client, notes, own, step))
         self._running: list[Deferred[None]] = []
 
     def start(self, reactor: Any) -> None:

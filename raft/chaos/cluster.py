@@ -81,7 +81,7 @@ class DialledPlace(NodePlace):
 
 
 class ChaosCluster(ProcessCluster):
-    """Nodes behind proxies, with wall clocks that can be set, and small disks where they may be.
+    """Nodes behind proxies, with wall clocks that can be set, and small disks if they may be.
 
     Attributes:
         mesh: the links.
@@ -106,7 +106,7 @@ class ChaosCluster(ProcessCluster):
             mesh: stands before the nodes.
             template: what they have in common.
             reactor: the proxies' and the clients'.
-            small_disks: mount a small file system for each node, where that is allowed.
+            small_disks: mount a small file system for each node, if that is allowed.
         """
         self.mesh = mesh
         self.template = template

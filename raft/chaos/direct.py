@@ -1,7 +1,7 @@
 """Reads that wait at one node, whatever becomes of it, for the history that is judged.
 
 `RaftClient` leaves a node that is silent for a second, and so never hears what that node would
-say when it wakes up. These readers stay: who believes too long that it leads is found out.
+say when it wakes up. These readers stay: they find a node that leads for too long.
 """
 
 from __future__ import annotations

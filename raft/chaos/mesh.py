@@ -1,7 +1,7 @@
 """All links between the nodes of a cluster, and between them and their clients.
 
 Members' addresses are the same for all, so each node has one proxy, and the greeting on a
-connection tells who dialled. A link is a direction between two parties: each connection has
+connection tells its caller. A link is a direction between two parties: each connection has
 messages one way, but its answer and its end go the other way.
 """
 

@@ -205,7 +205,7 @@ async def transfer(stage: Stage, _chance: random.Random) -> None:
 
 
 async def all_started(stage: Stage, seconds: float) -> bool:
-    """Start every node that is down; tell whether all answer within so many seconds."""
+    """Start every node that is down; tell whether all answer in time."""
     ids = [id for id in stage.cluster.nodes if id not in stage.damaged]
     for id in ids:
         stage.start(id)

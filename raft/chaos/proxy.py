@@ -2,8 +2,8 @@
 
 A `Link` governs all bytes that go from one party to another, over whichever connection. Between
 servers each connection carries one direction of messages, but the answer to its greeting, and
-the news that it was closed, go the other way: a link that is cut holds those back, too. So who
-is cut off learns nothing, not even that the other side has died.
+the news that it was closed, go the other way: a link that is cut holds those back, too. So a
+side that is cut off learns nothing, not even that the other side has died.
 
 What a proxy in user space cannot do: lose or reorder single packets of a connection. A stream that
 has lost bytes is never continued; it is broken when the link heals.
@@ -38,7 +38,7 @@ DUPLICATE_SECONDS: Final = 1.0
 CONNECT_SECONDS: Final = 5.0
 
 STRANGER: Final = "?"
-"""Whoever greets not at all, or wrongly."""
+"""A caller that greets not at all, or wrongly."""
 
 
 class Mode(Enum):
@@ -103,7 +103,7 @@ class Link:
 
 @implementer(IPushProducer)
 class Flow:
-    """One direction of one connection; who speaks is its sender."""
+    """One direction of one connection; the side that speaks is its sender."""
 
     def __init__(self, pair: Pair, link: Link, is_forward: bool) -> None:
         """Carry nothing yet: `sender` and `receiver`, transports, are set once there are any."""
@@ -213,7 +213,7 @@ class Pair(Protocol):
     transport: Any
 
     def __init__(self, proxy: Proxy) -> None:
-        """Dial nobody before it is known who dials."""
+        """Dial nobody before the caller is known."""
         self.proxy = proxy
         self.is_over = False
         self._parser = BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS)
@@ -231,7 +231,7 @@ class Pair(Protocol):
             self._begin(self.proxy.source)
 
     def dataReceived(self, data: bytes) -> None:
-        """Pass bytes on; the first ones say who it is."""
+        """Pass bytes on; the first ones name the caller."""
         if self._forward is not None:
             self._forward.write(data)
             return
@@ -275,14 +275,14 @@ class Pair(Protocol):
             self._backward.write(octets)
 
     def far_lost(self) -> None:
-        """Tell who dialled, as soon as that may be told, that the node has closed, or is not."""
+        """Tell the caller, as soon as that may be told, that the node has closed, or is not."""
         self._far_is_gone = True
         if self._backward is not None:
             self._backward.end()
         self._finish_if_alone()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell the node, as soon as that may be told, that who dialled is gone."""
+        """Tell the node, as soon as that may be told, that the caller is gone."""
         self._near_is_gone = True
         if self._forward is not None:
             self._forward.end()
@@ -348,7 +348,7 @@ class Proxy:
 
     Attributes:
         target: the node's id.
-        source: who dials here, where that is one party for all; empty where greetings tell.
+        source: the caller, if it is always the same; empty if greetings tell.
         pairs: the connections that stand.
         port: the port on loopback, once it listens.
     """
@@ -392,7 +392,7 @@ class Proxy:
         def close(transport: Any) -> None:
             self.call_later(DUPLICATE_SECONDS, transport.abortConnection)
 
-        # Where nobody listens, there is nobody to confuse.
+        # If nobody listens, there is nobody to confuse.
         self._connect(lambda: _Repeated(octets, close)).addErrback(lambda _: None)
 
     def _connect(self, protocol: Callable[[], Protocol]) -> Deferred[Any]:

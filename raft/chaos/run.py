@@ -25,7 +25,7 @@ from raft.chaos.direct import DirectReader
 from raft.chaos.mesh import Mesh
 from raft.chaos.processes import all_started
 from raft.chaos.stage import Stage
-from raft.chaos.storm import Storm
+from raft.chaos.storm import FaultSchedule
 from raft.chaos.verdict import (
     Logs,
     descriptors_are_few,
@@ -52,11 +52,11 @@ OLD_SECONDS: Final = 60.0
 MEMORY_SECONDS: Final = 5.0
 """How often memory is looked at."""
 KEPT_KEYS: Final = 100
-"""So many keys of each phase's ledger stay, and must still be there at the very end."""
+"""The number of keys of each phase's ledger that must still be there at the very end."""
 
 
 @frozen
-class Plan:
+class ChaosPlan:
     """What a run shall be.
 
     Attributes:
@@ -65,7 +65,7 @@ class Plan:
         seed: of everything that is drawn.
         nodes: how many.
         clients: how many, at most 8.
-        faults: the names of the kinds; all where it is empty.
+        faults: the names of the kinds; all if it is empty.
         mean_seconds: between two faults.
         small_disks: whether small file systems may be mounted.
         draw: draws commands for a machine other than the key-value store; None for that.
@@ -83,7 +83,7 @@ class Plan:
 
 
 @define
-class Outcome:
+class ChaosResult:
     """What came of a run.
 
     Attributes:
@@ -96,7 +96,7 @@ class Outcome:
         phases: how many.
         longest_seconds: the longest time in which no write was acknowledged.
         healing_seconds: the longest time from healing to a fresh write.
-        memory_slope: of the nodes' resident bytes per hour, where it could be told.
+        memory_slope: of the nodes' resident bytes per hour, if it could be told.
     """
 
     seed: int
@@ -118,14 +118,14 @@ class Run:
         self,
         reactor: Any,
         directory: Path,
-        plan: Plan,
+        plan: ChaosPlan,
         template: Template,
         report: Callable[[str], object],
     ) -> None:
         """Write the nodes' files into `directory`; start nothing."""
         self.directory = directory
         self.plan = plan
-        self.outcome = Outcome(plan.seed)
+        self.outcome = ChaosResult(plan.seed)
         self.reactor = reactor
         self._report = report
         directory.mkdir(parents=True, exist_ok=True)
@@ -158,7 +158,7 @@ class Run:
         self._events.write(f"{time.monotonic() - self._began:9.3f} {text}\n")
         self._report(text)
 
-    async def run(self) -> Outcome:
+    async def run(self) -> ChaosResult:
         """Do all of it, and end every process that was started.
 
         Raises:
@@ -221,7 +221,7 @@ class Run:
         crowd.start(self.reactor)
         try:
             seed = f"{self.plan.seed} {number}"
-            storm = Storm(self.stage, seed, self.plan.faults, self.plan.mean_seconds)
+            storm = FaultSchedule(self.stage, seed, self.plan.faults, self.plan.mean_seconds)
             await storm.rage(seconds)
             await self.heal(notes.phase)
         finally:
@@ -246,7 +246,7 @@ class Run:
         return crowd, notes, history
 
     def direct_reader(self, notes: Notes, history: Path) -> DirectReader | None:
-        """Return who reads from each node for itself, and has begun; None for other machines."""
+        """Return the running readers of single nodes; None for other machines."""
         if self.plan.draw is not None:
             return None
         key = f"{notes.phase}/{KEYS[0]}"

@@ -1,4 +1,4 @@
-"""What faults act upon, and what they tell each other: who is busy, down, damaged or excused."""
+"""What faults act upon, and which nodes are busy, down, damaged or excused."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raft.errors import RaftError
 
 WATCH_SECONDS: Final = 0.2
 LEADER_BIAS: Final = 0.4
-"""How often a fault strikes the leader, whoever that is."""
+"""How often a fault strikes the present leader."""
 
 
 class Nobody(Exception):
@@ -40,10 +40,10 @@ class Stage:
         report: called with a sentence for each thing that is done.
         tally: how often what was done, and what followed.
         violations: sentences about what must not be.
-        busy: who is struck by a fault that must end before the next one.
+        busy: the nodes struck by a fault that must end before the next one.
         down: whose process was ended here, or not started yet.
-        excused: who may end by itself: its disk or its descriptors fail.
-        damaged: who has lost what it had and is no member again yet, and whether it has been
+        excused: the nodes that may end by themselves: their disks or descriptors fail.
+        damaged: each node that lost its data and is no member again yet, and whether it has been
             removed meanwhile.
         is_changing: whether members are being changed.
     """
@@ -71,14 +71,14 @@ class Stage:
         await deferLater(self.reactor, seconds)
 
     async def sleep_units(self, units: float) -> None:
-        """Let so many T pass."""
+        """Wait for a number of election timeouts."""
         await self.sleep(units * self.unit_seconds)
 
     def units(self, chance: random.Random, least: float = 0.5, most: float = 20.0) -> float:
         """Draw a time in T; each order of magnitude is as likely as the next."""
         return math.exp(chance.uniform(math.log(least), math.log(most)))
 
-    # -- Who -----------------------------------------------------------------------------------
+    # -- Nodes ---------------------------------------------------------------------------------
 
     @property
     def free(self) -> list[str]:
@@ -143,7 +143,7 @@ class Stage:
     # -- Watching ------------------------------------------------------------------------------
 
     def watch(self) -> None:
-        """Find who leads, and who ends by itself, until `rest`."""
+        """Find the leader, and nodes that end by themselves, until `rest`."""
         if self._watching is None:
             self._watching = Deferred.fromCoroutine(self._watch())
 
@@ -166,7 +166,7 @@ class Stage:
             await self.sleep(WATCH_SECONDS)
 
     def _look_after(self, id: str) -> None:
-        """Start again who has ended by itself; without an excuse it must not."""
+        """Start a node again that has ended by itself; without an excuse it must not."""
         node = self.cluster.nodes[id]
         if node.running or node.process is None or id in self.down:
             return

@@ -1,7 +1,7 @@
 """One fault after another, drawn from a seed: which, when, for how long.
 
 What is drawn for the n-th fault depends on the seed and n alone, never on what came of earlier
-ones: the same seed gives the same schedule. Whom it strikes may depend on who leads.
+ones: the same seed gives the same schedule. Its victims may depend on the leader.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def unavailable() -> dict[str, str]:
     return found
 
 
-class Storm:
+class FaultSchedule:
     """Faults on a stage, until their time is over.
 
     Attributes:
@@ -93,7 +93,7 @@ class Storm:
             stage: what is struck.
             seed: of this phase.
             kinds: the names of the kinds to draw from, all of which come; every kind that the
-                draw lets in where there are none.
+                draw lets in if there are none.
             mean_seconds: the mean time between two faults.
         """
         chance, missing = random.Random(f"{seed} weights"), unavailable()

@@ -29,7 +29,7 @@ DESCRIPTORS: Final = 48
 DESCRIPTORS_SECONDS: Final = 15.0
 CHECK_SECONDS: Final = 60
 IDLE_OPERATIONS: Final = 20
-"""Who began so many operations in a run must have seen one done."""
+"""A client that began this number of operations in a run must have seen one done."""
 
 DIFFERING: Final = 3
 """So often nodes that have applied the same entries are seen with different digests."""
@@ -97,7 +97,7 @@ def idle(asked: Counter[str], done: Counter[str]) -> list[str]:
 
 
 @define
-class Judgement:
+class JudgedHistory:
     """What `raft check` says of a history."""
 
     verdict: str
@@ -105,18 +105,18 @@ class Judgement:
     text: str = ""
 
 
-async def judged(history: Path, picture: Path) -> Judgement:
+async def judged(history: Path, picture: Path) -> JudgedHistory:
     """Let `raft check` judge a history, in a process of its own."""
     if not history.exists():
-        return Judgement("bad", 0, "nobody has written it")
+        return JudgedHistory("bad", 0, "nobody has written it")
     command = ["-c", "from raft.cli.main import main; main()", "check", str(history)]
     command += ["--budget", f"{CHECK_SECONDS}s", "--svg", str(picture), "--json"]
     out, err, code = await getProcessOutputAndValue(sys.executable, command, env=None)
     if code > 2:
-        return Judgement("bad", 0, err.decode("utf-8", "replace").strip())
+        return JudgedHistory("bad", 0, err.decode("utf-8", "replace").strip())
     told = json.loads(out)
     text = f"key {told['key']!r}, see {picture}" if told["key"] is not None else ""
-    return Judgement(told["verdict"], told["operations"], text)
+    return JudgedHistory(told["verdict"], told["operations"], text)
 
 
 @define
@@ -155,7 +155,7 @@ async def descriptors_are_few(stage: Stage) -> list[str]:
 
 
 def descriptor_count(pid: int) -> int:
-    """Return how many descriptors a process has open; 0 where nothing tells."""
+    """Return how many descriptors a process has open; 0 if nothing tells."""
     try:
         return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
     except OSError:
@@ -163,7 +163,7 @@ def descriptor_count(pid: int) -> int:
 
 
 def resident_bytes(pid: int) -> int:
-    """Return how much memory a process has resident; 0 where nothing tells."""
+    """Return how much memory a process has resident; 0 if nothing tells."""
     try:
         text = Path(f"/proc/{pid}/status").read_text()
     except OSError:

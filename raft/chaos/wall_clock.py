@@ -4,7 +4,7 @@
 
 FILE holds one double, in the machine's own order: how many seconds this process's wall clock is
 ahead of the true one. It is read anew whenever the time is asked for. Time that is monotonic stays
-as it is, as it does where an operator sets a clock. Nothing but this script's own process is
+as it is, as it does if an operator sets a clock. Nothing but this script's own process is
 changed; it imports nothing of this project.
 """
 
@@ -20,7 +20,7 @@ _FORMAT = struct.Struct("d")
 
 
 def set_ahead(path: Path, seconds: float) -> None:
-    """Write a clock's file, so that its wall clock is so many seconds ahead from now on."""
+    """Write a clock's file, so that its wall clock is ahead by the given time from now on."""
     if not path.exists():
         path.write_bytes(_FORMAT.pack(seconds))
         return
@@ -40,7 +40,7 @@ def follow(path: str) -> None:
 
 if __name__ == "__main__":
     follow(sys.argv.pop(1))
-    # Whoever imports `time.time` by name must get the one above.
+    # A module that imports `time.time` by name must get the one above.
     from twisted.scripts.twistd import run
 
     run()

@@ -145,5 +145,5 @@ def told(found: Backup) -> str:
         f"{meta.term}, {machine}, {found.size_bytes} bytes, taken {moment(meta.taken_at)} from "
         f"{meta.server_id}"
     )
-    # Whoever wrote the file wrote these names: they must not command a terminal.
+    # These names come from the file: they must not command a terminal.
     return "".join(each if each.isprintable() else "?" for each in said)

@@ -192,7 +192,7 @@ def bench(
 def _running(
     endpoints: Sequence[str], config: Path | None, allow_plaintext: bool
 ) -> Running | None:
-    """Return the cluster that is named; None where one is to be started."""
+    """Return the cluster that is named; None if one is to be started."""
     if not endpoints and config is None:
         if allow_plaintext:
             raise click.UsageError("--allow-plaintext is for a cluster named by --endpoint")
@@ -205,7 +205,7 @@ def _running(
 def loadable(workloads: Sequence[Workload], named: bool) -> list[Workload]:
     """Return what can be measured on a cluster that runs already.
 
-    What offers more than the cluster can do is among them only where it is `named`.
+    What offers more than the cluster can do is among them only if it is `named`.
 
     Raises:
         click.UsageError: one that is named needs nodes of its own.
@@ -243,7 +243,7 @@ def measure(workloads: Sequence[Workload], plan: Plan, place: Path, report: Repo
             report.found(await measured(task), machine)
 
     try:
-        # Whoever interrupts this must not be left with the keys.
+        # An interruption must not leave the keys behind.
         perform(main, CLEANING_SECONDS)
     except (RaftError, OSError) as error:
         raise click.ClickException(f"bench: {failed(error)}") from error

@@ -18,7 +18,7 @@ from rich.console import Console
 from rich.text import Text
 
 from raft.chaos.cluster import Template, template_of
-from raft.chaos.run import Outcome, Plan, Run
+from raft.chaos.run import ChaosPlan, ChaosResult, Run
 from raft.chaos.storm import FAULTS, unavailable
 from raft.cli.exit_codes import BadInput, JudgingCommand
 from raft.cli.reactor import perform
@@ -144,7 +144,7 @@ def chaos(
     template = _template(configs)
     draw = _draw(commands, template)
     chosen = random.SystemRandom().randrange(SEEDS_END) if seed is None else seed
-    plan = Plan(
+    plan = ChaosPlan(
         *(minutes * 60, min(40.0, minutes * 60), chosen),
         nodes=nodes or max(3, len(configs)),
         clients=clients,
@@ -203,7 +203,7 @@ def _draw(commands: str | None, template: Template) -> Draw | None:
         raise BadInput(
             f"--commands: {commands} draws nothing ({type(error).__name__}: {error}); give "
             "package.module:function, which takes a random.Random and returns a command; "
-            "set PYTHONPATH where it cannot be imported"
+            "set PYTHONPATH if it cannot be imported"
         ) from None
     return found  # type: ignore[no-any-return]
 
@@ -214,7 +214,9 @@ def _place(directory: Path | None, seed: int) -> Path:
     return Path(tempfile.mkdtemp(prefix=f"raft-chaos-{seed}-", dir=directory)).absolute()
 
 
-def _run(place: Path, plan: Plan, template: Template, console: Console, verbose: bool) -> Outcome:
+def _run(
+    place: Path, plan: ChaosPlan, template: Template, console: Console, verbose: bool
+) -> ChaosResult:
     status = console.status("")
 
     def report(text: str) -> None:
@@ -232,7 +234,7 @@ def _run(place: Path, plan: Plan, template: Template, console: Console, verbose:
         status.stop()
 
 
-def _as_text(outcome: Outcome, plan: Plan) -> str:
+def _as_text(outcome: ChaosResult, plan: ChaosPlan) -> str:
     done = outcome.outcomes
     faults = ", ".join(f"{count} {kind}" for kind, count in outcome.faults.most_common())
     storms = f"{plan.seconds:.0f} s of storm in {outcome.phases} phases"
@@ -256,11 +258,11 @@ def _as_text(outcome: Outcome, plan: Plan) -> str:
     return "\n".join(lines)
 
 
-def _as_json(outcome: Outcome, place: Path) -> str:
+def _as_json(outcome: ChaosResult, place: Path) -> str:
     return json.dumps({**asdict(outcome), "directory": str(place)})
 
 
-def _again(plan: Plan, minutes: float, configs: Sequence[Path], commands: str | None) -> str:
+def _again(plan: ChaosPlan, minutes: float, configs: Sequence[Path], commands: str | None) -> str:
     words = ["raft", "chaos", "--minutes", f"{minutes:g}", "--seed", str(plan.seed)]
     words += ["--nodes", str(plan.nodes), "--clients", str(plan.clients)]
     words += ["--pace", f"{plan.mean_seconds:g}"]

@@ -93,13 +93,13 @@ def check_(
 
     \b
     FILE has one operation a line, as a JSON object:
-      client    who: a text or whole number, with one operation open at a time
+      client    a text or whole number, with one operation open at a time
       op        kv: put, get, delete, cas, append; register: read, write, cas;
                 lock: acquire, release; queue: enqueue, dequeue
       key       of what; only kv must have one
       value     what is written
       expected  what a cas compares with
-      output    the result: of get and dequeue the value, or null where there is
+      output    the result: of get and dequeue the value, or null if there is
                 none; of append the length; of cas, delete and a lock true or false
       ok        true (or left out): it returned; false: it was definitely not done;
                 null: unknown
@@ -133,13 +133,13 @@ def check_(
 
 
 def _print(text: str) -> None:
-    """Print what there is to say; where that is impossible, the exit code still says it."""
+    """Print what there is to say; if that is impossible, the exit code still says it."""
     encoding = sys.stdout.encoding or "ascii"
     try:
         click.echo(text.encode(encoding, "backslashreplace").decode(encoding))
         sys.stdout.flush()
     except BrokenPipeError:
-        # Whoever read the output, such as `head`, has seen enough; what is still buffered would
+        # The reader of the output, such as `head`, has seen enough; what is still buffered would
         # raise once more when the interpreter flushes it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     except OSError as error:
@@ -197,7 +197,7 @@ def _plain_key(key: Hashable) -> object:
 
 
 def _draw(picture: Path, report: Report, model: Model) -> None:
-    """Write the picture; where that fails, the verdict stands all the same."""
+    """Write the picture; if that fails, the verdict stands all the same."""
     try:
         picture.write_text(svg(report.key, report.piece, model.name), encoding="utf-8")
     except OSError as error:

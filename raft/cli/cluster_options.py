@@ -33,7 +33,7 @@ class Cluster:
     timeout_seconds: float = TIMEOUT_SECONDS
     allow_plaintext: bool = False
     spread_reads: bool = False
-    """Ask who is named, and not the leader alone: a node that is cut off from it may answer."""
+    """Ask the named nodes, not the leader alone: a node that is cut off from it may answer."""
 
     @classmethod
     def chosen(

@@ -32,7 +32,7 @@ from raft.transport.steady_reactor import steady
 
 NODES_MOST: Final = 9
 AT_ONCE: Final = 1000
-"""So many writes are on their way together while the characters are loaded."""
+"""The number of writes that are on their way together while the characters are loaded."""
 
 ATTEMPTS: Final = 5
 PATIENCE_SECONDS: Final = 30.0
@@ -62,7 +62,7 @@ class Story:
         self._print(f"  {text}", style)
 
     def progress(self) -> Progress:
-        """Return a bar, to be used as a context; it is hidden where there is no terminal."""
+        """Return a bar, to be used as a context; it is hidden if there is no terminal."""
         return Progress(
             TextColumn("  {task.description}"),
             BarColumn(),
@@ -305,7 +305,7 @@ def demo(ends: bool, directory: Path | None, nodes: int, base_port: int | None) 
         if directory is None:
             directory = Path(make_scratch("raft-demo-"))
             stack.callback(remove_scratch, str(directory))
-        # Whoever ends this process means the nodes too; the reactor has its own way of hearing.
+        # A signal to this process ends the nodes too; the reactor has its own way of hearing.
         stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, _interrupted))
         try:
             cluster = ProcessCluster(directory, nodes, base_port=base_port)

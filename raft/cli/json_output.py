@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 
 
 def to_json(value: Any, indent: int | None = None) -> str:
-    """Write a plain value as JSON; bytes as text where they are UTF-8, else in base64."""
+    """Write a plain value as JSON; bytes as text if they are UTF-8, else in base64."""
     return json.dumps(_shaped(value), ensure_ascii=False, indent=indent)
 
 

@@ -50,7 +50,7 @@ class LazyGroup(click.Group):
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import the subcommand, or return None where there is none of that name."""
+        """Import the subcommand, or return None if there is none of that name."""
         if cmd_name not in COMMANDS:
             return None
         module, _, name = COMMANDS[cmd_name][0].partition(":")
@@ -98,7 +98,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except click.ClickException as error:
         return _told(error.format_message(), error.exit_code)
     except BrokenPipeError:
-        # Whoever read the output, such as `head`, has seen enough; what is still buffered would
+        # The reader of the output, such as `head`, has seen enough; what is still buffered would
         # raise once more when the interpreter flushes it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED

@@ -1,4 +1,4 @@
-"""raft member and raft join: who belongs to the cluster, and changes of that."""
+"""raft member and raft join: list and change the members."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ def told(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]:
 
 
 def show(directories: Sequence[str], as_json: bool) -> int:
-    """Print what is in each directory; fail where one of them cannot be told."""
+    """Print what is in each directory; fail if one of them cannot be told."""
     found = list(look(directories))
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))

@@ -36,11 +36,11 @@ class Looked:
         return int(str(self.entry["index"]))
 
     def past(self) -> list[str]:
-        """Return who has the entry in its state."""
+        """Return the nodes that have applied the entry."""
         return [row.id for row in self.rows if _number(row, "last_applied") >= self.index]
 
     def silent(self) -> list[str]:
-        """Return who did not answer."""
+        """Return the nodes that did not answer."""
         return [row.id or row.address for row in self.rows if row.status is None]
 
 
@@ -104,7 +104,7 @@ async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> di
 
 
 def confirmed() -> bool:
-    """Ask whoever sits there.
+    """Ask the operator.
 
     Raises:
         BadConfiguration: nobody does.

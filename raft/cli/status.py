@@ -1,4 +1,4 @@
-"""raft status: who leads, and how far each node has come."""
+"""raft status: the leader, and how far each node has come."""
 
 from __future__ import annotations
 
@@ -182,7 +182,7 @@ def _style(row: Row) -> str:
 
 
 def _switch_text(status: dict[str, Any]) -> str:
-    """Return what stands in the way of the machine's next version; nothing where none is to come.
+    """Return what stands in the way of the machine's next version; nothing if none is to come.
 
     What an older node does not tell, or tells in another form, is left out.
     """
@@ -197,7 +197,7 @@ def _switch_text(status: dict[str, Any]) -> str:
 
 
 def _divergence_texts(rows: Sequence[Row]) -> list[str]:
-    """Return whose state has diverged, as any node says, and where nobody can tell whose it is."""
+    """Return the diverged nodes, as any node names them, and the undecided disputes."""
     first: dict[str, int] = {}
     disputes: set[str] = set()
     for row in rows:

@@ -53,7 +53,7 @@ from raft.transport.endpoints import parse_dial, parse_listen
 
 FILE_BYTES = 1 << 20
 HEARTBEATS_IN_TIMEOUT = 2
-"""The election timeout must be at least so many heartbeats: one may be late or lost."""
+"""The least number of heartbeats in an election timeout: one may be late or lost."""
 
 MACHINE_DIRECTORY = "machine"
 """Where in the data directory a machine lives that keeps its own state on the disk."""
@@ -119,7 +119,7 @@ def _rate(value: object) -> int:
 
 @frozen
 class NodeTable:
-    """`[node]`: who this node is. The text below each key of these tables is its documentation."""
+    """`[node]`: the node itself. The text below each key of these tables is its documentation."""
 
     id: str = field(metadata=read_by(as_name))
     """This node's name, unique in the cluster: at most 64 letters, digits, `.`, `_`, `-`."""
@@ -131,7 +131,7 @@ class NodeTable:
     """The state machine, the same on all nodes: `"kv"`, `"sqlite"`, `"echo"`, `"stack"`, or a class
     of yours as `"package.module:ClassName"`."""
     forward: bool = field(default=False, metadata=read_by(as_flag))
-    """Pass writes on to the leader; `false` answers the client who leads."""
+    """Pass writes on to the leader; `false` names the leader to the client."""
     repair: bool = field(default=False, metadata=read_by(as_flag))
     """Fetch from the other nodes what a damaged log lacks; `false` refuses to start."""
 

@@ -75,7 +75,7 @@ def listening(text: str) -> str:
 
 
 def derived(listen: str) -> str | None:
-    """Return the address to dial for what listens on `listen`, where it is concrete.
+    """Return the address to dial for what listens on `listen`, if it is concrete.
 
     A port of 0, all interfaces (none given, `0.0.0.0`, `::`) and kinds other than TCP and
     UNIX sockets say too little: None.

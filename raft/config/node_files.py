@@ -34,7 +34,7 @@ data_directory = "$id-data"
 # The state machine: "kv", "sqlite", "echo", "stack", or a class of yours as
 # "package.module:ClassName".
 machine = "$machine"
-# Pass writes on to the leader, instead of answering the client who leads.
+# Pass writes on to the leader, instead of naming the leader to the client.
 # forward = false
 # Fetch from the other nodes what a damaged log lacks, instead of refusing to start.
 # repair = false
@@ -185,11 +185,11 @@ def content(
         start=start,
         listen_peers=_toml(place.listen(0)),
         listen_clients=_toml(place.listen(CLIENTS_ABOVE_PEERS)),
-        # The web page shows the cluster to whoever reaches it, so it stays on the machine.
+        # The web page shows the cluster to every visitor, so it stays on the machine.
         listen_http=f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
         peers=_toml(place.peers),
         clients=_toml(place.clients),
-        # Where no member is listed, nothing else tells where this one is.
+        # If no member is listed, nothing else tells where this one is.
         advertised="# " if everyone else "",
         plaintext="" if beyond else "# ",
         allowed="true" if beyond else "false",

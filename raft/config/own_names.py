@@ -23,7 +23,7 @@ _log = Logger()
 
 
 def check_own_names(config: NodeConfig, reactor: Any) -> None:
-    """Look up the names at which others dial the node of `config`, and warn where that is vain."""
+    """Look up the names at which others dial the node of `config`, and warn if that is vain."""
     for key in ("peers", "clients"):
         listen, dialled = getattr(config.listen, key), getattr(config.advertise, key)
         host = parse_dial(dialled).host

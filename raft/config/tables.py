@@ -129,7 +129,7 @@ def read_table(kind: type[Table], value: object, where: str) -> Table:
 
 
 def keyed(key: str, read: Callable[[Value], object], value: Value) -> object:
-    """Let `read` read `value`; name the key where it cannot."""
+    """Let `read` read `value`; name the key if it cannot."""
     try:
         return read(value)
     except ValueError as error:

@@ -8,7 +8,7 @@ import codecs
 def decode_text(content: bytes) -> str:
     """Return a file's text: UTF-8 with or without a byte order mark, or UTF-16 with one.
 
-    Where a carriage return alone ends the lines, they end with a newline in the text.
+    If a carriage return alone ends the lines, they end with a newline in the text.
 
     Raises:
         UnicodeDecodeError: it is none of these; `start` is the first byte that is wrong.

@@ -21,7 +21,7 @@ from raft.interfaces import IStorage, Recovered
 from raft.node.settings import NodeSettings
 from raft.replica import Replica
 from raft.transport.greeting import Identity
-from raft.transport.rate_limited_log import SparingLog
+from raft.transport.rate_limited_log import RateLimitedLog
 from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
@@ -176,7 +176,9 @@ class NodeContext:
     replica: Replica
     network: Network
     turns: TurnQueue
-    complaints: SparingLog = Factory(lambda self: SparingLog(_log, self.clock), takes_self=True)
+    complaints: RateLimitedLog = Factory(
+        lambda self: RateLimitedLog(_log, self.clock), takes_self=True
+    )
 
     @classmethod
     def recovered(

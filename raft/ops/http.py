@@ -198,7 +198,7 @@ class _Request(Request):
         self.content = BytesIO()
 
     def handleContentChunk(self, chunk: bytes) -> None:
-        """Drop what arrives, and whoever sends much of it."""
+        """Drop what arrives, and a client that sends much of it."""
         self._body_bytes += len(chunk)
         if self._body_bytes > MOST_BODY_BYTES and self.channel is not None:
             self.channel.forceAbortClient()
@@ -225,7 +225,7 @@ class _QuietSite(Site):
 
 
 class _Limited(WrappingFactory[ProtocolWrapper]):
-    """Keeps account of the connections, and takes no more than so many."""
+    """Keeps account of the connections, and limits their number."""
 
     noisy = False
 
@@ -233,9 +233,9 @@ class _Limited(WrappingFactory[ProtocolWrapper]):
         super().__init__(site)  # type: ignore[no-untyped-call]
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
-        """Take one more connection; where there are too many the oldest goes.
+        """Take one more connection; if there are too many the oldest goes.
 
-        An answer takes one turn: who is here for longest has asked nothing, or is done.
+        An answer takes one turn: the oldest connection has asked nothing, or is done.
         """
         staying: list[Any] = [each for each in self.protocols if not each.disconnecting]
         if len(staying) >= MOST_CONNECTIONS:

@@ -156,7 +156,7 @@ def _members(status: dict[str, Any]) -> Iterator[Metric]:
         "raft_peer_connected", "1 for each other member that is connected.", labels=["id"]
     )
     diverged = GaugeMetricFamily(
-        "raft_diverged_index", "The first entry known to differ of who has diverged.", labels=["id"]
+        "raft_diverged_index", "The first entry known to differ on a diverged node.", labels=["id"]
     )
     for id, index in status.get("diverged", {}).items():
         diverged.add_metric([id], index)

@@ -17,7 +17,7 @@ class Usage:
     Attributes:
         cpu_seconds: on all cores together, its own and the system's for it.
         resident_bytes: memory that it holds.
-        most_resident_bytes: the most that it ever held; 0 where that is not known.
+        most_resident_bytes: the most that it ever held; 0 if that is not known.
         pid: whose this is; 0 for a process of another machine.
     """
 

@@ -37,7 +37,7 @@ from raft.testing.runs import Asked, Ran, Run, run
 from raft.testing.watched import States
 
 STATES: Final = 200
-"""How many times the state is looked at on the way, where there are more commands than that."""
+"""How many times the state is looked at on the way, if there are more commands than that."""
 
 RESTORED_EVERY: Final = 5
 """After how many commands a machine is restored from its snapshot."""

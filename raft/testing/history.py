@@ -28,7 +28,7 @@ class Operation:
     """One thing that one client did.
 
     Attributes:
-        client: who; a client has one operation open at a time.
+        client: the caller; a client has one operation open at a time.
         op: what: "get", "put" (or "set"), "delete", "cas", "append", or as the model names it.
         key: of what; operations on different keys are independent.
         value: what is written, or None.
@@ -66,7 +66,7 @@ class Operation:
 
     @classmethod
     def from_json(cls, line: str) -> Operation:
-        """Return the operation in a line of `to_json`; raise ValueError where there is none."""
+        """Return the operation in a line of `to_json`; raise ValueError if there is none."""
         try:
             fields = json.loads(line, object_hook=_bytes_from_json)
             times = {"call_ns": fields.pop("call"), "return_ns": fields.pop("return")}

@@ -318,7 +318,7 @@ class _Reader:
     def check_clients(self) -> None:
         """Refuse a client that has two operations open at once.
 
-        An unknown outcome ends nothing and holds up nothing: whoever gave up on one may go on.
+        An unknown outcome ends nothing and holds up nothing: its client may go on.
         """
         ends: dict[str, int] = {}
         for each in self.operations:
@@ -445,7 +445,7 @@ def _text(value: str) -> str:
 
 
 def _shown(value: object) -> str:
-    """Return a value as JSON, cut off where it is long."""
+    """Return a value as JSON, cut off if it is long."""
     if isinstance(value, bytes):
         value = {"$bytes": value[:_SHOWN].hex()}
     try:

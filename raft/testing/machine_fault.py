@@ -1,4 +1,4 @@
-"""What a machine did wrong, in words for whoever wrote it."""
+"""What a machine did wrong, in words for its author."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _read(decode: Callable[[bytes], Any], encoded: bytes) -> object:
 
 
 def shown(value: object) -> str:
-    """Return the value as Python writes it, cut where it is long."""
+    """Return the value as Python writes it, cut if it is long."""
     text = repr(value)
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."
 

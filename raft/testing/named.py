@@ -75,7 +75,7 @@ def is_importing() -> bool:
 
 
 def load(names: Sequence[Name | None]) -> list[Any]:
-    """Import what `names` tell, None for None; by its file where a module is not on the path.
+    """Import what `names` tell, None for None; by its file if a module is not on the path.
 
     Raises:
         ImportError: something is not there.

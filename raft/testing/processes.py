@@ -14,7 +14,7 @@ What the demo, the benchmark and the integration tests stand upon. The nodes are
 would start: files as `raft init` writes them, and `twistd` on each. Only processes that were
 started here are ever signalled, by their process id.
 
-Nodes do not outlive who started them: `stop` ends them in good order, `destroy` at once, and
+Nodes do not outlive their parent: `stop` ends them in good order, `destroy` at once, and
 leaving the interpreter calls `destroy`. On Linux the kernel also kills them when their parent is
 killed; elsewhere a parent that is killed with SIGKILL leaves them running.
 """
@@ -109,7 +109,7 @@ class NodeProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, minus the signal's number where one ended it, or None."""
+        """The exit code, minus the signal's number if one ended it, or None."""
         return None if self.process is None else self.process.poll()
 
     @property
@@ -118,7 +118,7 @@ class NodeProcess:
         return self.log_path.read_text("utf-8", "replace") if self.log_path.exists() else ""
 
     def start(self, limits: Callable[[], object] | None = None) -> None:
-        """Start its process and return at once; nothing where one runs.
+        """Start its process and return at once; nothing if one runs.
 
         `limits` runs in the new process before the node does, for a test's `setrlimit`.
         """
@@ -127,7 +127,7 @@ class NodeProcess:
             self.process = start_process(command, self.log_path, limits)
 
     def signal(self, number: int) -> None:
-        """Send a signal to its process; nothing where it has ended."""
+        """Send a signal to its process; nothing if it has ended."""
         if self.process is not None:
             # Popen knows whether the process was waited for: a reused id is never signalled.
             self.process.send_signal(number)
@@ -169,7 +169,7 @@ class ProcessCluster:
             settings: what differs from the defaults, the same on every node, by key:
                 `{"snapshot_entries": 1000, "election_timeout": 1.0}`.
             base_port: node n listens for peers on the port n above it; chosen where None.
-            reactor: the global one where it is None.
+            reactor: the global one if it is None.
             dialled: returns a place with the addresses at which a node is dialled, where these
                 are not those at which it listens.
 
@@ -254,7 +254,7 @@ class ProcessCluster:
     # -- One node ----------------------------------------------------------------------------
 
     def node(self, id: str) -> NodeProcess:
-        """Return the node `id`; raise NoSuchNode where there is none."""
+        """Return the node `id`; raise NoSuchNode if there is none."""
         try:
             return self.nodes[id]
         except KeyError:
@@ -309,7 +309,7 @@ class ProcessCluster:
         return RaftClient(self.addresses, reactor=self._reactor, **options)
 
     async def status(self, id: str, timeout_seconds: float = ASK_SECONDS) -> Status | None:
-        """Return what node `id` says of itself, or None where it does not answer in time."""
+        """Return what node `id` says of itself, or None if it does not answer in time."""
         if not self.node(id).running:
             return None
         if self._asking is None:
@@ -325,7 +325,7 @@ class ProcessCluster:
         """Return what nodes say of themselves, asked at once; of all that run by default."""
         asked = list(self.running if ids is None else ids)
         asking = [Deferred.fromCoroutine(self.status(id)) for id in asked]
-        # Who waits may be cancelled, and each of these fails then.
+        # The caller may be cancelled, and each of these fails then.
         found = await gatherResults(asking, consumeErrors=True)
         return dict(zip(asked, found, strict=True))
 
@@ -433,7 +433,7 @@ def start_process(
             stdout=log,
             stderr=subprocess.STDOUT,
             cwd=log_path.parent,
-            # A Ctrl-C in the terminal is for whoever started the processes, not for them.
+            # A Ctrl-C in the terminal is for the parent of the processes, not for them.
             start_new_session=True,
             preexec_fn=prepare,
         )

@@ -73,7 +73,7 @@ def _homes(machine: object) -> list[dict[str, Any]]:
 
 @frozen
 class Told:
-    """What was answered to a command first, and by whom."""
+    """What was answered to a command first, and by which node."""
 
     outcome: Result
     by: str

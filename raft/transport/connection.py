@@ -21,7 +21,7 @@ from zope.interface import implementer
 
 from raft.transport.boxes import BadBox, Box, BoxParser, Piece
 from raft.transport.direct import Write, direct_write
-from raft.transport.rate_limited_log import SparingLog
+from raft.transport.rate_limited_log import RateLimitedLog
 from raft.transport.wire import BadMessage
 
 _log = Logger()
@@ -56,7 +56,7 @@ class Counters:
     malformed: int = 0
     stalled: int = 0
     dropped: int = 0
-    log: SparingLog = field(factory=lambda: SparingLog(_log))
+    log: RateLimitedLog = field(factory=lambda: RateLimitedLog(_log))
 
 
 @implementer(interfaces.IPushProducer)

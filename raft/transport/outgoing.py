@@ -34,7 +34,7 @@ from raft.transport.greeting import (
     read_greeting,
     tells_outlived,
 )
-from raft.transport.rate_limited_log import SparingLog
+from raft.transport.rate_limited_log import RateLimitedLog
 
 FRAGMENT_BYTES: Final = 256 << 10
 """The size of a fragment of large records: a heartbeat may have to wait for one."""
@@ -236,7 +236,7 @@ class PeerLink:
         open_connection: Callable[[PeerLink], Outgoing],
         connect_seconds: float,
         pauses: RedialPauses,
-        log: SparingLog,
+        log: RateLimitedLog,
     ) -> None:
         """Dial nothing before `start`; `open_connection` makes the protocol of each dial."""
         self.peer = peer

@@ -33,7 +33,7 @@ class _Kind:
 
 
 @define(eq=False)
-class SparingLog:
+class RateLimitedLog:
     """Writes warnings of each kind at a bounded rate: a burst, then one now and then.
 
     A kind is a format, and the thing that it is `about` if such things must be told apart: give

@@ -10,7 +10,7 @@ import pytest
 import pytest_twisted
 
 from raft.chaos.cluster import Template
-from raft.chaos.run import Plan, Run
+from raft.chaos.run import ChaosPlan, Run
 from raft.chaos.storm import FAULTS, unavailable
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(90)]
@@ -54,7 +54,7 @@ async def all_of(names: tuple[str, ...], directory: Path) -> None:
     """Let these faults strike one after another, then judge."""
     from twisted.internet import reactor
 
-    run = Run(reactor, directory, Plan(1.0, seed=1), Template(), lambda text: None)
+    run = Run(reactor, directory, ChaosPlan(1.0, seed=1), Template(), lambda text: None)
     stage = run.stage
     try:
         await run.start()

@@ -16,19 +16,19 @@ from attrs import define
 from twisted.internet.defer import Deferred, succeed
 
 from raft.chaos import wall_clock
-from raft.chaos.clients import Notes, Worker, stale_reads
+from raft.chaos.clients import ChaosClient, Notes, stale_reads
 from raft.chaos.run import slope
 from raft.chaos.stage import Nobody, Stage
-from raft.chaos.storm import FAULTS, SWARM, Storm
+from raft.chaos.storm import FAULTS, SWARM, FaultSchedule
 from raft.chaos.verdict import Logs, idle, judged
 
 
-def storm(seed: str, *kinds: str) -> Storm:
+def storm(seed: str, *kinds: str) -> FaultSchedule:
     anything: Any = None
-    return Storm(anything, seed, kinds)
+    return FaultSchedule(anything, seed, kinds)
 
 
-def schedule(of: Storm) -> list[tuple[float, str, float]]:
+def schedule(of: FaultSchedule) -> list[tuple[float, str, float]]:
     drawn = [of.draw(number) for number in range(1, 50)]
     return [(pause, kind, chance.random()) for pause, kind, chance in drawn]
 
@@ -91,10 +91,10 @@ def test_what_is_acknowledged_is_on_the_disk_at_once(notes: Notes, tmp_path: Pat
     assert (tmp_path / "acknowledged").read_text() == '["p1/ledger/a", 1]\n'
 
 
-def done_by(name: str, notes: Notes, result: object) -> Worker:
+def done_by(name: str, notes: Notes, result: object) -> ChaosClient:
     """Return a client whose every call is answered at once."""
     anything: Any = None
-    worker = Worker(name, anything, notes, random.Random(1), stale_reads)
+    worker = ChaosClient(name, anything, notes, random.Random(1), stale_reads)
     worker.client = cast("Any", Answering(result))
     return worker
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.logger import Logger
 
-from raft.transport.rate_limited_log import BURST_LINES, MOST_KINDS, SECONDS_A_LINE, SparingLog
+from raft.transport.rate_limited_log import BURST_LINES, MOST_KINDS, SECONDS_A_LINE, RateLimitedLog
 
 
 def test_a_burst_is_logged_and_the_rest_is_counted(logged_texts: list[str]) -> None:
     """sc-O7: whatever happens thousands of times a second is a line in a while."""
     clock = Clock()
-    log = SparingLog(Logger(), clock.seconds)
+    log = RateLimitedLog(Logger(), clock.seconds)
     for number in range(5000):
         log.warn("It happened: {number}", number=number)
     assert logged_texts == [f"It happened: {number}" for number in range(BURST_LINES)]
@@ -30,7 +30,7 @@ def test_a_burst_is_logged_and_the_rest_is_counted(logged_texts: list[str]) -> N
 
 
 def test_what_one_causes_hides_nothing_of_another(logged_texts: list[str]) -> None:
-    log = SparingLog(Logger(), Clock().seconds)
+    log = RateLimitedLog(Logger(), Clock().seconds)
     for _ in range(100):
         log.warn("Closed {peer}", "a", peer="a")
         log.warn("Closed {peer}", peer="a stranger")
@@ -42,7 +42,7 @@ def test_what_one_causes_hides_nothing_of_another(logged_texts: list[str]) -> No
 
 def test_kinds_are_bounded(logged_texts: list[str]) -> None:
     """I21: ids without end cost neither memory nor lines without end."""
-    log = SparingLog(Logger(), Clock().seconds)
+    log = RateLimitedLog(Logger(), Clock().seconds)
     for number in range(5000):
         log.warn("Closed {peer}", f"id-{number}", peer=number)
     assert len(logged_texts) == MOST_KINDS + BURST_LINES
@@ -51,7 +51,7 @@ def test_kinds_are_bounded(logged_texts: list[str]) -> None:
 
 def test_a_clock_that_goes_back_gives_no_lines(logged_texts: list[str]) -> None:
     times = [100.0]
-    log = SparingLog(Logger(), lambda: times[-1])
+    log = RateLimitedLog(Logger(), lambda: times[-1])
     for seconds in range(100, 0, -1):
         times.append(float(seconds))
         log.warn("It happened")

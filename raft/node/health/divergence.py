@@ -11,7 +11,7 @@ that differs; then it says so to all, marks its directory, and stops for good, i
 takes a few round trips, half a second at most. The others name it in their logs and their status,
 and let it in no more, should it not do so by itself.
 
-If no digest has a majority (of two voters, both sides have one) nobody can tell who is right, so
+If no digest has a majority (of two voters, both sides have one) the right one is unknown, so
 nobody is judged: all say so until more voters have answered. A server that compares no digests, or
 digests of another format or origin, is left out. If digests differ, one that was given its state
 by another server's snapshot says what that one says, and is not counted beside it: until a majority

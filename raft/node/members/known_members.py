@@ -110,13 +110,13 @@ class KnownMembers:
     def is_another(self, greeting: Greeting) -> str | None:
         """Return why this is not the member of its name, if so [RULES M7].
 
-        Who does not vote has come to a part of the log, maybe, where the leader that sends it was
+        A non-voter may have come to a part of the log where the leader that sends it was
         another. It can wait: it asks nobody for a vote, and nobody's acknowledgement counts for it.
 
-        Nor is it another whom a configuration names that was committed behind the latest one that
+        Nor is it another that a configuration names that was committed behind the latest one that
         this server has, committed or not: it joined since, under that id, and may lead. Whatever
         this server's own configuration makes of its votes, it gives none to a log without that
-        entry. Who was removed, and says what it was long before, names no such entry.
+        entry. A removed server that tells of its past names no such entry.
         """
         server = self.context.server
         member = server.configuration.member(greeting.server_id)

@@ -20,7 +20,7 @@ from raft.core.server import Server
 from raft.replica import Replica
 
 NOTES = 1024
-"""So many words of a leader are kept while the machine is behind them."""
+"""The most words of a leader that are kept while the machine is behind them."""
 
 LONG_TURN_HEARTBEATS = 2
 

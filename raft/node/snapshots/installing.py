@@ -18,7 +18,7 @@ from raft.interfaces import SnapshotMeta
 from raft.replica import Replica
 
 STEPS_AT_ONCE = 4
-"""So many steps of a machine are taken in one turn at most."""
+"""The most steps of a machine in one turn."""
 
 
 @define(eq=False)

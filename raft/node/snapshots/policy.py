@@ -48,7 +48,7 @@ class SnapshotPolicy:
 
     @property
     def period_bytes(self) -> int:
-        """So many bytes of log call for a snapshot; 0 if they never do."""
+        """The bytes of log that call for a snapshot; 0 if they never do."""
         if not self.bounds.snapshot_factor:
             return 0
         scaled_bytes = int(self.bounds.snapshot_factor * self.size_bytes)
@@ -56,7 +56,7 @@ class SnapshotPolicy:
 
     @property
     def sending_bytes(self) -> int:
-        """So many bytes of log may wait for a peer that is being sent the last snapshot."""
+        """The bytes of log that may wait for a peer that is being sent the last snapshot."""
         return self.period_bytes + self.bounds.trailing_bytes
 
     def is_due(self, server: Server, last_applied: int, sending: bool) -> bool:

@@ -8,7 +8,7 @@ With unknown dequeues a contradiction among the others is still one; and if ther
 of them have taken what stood in the way, that is an order.
 
 A list that is only appended to and read has contradictions of the same kind. That there are none
-does not make it linearizable; but where there is one, it shows better than any search what
+does not make it linearizable; but if there is one, it shows better than any search what
 is wrong.
 """
 
@@ -98,7 +98,7 @@ def _length(operation: Operation) -> int:
 
 @frozen
 class _Passage:
-    """A value's way through the queue; `_NEVER` where it did not leave."""
+    """A value's way through the queue; `_NEVER` if it did not leave."""
 
     enqueue: Operation
     entered_ns: int
@@ -119,9 +119,9 @@ class _Passage:
 
 
 def queue_conflict(operations: Sequence[Operation]) -> Conflict | None:
-    """Return a contradiction in a queue, () where it is linearizable, None where a search must say.
+    """Return a contradiction in a queue, () if it is linearizable, None if a search must say.
 
-    That is where values are not unique, or where it is not seen at once what was taken by the
+    That is if values are not unique, or if it is not seen at once what was taken by the
     dequeues whose outcome is unknown.
     """
     dequeues: dict[Hashable, Operation] = {}
@@ -217,7 +217,7 @@ def _not_empty(passages: Sequence[_Passage], empties: Sequence[Operation]) -> Co
     for empty in empties:
         chain: list[_Passage] = []
         reached = empty.call_ns
-        # Who was in by then, and stays longest? And who was in before that one could leave?
+        # Which value was in by then, and stays longest? Which was in before it could leave?
         while place := bisect_left(moments, reached):
             if stays[place - 1].leaves_after_ns <= reached:
                 break

@@ -86,7 +86,7 @@ def _idle(piece: Sequence[Operation], model: Model) -> list[Group]:
 def _unread(piece: Sequence[Operation], model: Model) -> list[Group]:
     """Return the writes of values that nothing here looks for.
 
-    Where nothing needs the state to be *other* than some value, what came before such a write
+    If nothing needs the state to be *other* than some value, what came before such a write
     can stay until the next one.
     """
     ops = model.steps.keys()

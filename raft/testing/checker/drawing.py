@@ -95,7 +95,7 @@ def _end_of(bar: _Bar) -> int:
 
 
 def _bars(shown: Sequence[Operation], times: list[int], rows: list[str]) -> list[_Bar]:
-    """Give each operation a row of its client's; where it has gone on from an unknown, a new one.
+    """Give each operation a row of its client's; if it has gone on from an unknown, a new one.
 
     Fills `rows` with what stands at the left of each.
     """
@@ -159,6 +159,6 @@ def _drawn(bar: _Bar, is_last: bool, margin: float) -> list[str]:
 
 
 def _fitting(text: str, letters: int) -> str:
-    """Return a text that may stand in XML, cut off where it is too long."""
+    """Return a text that may stand in XML, cut off if it is too long."""
     clean = "".join(each if each.isprintable() else "\N{REPLACEMENT CHARACTER}" for each in text)
     return escape(clean if len(clean) <= letters else clean[: max(letters - 1, 0)] + "…")

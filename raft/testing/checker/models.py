@@ -55,7 +55,7 @@ class Model:
         reads: the operations that never change anything.
         conflict: a contradiction among one key's operations that needs no search: (): they are
             linearizable; None: only a search can say.
-        plan: the same for one key's operations, made faster to search; None where it cannot.
+        plan: the same for one key's operations, made faster to search; None if it cannot.
     """
 
     name: str
@@ -120,7 +120,7 @@ def move_of(
     equals: Hashable = None,
     rank: float = 0.0,
 ) -> Move:
-    """Return a move with the times of an operation; without an end where it is unknown."""
+    """Return a move with the times of an operation; without an end if it is unknown."""
     end = operation.return_ns if operation.ok else None
     return Move(kind, operation.call_ns, end, number, need, to, step, equals, rank)
 

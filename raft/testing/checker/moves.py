@@ -48,11 +48,11 @@ class Move(NamedTuple):
     Attributes:
         kind: which of the fields below count.
         call_ns: when it began.
-        return_ns: when it ended; None where it never did, and need not have taken effect.
+        return_ns: when it ended; None if it never did, and need not have taken effect.
         number: which operation it is, for its owner.
         need: the state it requires, or the one it excludes.
         to: the state it leaves.
-        step: the state -> the state after, or None where it is impossible.
+        step: the state -> the state after, or None if it is impossible.
         equals: moves of kind GENERAL with equal values are interchangeable; None for no other.
         rank: what has a lower one is tried first; it changes no verdict.
     """

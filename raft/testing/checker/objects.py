@@ -140,7 +140,7 @@ def _plan_of_list(operations: Sequence[Operation]) -> Plan:
             need = length - 1 if fits else UNREACHABLE
             moves.append(move_of(each, Kind.SWAP, number, need, length))
         elif not each.ok and is_all_read and len(found) <= 1:
-            # Where it is not in the list, it may as well never have happened.
+            # If it is not in the list, it may as well never have happened.
             moves += [move_of(each, Kind.SWAP, number, place, place + 1) for place in found]
         else:
             step = partial(_lengthened, frozenset(found), len(longest))
@@ -273,9 +273,9 @@ def _plan_of_lock(operations: Sequence[Operation]) -> Plan:
 LOCK: Final = Model(
     "lock", {"acquire": _acquire, "release": _release}, reads=frozenset(), plan=_plan_of_lock
 )
-"""A lock that one owner holds: its `value`, or the client where that is None.
+"""A lock that one owner holds: its `value`, or the client if that is None.
 
-Both operations return True where they did it (also where no output is given), or False:
+Both operations return True if they did it (also if no output is given), or False:
 `acquire` while anyone holds the lock, `release` while the owner does not.
 """
 
@@ -298,7 +298,7 @@ def _dequeue(state: State, operation: Judged) -> tuple[bool, State]:
 class _Line:
     """When each value leaves the queue, as far as its known dequeues tell.
 
-    Only where values are unique: then what is enqueued first is also dequeued first, and an
+    Only if values are unique: then what is enqueued first is also dequeued first, and an
     order that contradicts the dequeues is given up at once.
     """
 

@@ -97,7 +97,7 @@ class Search:
         self._is_found = not self._returns
 
     def _look_ahead(self) -> None:
-        """Note of each state how long it is looked for, and who is still to need or write it."""
+        """Note of each state how long it is looked for, and which moves still need or write it."""
         ends = {number: index for index, number in enumerate(self._returns)}
         looked_for, needed, written = self._looked_for, self._needed_until, self._written_until
         for index, opened in enumerate(self._opened):
@@ -200,7 +200,7 @@ class Search:
     # -- The search ------------------------------------------------------------------------
 
     def run(self, steps: int) -> Outcome:
-        """Search on for at most so many steps; OPEN if that was not enough."""
+        """Search on for a limited number of steps; OPEN if that was not enough."""
         stack, last = self._stack, len(self._returns)
         # A general move may look for any state (fact 6 says nothing then).
         always = math.inf if self._has_general else -1
@@ -219,7 +219,7 @@ class Search:
                 state = UNREAD
             number = self._returns[index]
             if available == self._bits[number] == owed:
-                # Alone, as most are where there are many keys: there is nothing to choose, and
+                # Alone, as most are if there are many keys: there is nothing to choose, and
                 # the tables may stay behind.
                 after = result_of(self._moves[number], state)
                 if after is not None:
@@ -364,7 +364,7 @@ class Search:
         found: list[int] = []
         writes = of_kind[Kind.WRITE] & others
         if writes:
-            # To write what is there already is of use only where it hides another write.
+            # To write what is there already is of use only if it hides another write.
             skipped = () if writes & owed else (state,)
             if any_other:
                 found += self._first_of_each(writes, skipped, owed)

@@ -31,10 +31,10 @@ from raft.testing.machine_fault import (
 from raft.testing.watched import Ledger, States, Told, Watched
 
 ALWAYS_LOOKED_AT: Final = 300
-"""So many failed commands are looked at; of those that follow, one in ten."""
+"""The number of failed commands that are looked at; of those that follow, one in ten."""
 
 RESTORED_EVERY: Final = 6
-"""One entry in so many has a snapshot taken behind it."""
+"""The number of entries for each snapshot."""
 
 READ_BYTES: Final = 256 * 1024
 
@@ -73,7 +73,7 @@ class Auditor:
         return self.replica.machine.machine  # type: ignore[attr-defined]
 
     def follow(self, applied: int, read: Callable[[int, int, int], tuple[int, bytes]]) -> None:
-        """Apply up to `applied` what `read` gives of the log, where it is there still."""
+        """Apply up to `applied` what `read` gives of the log, if it is there still."""
         while not self._is_over and self.replica.last_applied < applied:
             try:
                 _, records = read(self.replica.last_applied + 1, applied + 1, READ_BYTES)

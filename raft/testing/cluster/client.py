@@ -111,7 +111,7 @@ class SimClient:
             if not isinstance(value, NotApplied | OutcomeUnknown | Timeout | NodeFailed):
                 raise value
             tries.append(value)
-            # Otherwise who refuses at once would be asked forever at one moment.
+            # Otherwise a node that refuses at once would be asked forever at one moment.
             world.run(0.01)
         unsure = any(not isinstance(each, NotApplied) for each in tries)
         raise Timeout(unsure, f"{tries[-1] if tries else 'no leader'}; is a majority connected?")
@@ -120,7 +120,7 @@ class SimClient:
         try:
             self.wire.world.run(seconds, until)
         except NeverHappened:
-            # Who waits looks for itself.
+            # A waiting caller looks for itself.
             pass
 
     def _now(self) -> float:

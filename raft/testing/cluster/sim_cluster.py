@@ -73,7 +73,7 @@ class SimCluster(Generic[M]):
             codec: of the machine's commands and results.
             state: returns what machines are compared by: the bytes of `snapshot()` by default,
                 in whatever order they come.
-            snapshot_entries: a node takes a snapshot after so many entries; 0 for never.
+            snapshot_entries: the number of entries between two snapshots; 0 for never.
 
         Raises:
             BadConfiguration: what the factory makes is no machine that can be simulated.
@@ -213,7 +213,7 @@ class SimCluster(Generic[M]):
             self._raise()
 
     def partition(self, *groups: str | Iterable[str]) -> None:
-        """Cut the links between groups of nodes; who is in none forms one more.
+        """Cut the links between groups of nodes; the other nodes form one more.
 
         `partition("n1")` cuts n1 off; `partition(["n1", "n2"], ["n3", "n4"])` makes two sides of
         four nodes. Links that are cut already stay so until `heal`.

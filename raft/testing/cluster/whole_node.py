@@ -65,7 +65,7 @@ class WholeNode:
         bounds: Bounds = NO_SNAPSHOTS,
         guarded: bool = False,
     ) -> None:
-        """Recover what `storage` holds and start; `founders` found a cluster where it is empty.
+        """Recover what `storage` holds and start; `founders` found a cluster if it is empty.
 
         With `chance`, all that the node draws comes from there. `guarded` ones compare their
         digests, and stop where theirs is wrong.
