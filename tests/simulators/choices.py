@@ -86,20 +86,12 @@ class Choices:
 
     def save(self, path: Path, about: dict[str, Json]) -> None:
         """Write the decisions to a file, behind a line that says what world they are of."""
-        rows: list[Json] = [[each.stream, each.number, each.value] for each in self._made]
-        write_lines(path, "choices", about, rows)
+        save_choices(path, about, self._made)
 
     @classmethod
     def load(cls, path: Path) -> tuple[Choices, dict[str, Json]]:
         """Read what `save` wrote; raise `BadChoices` where that is not what the file holds."""
-        about, rows = read_lines(path, "choices")
-        choices = []
-        for line, row in enumerate(rows, 2):
-            match row:
-                case [str(stream), int(number), value]:
-                    choices.append(Choice(stream, number, value))
-                case _:
-                    raise BadChoices(f"{path}, line {line}: not [stream, number, value]: {row!r}")
+        about, choices = load_choices(path)
         return cls.replaying(choices), about
 
 
@@ -130,6 +122,25 @@ class Stream:
         if value != calm:
             self._made.append(Choice(self.name, number, value))
         return value  # type: ignore[return-value]
+
+
+def save_choices(path: Path, about: dict[str, Json], choices: Iterable[Choice]) -> None:
+    """Write a run of any simulator, behind a line that describes its world."""
+    rows: list[Json] = [[each.stream, each.number, each.value] for each in choices]
+    write_lines(path, "choices", about, rows)
+
+
+def load_choices(path: Path) -> tuple[dict[str, Json], list[Choice]]:
+    """Return what `save_choices` wrote; raise `BadChoices` if the file holds something else."""
+    about, rows = read_lines(path, "choices")
+    choices = []
+    for line, row in enumerate(rows, 2):
+        match row:
+            case [str(stream), int(number), value]:
+                choices.append(Choice(stream, number, value))
+            case _:
+                raise BadChoices(f"{path}, line {line}: not [stream, number, value]: {row!r}")
+    return about, choices
 
 
 def write_lines(path: Path, kind: str, about: dict[str, Json], rows: Iterable[Json]) -> None:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import json
 import re
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -28,7 +29,7 @@ from attrs import Factory, evolve, fields, frozen
 
 from raft.core.server import Options
 from raft.formats.records import SessionLimits
-from tests.simulators.choices import BadChoices, Json
+from tests.simulators.choices import BadChoices, Choice, Json, load_choices, save_choices
 from tests.simulators.cores.swarm import Swarm
 
 HEADER = "raft scenario 1"
@@ -121,8 +122,12 @@ class Scenario:
         ]
         if not numbered or numbered[0][1] != HEADER:
             raise BadChoices(f"{name}: the first line is not {HEADER!r}; write one with --save")
+        return cls._of_lines(numbered[1:], name)
+
+    @classmethod
+    def _of_lines(cls, numbered: list[tuple[int, str]], name: str) -> Scenario:
         world, acts = Swarm(seed=0), []
-        for number, line in numbered[1:]:
+        for number, line in numbered:
             try:
                 if line.startswith("world "):
                     world = world_from_json(json.loads(line.removeprefix("world ")))
@@ -131,6 +136,20 @@ class Scenario:
             except (ValueError, TypeError, RecursionError, msgspec.MsgspecError) as error:
                 raise BadChoices(f"{name}, line {number}: {line!r} says nothing: {error}") from None
         return cls(world, tuple(acts))
+
+    def save(self, path: Path) -> None:
+        """Write a file of choices: each act is a choice in the stream of its actor."""
+        choices = [Choice(act.actor, act.number, str(act)) for act in self.acts]
+        save_choices(path, {"world": world_as_json(self.world)}, choices)
+
+    @classmethod
+    def load(cls, path: Path) -> Scenario:
+        """Read what `save` wrote; raise `BadChoices` if the file holds something else."""
+        about, choices = load_choices(path)
+        if not isinstance(about.get("world"), dict):
+            raise BadChoices(f"{path}, line 1: no world of cores; write one with --save")
+        lines = [f"world {_json(about['world'])}", *(str(each.value) for each in choices)]
+        return cls._of_lines(list(enumerate(lines, 1)), str(path))
 
     def renumbered(self) -> Scenario:
         """Number the acts from 1 on, and name the messages after that."""

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import click
 
-from tests.simulators.choices import LONGEST_FILE_BYTES, BadChoices
+from tests.simulators.choices import BadChoices
 from tests.simulators.cores.acts import Scenario
 from tests.simulators.cores.playing import failure_of
 from tests.simulators.cores.recording import record
@@ -112,18 +112,13 @@ def main(
 
 def _save(seed: int, path: Path) -> None:
     scenario, _ = record(seed)
-    path.write_text(str(scenario), encoding="utf-8")
+    scenario.save(path)
     click.echo(f"{len(scenario.acts)} acts of seed {seed} are in {path}")
 
 
 def _play(path: Path, transcript: int, is_shrunk: bool, seconds: float) -> int:
     """Play a file of acts; return the exit code."""
-    try:
-        if path.stat().st_size > LONGEST_FILE_BYTES:
-            raise BadChoices(f"{path} is longer than {LONGEST_FILE_BYTES} bytes")
-        scenario = Scenario.parse(path.read_text(encoding="utf-8"), str(path))
-    except UnicodeDecodeError as error:
-        raise BadChoices(f"{path} is not text: {error}") from None
+    scenario = Scenario.load(path)
     failure, performed = failure_of(scenario)
     click.echo(f"{len(performed)} of {len(scenario.acts)} acts were played")
     if failure is None:
