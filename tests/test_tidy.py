@@ -36,6 +36,7 @@ clock
 canonical
 core                errors
 numbering           errors
+security            errors
 interfaces          core errors numbering
 codec               canonical errors interfaces
 formats             codec core errors

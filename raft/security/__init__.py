@@ -1,0 +1,1 @@
+"""Names, certificates and keys: values and files, without sockets and without Twisted."""
