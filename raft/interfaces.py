@@ -9,17 +9,20 @@ import math
 import random
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from attrs import field, frozen
-from twisted.internet.defer import Deferred
 from zope.interface import Attribute, Interface
 
 from raft.core.configuration import Configuration, Member
-from raft.core.messages import Run
 from raft.core.outputs import HardState
 from raft.errors import BadCommand, RaftError
 from raft.numbering import SessionCall
+
+if TYPE_CHECKING:
+    from twisted.internet.defer import Deferred
+
+    from raft.core.messages import Run
 
 Value = None | bool | int | float | str | bytes | list["Value"] | dict["Value", "Value"]
 """A plain value, as MessagePack carries it. Tuples are accepted and arrive as lists."""

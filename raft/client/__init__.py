@@ -10,7 +10,20 @@ public API.
 
 from __future__ import annotations
 
-from raft.client.client import RaftClient
-from raft.client.session import SavedSession
+from typing import TYPE_CHECKING
+
+from raft.numbering import SavedSession
+
+if TYPE_CHECKING:
+    from raft.client.client import RaftClient
 
 __all__ = ["RaftClient", "SavedSession"]
+
+
+def __getattr__(name: str) -> object:
+    # `raft.blocking` shares `checks` and `route`, and must not import Twisted with them.
+    if name != "RaftClient":
+        raise AttributeError(f"module 'raft.client' has no attribute {name!r}")
+    from raft.client.client import RaftClient
+
+    return RaftClient

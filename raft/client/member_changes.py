@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from itertools import product
 from typing import Any, Final
 
+import attrs
 from twisted.internet.defer import Deferred, fail
 
-from raft.client.checks import MEMBER_KEYS, MemberLike, checked_timeout, packed_members
+from raft.client.checks import checked_timeout
 from raft.core import member_edits as edits
-from raft.errors import ConfigurationInProgress, NotApplied, RaftError
-from raft.transport.arguments import unpack_members
+from raft.errors import BadConfiguration, ConfigurationInProgress, NotApplied, RaftError
+from raft.transport.arguments import BadValue, pack_members, pack_plain, unpack_members
+from raft.transport.endpoints import tidied
+
+MemberLike = Mapping[str, object] | attrs.AttrsInstance
+"""A `raft.core.configuration.Member`, or a mapping of its fields of which only `id` is required."""
+
+MEMBER_KEYS: Final = frozenset({"id", "incarnation", "peer_address", "client_address", "voter"})
 
 CHANGE_SECONDS: Final = 60.0
 """The timeout of a change, if the caller gives none."""
@@ -129,3 +137,26 @@ def members_of(status: dict[str, object]) -> edits.Members:
     rows: Any = status.get("members") or ()
     kept = [{name: row[name] for name in MEMBER_KEYS if name in row} for row in rows]
     return unpack_members(packed_members(kept))
+
+
+def packed_members(members: Iterable[MemberLike]) -> bytes:
+    """Return members as the wire has them.
+
+    Raises:
+        BadConfiguration: one of them is no member; the text names the key.
+    """
+    maps = [dict(each) if isinstance(each, Mapping) else attrs.asdict(each) for each in members]
+    for fields in maps:
+        unknown = sorted(set(fields) - MEMBER_KEYS, key=str)
+        if unknown:
+            raise BadConfiguration(
+                f"a member has the unknown key {unknown[0]!r}; known are {sorted(MEMBER_KEYS)}"
+            )
+    for fields, key in product(maps, ("peer_address", "client_address")):
+        if isinstance(fields.get(key), str):
+            # Nodes of older releases read it too.
+            fields[key] = tidied(fields[key])
+    try:
+        return pack_members(unpack_members(pack_plain(maps)))
+    except (BadValue, TypeError) as error:
+        raise BadConfiguration(f"members: {error}; give each at least an id") from error

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from attrs import define
+from attrs import Factory, define
 from twisted.internet.defer import Deferred
 
+from raft.client.route import FoundCluster
 from raft.errors import PeerRefused
 from raft.transport.calls import ClientConnection
 from raft.transport.dialling import dial
@@ -34,9 +35,7 @@ class OneCluster:
     reactor: Any
     cluster_id: str = ""
     moved: Callable[[str], object] = _nothing
-    _found: str = ""
-    _life: tuple[bool, int] = (False, 0)
-    """Whether the cluster was recovered, and when, if it says so."""
+    _found: FoundCluster = Factory(FoundCluster)
 
     def __call__(self, address: str, timeout_seconds: float) -> Deferred[ClientConnection]:
         """Connect to the node at `address`, as `raft.transport.dialling.dial` does."""
@@ -45,31 +44,12 @@ class OneCluster:
 
     def _checked(self, connection: ClientConnection) -> ClientConnection:
         greeting = connection.greeting
-        theirs = greeting.cluster_id if greeting is not None else ""
-        # A node that belongs to no cluster yet has no id.
-        if greeting is None or not theirs or theirs == self._found:
-            return connection
-        life = "+" in theirs, greeting.recovered_at
-        reason = self._objection(theirs, life)
-        if reason:
+        try:
+            if greeting is not None and self._found.meet(
+                greeting.cluster_id, greeting.recovered_at
+            ):
+                self.moved(greeting.cluster_id)
+        except PeerRefused:
             connection.close()
-            raise PeerRefused(reason)
-        before, self._found, self._life = self._found, theirs, life
-        if before:
-            self.moved(theirs)
+            raise
         return connection
-
-    def _objection(self, theirs: str, life: tuple[bool, int]) -> str:
-        found = self._found
-        if not found:
-            return ""
-        if theirs.partition("+")[0] != found.partition("+")[0]:
-            return (
-                f"the node belongs to cluster {theirs}, and this client found {found} before; make "
-                "a new client for another cluster"
-            )
-        if life < self._life:
-            return (
-                f"the node was left behind in {theirs}, when the cluster was recovered as {found}"
-            )
-        return ""

@@ -8,9 +8,9 @@ from typing import Any, TypeVar
 from twisted.internet.defer import CancelledError, Deferred, fail
 from twisted.python.failure import Failure
 
-from raft.client.checks import MemberLike, checked_timeout, packed_members
+from raft.client.checks import checked_timeout
 from raft.client.connections import NodeLink, NodeLinks
-from raft.client.member_changes import CHANGE_SECONDS, MemberChanges
+from raft.client.member_changes import CHANGE_SECONDS, MemberChanges, MemberLike, packed_members
 from raft.client.search import NodeSearch, as_mapping
 from raft.errors import (
     BadCommand,

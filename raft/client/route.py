@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, PeerRefused
 
 HOPS: Final = 8
 """The most hints that are followed in one round; then the next endpoint is asked."""
@@ -99,3 +99,43 @@ class Route:
             return False
         self._visited.add(key)
         return True
+
+
+class FoundCluster:
+    """The cluster that a client found first, and stays with."""
+
+    def __init__(self) -> None:
+        """Know none yet."""
+        self._found = ""
+        # Whether the cluster was recovered, and when, if it says so.
+        self._life = False, 0
+
+    def meet(self, theirs: str, recovered_at: int) -> bool:
+        """Take a node's cluster id; return whether the client moves on to a recovered cluster.
+
+        Raises:
+            PeerRefused: the node belongs to another cluster, or was left behind.
+        """
+        # A node that belongs to no cluster yet has no id.
+        if not theirs or theirs == self._found:
+            return False
+        life = "+" in theirs, recovered_at
+        if reason := self._objection(theirs, life):
+            raise PeerRefused(reason)
+        before, self._found, self._life = self._found, theirs, life
+        return bool(before)
+
+    def _objection(self, theirs: str, life: tuple[bool, int]) -> str:
+        found = self._found
+        if not found:
+            return ""
+        if theirs.partition("+")[0] != found.partition("+")[0]:
+            return (
+                f"the node belongs to cluster {theirs}, and this client found {found} before; make "
+                "a new client for another cluster"
+            )
+        if life < self._life:
+            return (
+                f"the node was left behind in {theirs}, when the cluster was recovered as {found}"
+            )
+        return ""

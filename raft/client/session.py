@@ -6,7 +6,6 @@ import secrets
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from attrs import frozen
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
@@ -15,8 +14,9 @@ from raft.client.connections import NodeLink
 from raft.client.request_queues import Hooks
 from raft.client.search import NodeSearch
 from raft.client.session_writes import Account, SessionWriteQueue
-from raft.errors import BadConfiguration, Overloaded, RaftError, Timeout
-from raft.numbering import FIRST_SEQUENCE, SESSION_BYTES, Numbering, OpenedSession
+from raft.errors import Overloaded, RaftError, Timeout
+from raft.numbering import Numbering, OpenedSession
+from raft.numbering import SavedSession as SavedSession
 from raft.transport import commands
 from raft.transport.arguments import pack_sessions, unpack_present
 from raft.transport.retry_rules import Meaning, meaning
@@ -31,47 +31,6 @@ KEEP_SECONDS: Final = 10.0
 
 CLOSE_SECONDS: Final = 1.0
 """The longest time that closing waits for the cluster to end the session."""
-
-
-@frozen
-class SavedSession:
-    """What an application saves to go on with a session after its own restart.
-
-    Save it before a write, and after the restart repeat all commands since then, in their order,
-    before anything else is written. Once all are answered, further commands count as new ones.
-
-    The numbers fit only if each write got one. If a write was not applied, or was cancelled before
-    it was sent, wait until the others have ended, and save again. A repeated command keeps its
-    number even if its call times out or is cancelled; written once more with the same client, it
-    is a new command. To repeat it again, make a new client with the saved session.
-
-    `close(keep_session=True)` leaves the session for a program that stops before it is done.
-
-    Attributes:
-        id: 16 bytes.
-        next_sequence: the number that the next command will have.
-        results: the number of results that the cluster keeps for the session.
-        timeout_seconds: the lifetime of the session without a command.
-
-    Raises:
-        BadConfiguration: one of them has a wrong type or value.
-    """
-
-    id: bytes
-    next_sequence: int
-    results: int = 1000
-    timeout_seconds: float = 3600.0
-
-    def __attrs_post_init__(self) -> None:
-        """Refuse values that no client saved."""
-        if not isinstance(self.id, bytes) or len(self.id) != SESSION_BYTES:
-            raise BadConfiguration(f"session: id is {self.id!r}; give the {SESSION_BYTES} bytes")
-        for name, least in (("next_sequence", FIRST_SEQUENCE), ("results", 1)):
-            number = getattr(self, name)
-            if type(number) is not int or number < least:
-                raise BadConfiguration(f"session: {name} is {number!r}; give {least} or more")
-        if not self.timeout_seconds > 0:
-            raise BadConfiguration(f"session: timeout_seconds is {self.timeout_seconds!r}")
 
 
 class SessionLife:

@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import re
 
-from twisted.internet.endpoints import quoteStringArgument, serverFromString
-
 from raft.errors import BadConfiguration
-from raft.transport.endpoints import Address, parse_dial, parse_listen
+from raft.transport.endpoints import Address, parse_dial, parse_listen, quoted
 
 EVERYWHERE = ("0.0.0.0", "::")  # noqa: S104
+_USUAL = re.compile(r"tcp:[0-9]+(:interface=[0-9.]+)?")
 _HOST = re.compile(r"[A-Za-z0-9.:%_-]+")
 
 
@@ -63,6 +62,11 @@ def listening(text: str) -> str:
         raise ValueError(str(error.args[0])) from error
     if address.kind == "unix":
         _unix(address.path)
+    if _USUAL.fullmatch(address.text):
+        return address.text
+    # Importing it takes longer than all else that a command such as `raft status` does.
+    from twisted.internet.endpoints import serverFromString
+
     try:
         # Only `listen` would touch a reactor: making the endpoint just keeps it.
         serverFromString(object(), address.text)
@@ -94,10 +98,10 @@ def _tcp(host: str, port: int) -> str:
         raise ValueError(f"{host!r} is not a host name or an IP address")
     if port == 0:
         raise ValueError("the port must be a number from 1 to 65535, not 0")
-    return f"tcp:{quoteStringArgument(host.lower())}:{port}"
+    return f"tcp:{quoted(host.lower())}:{port}"
 
 
 def _unix(path: str) -> str:
     if not path.startswith("/"):
         raise ValueError(f"{path!r} is relative; write unix:/path")
-    return f"unix:{quoteStringArgument(path)}"
+    return f"unix:{quoted(path)}"

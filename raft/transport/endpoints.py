@@ -5,6 +5,8 @@ that Twisted's plug-ins know; `host:port` and `[v6]:port` are short for `tcp:`. 
 may be a name: it is resolved at each dial. Twisted wants the colons of an IPv6 address
 written `\:` inside an endpoint string; people write them plainly, or in brackets, and that is
 understood too (`tidied`).
+
+Only the functions that make endpoints import Twisted: `raft.blocking` reads addresses too.
 """
 
 from __future__ import annotations
@@ -13,15 +15,14 @@ import ipaddress
 import re
 import unicodedata
 from functools import lru_cache
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
-from twisted.internet import endpoints
-from twisted.internet.abstract import isIPAddress, isIPv6Address
-from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
 
 from raft.errors import BadConfiguration
-from raft.transport.unix_sockets import CleanedSocket
+
+if TYPE_CHECKING:
+    from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
 
 ATTEMPT_DELAY_SECONDS: Final = 0.05
 """The pause before the next address of a name is tried."""
@@ -72,6 +73,18 @@ def _is_loopback(host: str) -> bool:
         return False
 
 
+def _is_ip(host: str, version: int) -> bool:
+    try:
+        return ipaddress.ip_address(host).version == version
+    except ValueError:
+        return False
+
+
+def quoted(word: str) -> str:
+    """Return `word` as it must stand in an endpoint string."""
+    return re.sub(r"([\\:=])", r"\\\1", word)
+
+
 def tidied(address: str) -> str:
     """Return `address` in the form that every release reads.
 
@@ -87,9 +100,9 @@ def tidied(address: str) -> str:
         # The last colon is the port's: the greedy host has taken it.
         host, _, port = host.rpartition(":")
         after = f":{port}"
-    if not isIPv6Address(host.partition("%")[0]):
+    if not _is_ip(host, 6):
         return address
-    return f"{before}{endpoints.quoteStringArgument(host)}{after}"
+    return f"{before}{quoted(host)}{after}"
 
 
 def readable(address: str) -> str:
@@ -112,9 +125,9 @@ def parse_dial(address: str) -> Address:
     short = _short(address)
     if short:
         host = short["v6"] or short["host"]
-        text = f"tcp:host={endpoints.quoteStringArgument(host)}:port={short['port']}"
+        text = f"tcp:host={quoted(host)}:port={short['port']}"
         return Address("tcp", host, _port(address, short["port"]), "", text)
-    words, named = _split(address)
+    words, named = words_of(address)
     kind = words[0].lower()
     if kind == "unix":
         return _unix(address, words, named)
@@ -123,7 +136,7 @@ def parse_dial(address: str) -> Address:
         port = named.get("port") or (words[2] if len(words) > 2 else "")
         if not host or len(words) > 3:
             raise _bad(address, "a host and a port are needed")
-        text = f"tcp:host={endpoints.quoteStringArgument(host)}:port={port}"
+        text = f"tcp:host={quoted(host)}:port={port}"
         return Address(kind, host, _port(address, port), "", text)
     return Address(kind, text=address)
 
@@ -143,9 +156,9 @@ def parse_listen(address: str) -> Address:
         if host == "localhost":
             host = "127.0.0.1"
         kind = "tcp6" if ":" in host else "tcp"
-        text = f"{kind}:{short['port']}:interface={endpoints.quoteStringArgument(host)}"
+        text = f"{kind}:{short['port']}:interface={quoted(host)}"
         return Address(kind, host, _port(address, short["port"]), "", text)
-    words, named = _split(address)
+    words, named = words_of(address)
     kind = words[0].lower()
     if kind == "unix":
         return _unix(address, words, named)
@@ -182,6 +195,8 @@ def client_endpoint(
     Raises:
         BadConfiguration: `address` is none, or no plug-in knows it.
     """
+    from twisted.internet import endpoints
+
     parsed = parse_dial(address)
     if parsed.kind in {"tcp", "tcp6"}:
         return _tcp_endpoint(reactor, parsed.host, parsed.port, timeout_seconds)
@@ -197,11 +212,13 @@ def client_endpoint(
 def _tcp_endpoint(
     reactor: Any, host: str, port: int, timeout_seconds: float
 ) -> IStreamClientEndpoint:
+    from twisted.internet import endpoints
+
     # HostnameEndpoint reports a refused connection only at the time of its next attempt. For an
     # address there is no other attempt, and after a crash it would cost writes 0.3 s.
-    if isIPAddress(host):
+    if _is_ip(host, 4):
         return endpoints.TCP4ClientEndpoint(reactor, host, port, timeout_seconds)
-    if isIPv6Address(host):
+    if _is_ip(host, 6):
         return endpoints.TCP6ClientEndpoint(reactor, host, port, timeout_seconds)
     named: IStreamClientEndpoint = endpoints.HostnameEndpoint(
         reactor, host, port, timeout=timeout_seconds, attemptDelay=ATTEMPT_DELAY_SECONDS
@@ -215,6 +232,10 @@ def server_endpoint(reactor: Any, address: str) -> IStreamServerEndpoint:
     Raises:
         BadConfiguration: `address` is none, or no plug-in knows it.
     """
+    from twisted.internet import endpoints
+
+    from raft.transport.unix_sockets import CleanedSocket
+
     parsed = parse_listen(address)
     try:
         found: IStreamServerEndpoint = endpoints.serverFromString(reactor, parsed.text)
@@ -243,7 +264,7 @@ def _unix(address: str, words: list[str], named: dict[str, str]) -> Address:
     return Address("unix", path=path, text=address)
 
 
-def _split(address: str) -> tuple[list[str], dict[str, str]]:
+def words_of(address: str) -> tuple[list[str], dict[str, str]]:
     """Cut an endpoint string at its unescaped colons into words and named words."""
     words: list[str] = []
     named: dict[str, str] = {}
@@ -259,9 +280,9 @@ def _split(address: str) -> tuple[list[str], dict[str, str]]:
 def _refuse_misspelt(address: str) -> None:
     """Name the error in an address that is nearly one."""
     host, _, port = address.rpartition(":")
-    if isIPv6Address(host) and port.isdigit():
+    if _is_ip(host, 6) and port.isdigit():
         raise _bad(address, f"an IPv6 address needs brackets before its port: [{host}]:{port}")
-    if isIPv6Address(address.strip("[]")):
+    if _is_ip(address.strip("[]"), 6):
         raise _bad(address, f"a port is missing: [{address.strip('[]')}]:7001")
     if re.match(r"\w+://", address):
         raise _bad(address, f"leave out {address.partition('://')[0]}://")

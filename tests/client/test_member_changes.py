@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
-from raft.client.checks import MemberLike
-from raft.client.member_changes import MemberChanges
+from raft.client.member_changes import MemberChanges, MemberLike
 from raft.core.configuration import Member
 from raft.errors import ConfigurationInProgress, NotApplied, NotFound, RaftError
 
