@@ -87,7 +87,8 @@ async def roll(stage: Stage, _chance: random.Random) -> None:
 async def disk_error(stage: Stage, chance: random.Random) -> None:
     """Let a sync fail: the node must end, and promise nothing."""
     with stage.taken(chance) as id:
-        await _injected(stage, id, "fdatasync:error=EIO:when=1", "EIO", chance.uniform(5, 10))
+        injection = "fdatasync,pwritev2:error=EIO:when=1"
+        await _injected(stage, id, injection, "EIO", chance.uniform(5, 10))
 
 
 async def disk_full_call(stage: Stage, chance: random.Random) -> None:

@@ -22,9 +22,9 @@ from attrs import define, field
 
 MOST_SECONDS: Final = 0.002
 """The longest wait for a save: an election timeout is a hundred times as long."""
-QUICK_SECONDS: Final = 0.001
+QUICK_SECONDS: Final = 0.0015
 """The longest save that counts as quick."""
-QUICK_SAVES: Final = 50
+QUICK_SAVES: Final = 8
 """The number of quick saves in a row after which the next wait is allowed."""
 
 

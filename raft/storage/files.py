@@ -25,6 +25,8 @@ FILE_MODE = 0o600
 MOST_BUFFERS = 512
 """Stays below the smallest limit on buffers in one call (IOV_MAX is 1024 on Linux)."""
 
+_DSYNC: int = getattr(os, "RWF_DSYNC", 0)
+
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 FULL = (*NO_ROOM, *NO_DESCRIPTOR)
@@ -58,6 +60,9 @@ class Files(Protocol):
 
     def fdatasync(self, fd: int) -> None:
         """Bring the file's bytes, and its size if it grew, to stable storage."""
+
+    def pwrite_synced(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
+        """Write and sync in one call; return how many bytes are durable, 0 without such a call."""
 
     def rename(self, old: str, new: str) -> None:
         """Give `old` the name `new`, atomically; a file that had the name is gone."""
@@ -119,6 +124,17 @@ class RealFiles:
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
         else:
             os.fdatasync(fd)
+
+    def pwrite_synced(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
+        """Write once with RWF_DSYNC, which acts as O_DSYNC does: see pwritev2(2) and open(2)."""
+        try:
+            return os.pwritev(fd, buffers, offset, _DSYNC) if _DSYNC else 0
+        except NotImplementedError:
+            return 0
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS):
+                raise
+            return 0
 
     def rename(self, old: str, new: str) -> None:
         """Rename atomically."""

@@ -48,6 +48,10 @@ class ReadOnlyFiles:
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
         """Claim nothing."""
 
+    def pwrite_synced(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
+        """Leave it to `pwrite`."""
+        return 0
+
     def fdatasync(self, fd: int) -> None:
         """Sync nothing."""
 

@@ -134,6 +134,17 @@ class LogWriter:
             batch.end = end
         self._flush(batch)
 
+    def append(self, save: Save) -> bool:
+        """Write a save of entries that just continue the log; return False for any other one."""
+        _, hard_state, truncate_from, start, end, records = save
+        ledger = self.ledger
+        if hard_state or truncate_from is not None or not ledger.next_index == start < end:
+            return False
+        offset = self._write_frame([records])
+        with self.lock:
+            ledger.append(start, end, ledger.segments[-1], offset, self.offset)
+        return True
+
     def write_mark(self, save: MarkSave) -> None:
         """Make a snapshot's mark durable, in a frame of its own."""
         before = self.ledger.mark
@@ -285,13 +296,15 @@ class LogWriter:
     def _write_frame(self, body: list[bytes]) -> int:
         """Write and sync one frame; return its offset in the newest segment."""
         size_bytes = frames.HEADER_BYTES + sum(map(len, body))
-        if self.offset + size_bytes > self.segment.size_bytes:
+        if self.offset + size_bytes > self.ledger.segments[-1].size_bytes:
             self.roll(size_bytes)
-        segment, offset = self.segment, self.offset
+        segment, offset = self.ledger.segments[-1], self.offset
         header, checksum = frames.encode_header(segment.id, self.sequence + 1, self.checksum, body)
         fd = segments.open_fd(self.files, segment)
-        write_all(self.files, fd, [header, *body], offset)
-        sync(self.files, fd)
+        pieces = [header, *body]
+        if len(body) != 1 or self.files.pwrite_synced(fd, pieces, offset) != size_bytes:
+            write_all(self.files, fd, pieces, offset)
+            sync(self.files, fd)
         self.sync_count += 1
         self.frame_bytes += (size_bytes - self.frame_bytes) / RECENT_FRAMES
         self.sequence += 1

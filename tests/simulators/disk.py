@@ -266,6 +266,15 @@ class ImaginedDisk:
         if self.grows and grow > 0:
             self._record(Operation("write", self._open[fd], old_bytes, bytes(grow)))
 
+    def pwrite_synced(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
+        """See `Files.pwrite_synced`: the power may fail between its write and its sync."""
+        try:
+            count = self.pwrite(fd, buffers, offset)
+            self.fdatasync(fd)
+        except InterruptedError:
+            return 0
+        return count
+
     def fdatasync(self, fd: int) -> None:
         """See `Files.fdatasync`."""
         self._content(fd)
