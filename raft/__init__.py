@@ -106,7 +106,8 @@ _ROOM_OF = {name: room for room, names in _ROOMS.items() for name in names}
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'raft' has no attribute {name!r}")
-    return getattr(importlib.import_module(_ROOM_OF.get(name, "raft.api")), name)
+    found = globals()[name] = getattr(importlib.import_module(_ROOM_OF.get(name, "raft.api")), name)
+    return found
 
 
 def __dir__() -> list[str]:

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 _NAMES: Final = {"linux": "CLOCK_BOOTTIME", "darwin": "CLOCK_MONOTONIC_RAW"}
 _CLOCK: Final[int | None] = getattr(time, _NAMES.get(sys.platform, ""), None)
 
-
-def elapsed_seconds() -> float:
-    """Return the seconds since a fixed but unknown moment."""
-    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)
+elapsed_seconds: Callable[[], float] = (
+    time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
+)
+"""Returns the seconds since a fixed but unknown moment. A write reads it some twenty times."""

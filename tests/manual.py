@@ -335,7 +335,7 @@ def rules() -> str:
     for path in Path(raft.__file__).parent.rglob("*.py"):
         text = ast.get_docstring(ast.parse(path.read_text(encoding="utf-8"))) or ""
         found |= dict(RULE.findall(text))
-    in_order = sorted(found, key=lambda name: ("ELRSMND".index(name[0]), int(name[1:])))
+    in_order = sorted(found, key=lambda name: ("ELRSMNDO".index(name[0]), int(name[1:])))
     return table(("rule", "it says"), ((name, found[name]) for name in in_order))
 
 

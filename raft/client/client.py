@@ -388,8 +388,12 @@ class RaftClient(Questions, RescueRequests):
             if self._is_wanted:
                 self._seek()
         elif self._pause is None:
-            self._writes.send(link)
-            self._reads.send(link)
+            link.connection.gathers = True
+            try:
+                self._writes.send(link)
+                self._reads.send(link)
+            finally:
+                link.connection.gathers = False
             link.connection.flush()
         if self._probes.timer is None and self._owes:
             self._probes.start()

@@ -6,7 +6,6 @@ is an argument of the step, never an event.
 
 from __future__ import annotations
 
-import math
 from enum import Enum
 
 from raft.core.configuration import Configuration, Member
@@ -16,14 +15,10 @@ from raft.core.values import value
 
 @value
 class Received:
-    """`message` arrived from the server `sender`, whose identity the transport vouches for.
-
-    `at` is the time of arrival in monotonic seconds, if that was before the step.
-    """
+    """`message` arrived from the server `sender`, whose identity the transport vouches for."""
 
     sender: str
     message: Message
-    at: float = math.inf
 
 
 @value

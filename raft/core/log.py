@@ -121,6 +121,11 @@ class Log:
         """Estimate the bytes of entries [start, end): exact at the borders of runs."""
         return self._bytes_below(end) - self._bytes_below(start)
 
+    @property
+    def held_bytes(self) -> int:
+        """The bytes of all entries: a quick upper bound of `size_bytes`."""
+        return self._totals[-1] - self._base_bytes if self._totals else 0
+
     def _bytes_below(self, index: int) -> int:
         at = bisect_right(self._ends, index)
         below = self._totals[at - 1] if at else self._base_bytes
@@ -143,16 +148,15 @@ class Log:
     def append(self, end: int, term: int, size_bytes: int) -> None:
         """Add the entries from the end of the log up to `end`."""
         self.last_index = end - 1
-        total = (self._totals[-1] if self._totals else self._base_bytes) + size_bytes
-        if self._terms and self._terms[-1] == term and self._run_bytes() + size_bytes <= RUN_BYTES:
+        totals = self._totals
+        total = (totals[-1] if totals else self._base_bytes) + size_bytes
+        joined_bytes = total - (totals[-2] if len(totals) > 1 else self._base_bytes)
+        if self._terms and self._terms[-1] == term and joined_bytes <= RUN_BYTES:
             self._ends[-1], self._totals[-1] = end, total
             return
         self._ends.append(end)
         self._terms.append(term)
         self._totals.append(total)
-
-    def _run_bytes(self) -> int:
-        return self._totals[-1] - (self._totals[-2] if len(self._totals) > 1 else self._base_bytes)
 
     def first_difference(self, entries: Entries) -> int:
         """Return the first index of `entries` that is missing here or has another term.

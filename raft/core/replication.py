@@ -28,6 +28,11 @@ from raft.errors import InvariantViolated
 if TYPE_CHECKING:
     from raft.core.server import Server
 
+IDLE_HEARTBEATS = 8
+"""After this number of heartbeats without an entry a cluster is idle."""
+IDLE_FACTOR = 5 / 3
+"""How many times longer the pauses between its heartbeats are."""
+
 
 def become_leader(server: Server, asked_at: float) -> None:
     """Lead the current term, beginning with its no-op [RULES R1].
@@ -275,29 +280,6 @@ def receive_result(server: Server, sender: str, result: AppendEntriesResult) -> 
         _search(server, progress, result)
 
 
-def may_wait(server: Server, sender: str, result: AppendEntriesResult) -> bool:
-    """Tell whether a follower's answer can wait for the next event.
-
-    Nothing depends on it: everything is sent, received and committed, no round of reads is open,
-    and no member comes, goes or takes over. The next heartbeat comes in time: a leader judges only
-    then which followers have answered [RULES E7].
-    """
-    leader, last_index = server.state, server.log.last_index
-    if (
-        not isinstance(leader, Leader)
-        or result.term != server.current_term
-        or result.last_log_index != last_index
-        or server.commit_index != last_index
-        or leader.round is not None
-        or leader.transfer is not None
-        or leader.departing
-        or server.configuration.target
-    ):
-        return False
-    progress = leader.progress.get(sender)
-    return progress is not None and progress.pace is Pace.REPLICATE and result.success
-
-
 def _search(server: Server, progress: Progress, result: AppendEntriesResult) -> None:
     """Probe where the logs may meet, by the follower's hint: a term at a time [RULES L6]."""
     index, _ = server.log.last_of_term_at_most(result.hint_index, result.hint_term)
@@ -325,7 +307,7 @@ def answering(
     progress = leader.progress.get(sender)
     if progress is None or progress.pace is Pace.QUARANTINED or sequence < progress.first_sequence:
         return None
-    progress.heard(server.received_at, sequence)
+    progress.heard(server.now, sequence)
     reads.note_answer(leader, progress)
     return leader, progress
 
@@ -417,7 +399,7 @@ def heartbeat(server: Server, leader: Leader) -> None:
     To others it names the last known match, which is always accepted, even if many entries are
     on their way; the answer tells what was received.
     """
-    leader.heartbeat_deadline = server.now + server.options.heartbeat_seconds
+    leader.heartbeat_deadline = server.now + _heartbeat_seconds(server, leader)
     reads.note_beat(server, leader)
     for peer, progress in leader.progress.items():
         if progress.pace is Pace.QUARANTINED:
@@ -428,6 +410,24 @@ def heartbeat(server: Server, leader: Leader) -> None:
         if prev_index < server.log.first_index - 1:
             prev_index = 0
         _send_entries(server, leader, peer, prev_index, Entries(prev_index + 1))
+
+
+def _heartbeat_seconds(server: Server, leader: Leader) -> float:
+    """Return the time until the next heartbeat: an idle cluster wakes up less often.
+
+    It is idle if every member has had the whole log for a while, and has answered the last
+    heartbeat. An election timeout still holds three heartbeats.
+    """
+    options, count = server.options, len(leader.progress)
+    for progress in leader.progress.values():
+        if (
+            progress.match_index != server.log.last_index
+            or leader.sequence - progress.match_sequence < IDLE_HEARTBEATS * count
+            or leader.sequence - progress.acked_sequence >= count
+        ):
+            return options.heartbeat_seconds
+    longest = min(IDLE_FACTOR * options.heartbeat_seconds, options.election_timeout_seconds / 3)
+    return max(options.heartbeat_seconds, longest) if count else options.heartbeat_seconds
 
 
 def advance(server: Server) -> None:
@@ -458,7 +458,7 @@ def _replicate_to(
 ) -> None:
     """Send what fits the window; `cuts` keeps what this step has cut for others, by its start."""
     options = server.options
-    while progress.next_index <= server.log.last_index and _may_send(server, progress):
+    while progress.next_index <= server.log.last_index and may_send(server, progress):
         prev_index = progress.next_index - 1
         if prev_index < server.log.first_index - 1:
             # A removed server needs no state to learn that it was removed.
@@ -474,7 +474,8 @@ def _replicate_to(
         progress.sent(entries.end, entries.size_bytes, leader.sequence)
 
 
-def _may_send(server: Server, progress: Progress) -> bool:
+def may_send(server: Server, progress: Progress) -> bool:
+    """Tell whether a follower may be sent one more message with entries [RULES L7]."""
     if progress.pace is Pace.PROBE:
         return not progress.paused
     return (

@@ -3,7 +3,7 @@
 The modules beside this one decide (elections, replication, reads, transfer, snapshots);
 only the verbs here change what the server is: `adopt_term`, `vote_for`, `become_...`,
 `append`, `truncate`, `commit_to`, `send`. `PendingOutputs` gathers what a step does, which
-leaves as one `Outputs`.
+leaves as one `Outputs`. `short_step` takes an ordinary event to the same end: see `ordinary`.
 
 It has a little more than 500 lines, so that every verb stands in one place.
 """
@@ -17,7 +17,16 @@ from typing import assert_never
 
 from attrs import Factory, define, field, frozen
 
-from raft.core import elections, founding, membership, reads, replication, snapshots, transfer
+from raft.core import (
+    elections,
+    founding,
+    membership,
+    ordinary,
+    reads,
+    replication,
+    snapshots,
+    transfer,
+)
 from raft.core import events as ev
 from raft.core import messages as ms
 from raft.core import outputs as out
@@ -126,8 +135,6 @@ class Server:
     state: State = Factory(Follower)
     heard_at: float = -math.inf
     """When a leader of the current term was last heard."""
-    received_at: float = -math.inf
-    """When the message arrived that the server is taking in."""
     election_deadline: float = math.inf
     patience_seconds: float = 0.0
     """How long its leader may be silent; drawn again for each leader [RULES E9]."""
@@ -244,7 +251,8 @@ class Server:
     @property
     def leader_id(self) -> str | None:
         """The leader of the current term, if known."""
-        return self._leader_by(self.state)
+        state = self.state
+        return state.leader if type(state) is Follower else self._leader_by(state)
 
     def _leader_by(self, state: State) -> str | None:
         if isinstance(state, Follower):
@@ -254,7 +262,7 @@ class Server:
     @property
     def configuration(self) -> Configuration:
         """The latest configuration, committed or not."""
-        return self.log.configuration
+        return self.log.configurations[-1][1]
 
     @property
     def is_voter(self) -> bool:
@@ -353,6 +361,8 @@ class Server:
             self._tell_role(state, term)
         return self._outputs()
 
+    short_step = ordinary.step
+
     def _tell_role(self, state: State, term: int) -> None:
         """Report what the server is, unless it is the same as before: `state`, in `term`."""
         after = (self.role, self.current_term, self.leader_id)
@@ -369,7 +379,6 @@ class Server:
     def _take(self, event: ev.Event) -> None:
         match event:
             case ev.Received():
-                self.received_at = min(self.now, event.at)
                 self._receive(event.sender, event.message)
             case ev.Saved():
                 self._saved(event.ticket)
@@ -447,9 +456,7 @@ class Server:
             raise InvariantViolated(f"save {ticket} is done but only {self.last_ticket} was asked")
         if ticket <= self.saved_ticket:
             return
-        self.saved_ticket = ticket
-        self.unsaved_since = math.inf if ticket == self.last_ticket else self.now
-        self.log.saved(ticket)
+        self.note_saved(ticket)
         replication.judge_repair(self)
         elections.count_own_vote(self)
         replication.acknowledge_saved(self)
@@ -544,6 +551,12 @@ class Server:
         if index > self.log.last_index:
             raise InvariantViolated(f"commit {index} is past the log's end {self.log.last_index}")
         self.commit_index = max(self.commit_index, index)
+
+    def note_saved(self, ticket: int) -> None:
+        """Take all saves up to `ticket` as durable."""
+        self.saved_ticket = ticket
+        self.unsaved_since = math.inf if ticket == self.last_ticket else self.now
+        self.log.saved(ticket)
 
     def log_changed(self) -> None:
         """Make this step's save cover the log as it stands."""

@@ -5,6 +5,7 @@ Nothing in here leads to the whole node.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
@@ -58,26 +59,35 @@ class Network(Protocol):
 
 @define(eq=False)
 class TurnQueue:
-    """What the next turn gets, and the call that takes it.
+    """What the next turn gets, and when it is taken.
+
+    Requests go at once if nothing is under way, and gather until the end of the reactor's turn if
+    something is: Nagle's rule (RFC 896), for turns.
 
     Attributes:
         is_open: whether turns are taken: from the start of the node to its end.
         events: what the next step of the core gets.
+        is_due: whether a turn follows already.
+        is_held: whether a turn that becomes due waits for `release`, which follows at once.
+        is_taking: whether a turn is under way.
+        review_at: the first turn from this time on is a general one, after which all parts of the
+            node look at their matters. They do not after an ordinary turn.
         take: takes a turn; its argument says whether the sockets were read after a stall.
+        may_go: tells whether requests wait, and nothing is under way.
         fail: stops the node because of an error: better stopped than wrong.
     """
 
     reactor: Any
     is_open: bool = False
     events: list[ev.Event] = Factory(list)
+    is_due: bool = False
+    is_held: bool = False
+    is_taking: bool = False
+    review_at: float = -math.inf
     take: Callable[[bool], None] = field(init=False)
+    may_go: Callable[[], bool] = bool
     fail: Callable[[BaseException], None] = field(init=False)
     _call: Any = None
-
-    @property
-    def is_due(self) -> bool:
-        """Whether a turn follows already."""
-        return self._call is not None
 
     def post(self, event: ev.Event) -> None:
         """Queue an event for the next step."""
@@ -85,22 +95,38 @@ class TurnQueue:
         self.schedule()
 
     def schedule(self, has_read: bool = False) -> None:
-        """Let a turn follow at the end of this reactor turn."""
-        if self._call is None and self.is_open:
-            self._call = self.reactor.callLater(0, self._take, has_read)
+        """Let a turn follow, at the end of this reactor turn at the latest."""
+        if not self.is_due and self.is_open:
+            self.is_due = True
+            if not self.is_held:
+                self._call = self.reactor.callLater(0, self._take, has_read)
+
+    def review(self) -> None:
+        """Let a general turn follow: something has changed outside the core."""
+        self.review_at = -math.inf
+        self.schedule()
+
+    def review_by(self, deadline: float) -> None:
+        """Let the first turn after `deadline` be a general one."""
+        self.review_at = min(self.review_at, deadline)
+
+    def release(self, at_once: bool = True) -> None:
+        """End `is_held`. If a turn has become due, take it at once or let it follow."""
+        self.is_held = False
+        if self.is_due and self._call is None:
+            self.is_due = False
+            if at_once and self.may_go():
+                self.take(False)
+            else:
+                self.schedule()
 
     def _take(self, has_read: bool) -> None:
-        self._call = None
+        self._call, self.is_due = None, False
         self.take(has_read)
-
-    def taken(self) -> list[ev.Event]:
-        """Return the events, which belong to the step that follows."""
-        taken, self.events = self.events, []
-        return taken
 
     def close(self) -> None:
         """Take no more turns."""
-        self.is_open = False
+        self.is_open = self.is_due = False
         call, self._call = self._call, None
         if call is not None:
             call.cancel()
@@ -137,7 +163,7 @@ class Serving:
             NodeStopped, NodeFailed: nobody is served.
             BadCommand: `timeout` is no time.
         """
-        if not self.is_on:
+        if not (self.is_begun and self.turns.is_open):
             raise self.refusal()
         seconds = self.timeout_seconds if timeout is None else timeout
         if not isinstance(seconds, int | float) or not seconds >= 0:

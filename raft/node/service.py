@@ -19,6 +19,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
@@ -210,6 +211,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
         self._follow_members(noted)
         self._serve_callers()
+        self.network.take_lone_messages(partial(self._receive, is_alone=True))
         self._listen()
         started_at = self.clock()
         self.turn.begin()
@@ -220,7 +222,8 @@ class RaftService(Service, RequestCalls, NodeCalls):
         tell_start(self.context, recovered, started_at - begun)
         self.founding.begin()
         self._bootstrap(recovered)
-        self.slowness.start()
+        self.listener.follow(self.turns)
+        self.turn.alarm.stalled = self.slowness.stalled
         self._parts = Parts(
             *(self.context, self.turn, self.network, self.listener, self.forwarder),
             *(self.session_entries, self.members, self.founding, self.versions),
@@ -327,10 +330,15 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self._observers.tell(change)
 
     def _receive(
-        self, sender: str, message: Message, records: bytes, chunk: SnapshotChunk | None
+        self,
+        sender: str,
+        message: Message,
+        records: bytes,
+        chunk: SnapshotChunk | None,
+        is_alone: bool = False,
     ) -> None:
         self.clones.heard(sender, message)
-        self.turn.receive(sender, message, records, chunk)
+        self.turn.receive(sender, message, records, chunk, is_alone)
 
     def _identity(self, directory: DataDirectory) -> Identity:
         """Return what this node says of itself, from this start of its directory on."""
@@ -375,7 +383,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
 
     def _abandon(self) -> None:
         """Undo a start that failed."""
-        for name in ("slowness", "log_repair", "founding", "turn", "network", "listener"):
+        for name in ("log_repair", "founding", "turn", "network", "listener"):
             part = getattr(self, name, None)
             if part is not None:
                 part.stop()
@@ -422,7 +430,6 @@ class RaftService(Service, RequestCalls, NodeCalls):
         return following(self._closing)
 
     async def _close_all(self) -> None:
-        self.slowness.stop()
         self.founding.stop()
         self.log_repair.stop()
         self.turn.stop()
@@ -582,14 +589,21 @@ class RaftService(Service, RequestCalls, NodeCalls):
         return self._observers.add(observer)
 
     def _turned(self) -> None:
-        """A turn is over: write the answers, follow the members, look at the waiting callers."""
-        self.listener.flush()
+        """A turn is over: write the answers, and call the parts that it may concern."""
+        if self.listener.unflushed or self.listener.reading.end is not None:
+            self.listener.flush()
         if self.turns.is_open:
-            self.members.follow()
-            self.versions.follow()
-            self.full_disk.follow()
-            self.divergence.turned()
-        self.waiters.look()
+            if not self.turn.is_ordinary:
+                self.members.follow()
+                self.versions.follow()
+                self.full_disk.follow()
+                self.divergence.turned()
+            elif self.replica.last_applied >= self.divergence.due_index:
+                self.divergence.turned()
+            if (now := self.clock()) >= self.slowness.due:
+                self.slowness.look(now - self.context.server.now)
+        if self.waiters.waiting:
+            self.waiters.look()
 
     def note_peers(self, peers: PeerLives) -> None:
         """Note durably what was seen of other servers' starts."""

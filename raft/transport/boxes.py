@@ -83,6 +83,11 @@ class BoxParser:
         """Whether part of a box has arrived and its end has not."""
         return bool(self._pending or self._fields)
 
+    @property
+    def is_between_boxes(self) -> bool:
+        """Whether the next byte begins a box that would be delivered."""
+        return not (self._pending or self._fields or self._stopped)
+
     def stop(self) -> None:
         """Deliver nothing more, not even boxes that have already arrived."""
         self._stopped = True
@@ -134,7 +139,8 @@ class BoxParser:
             position = stop
         else:
             self._needed = 2
-        self._check(position - start, len(fields))
+        if fields:
+            self._check(position - start, len(fields))
         self._base = position - start
         self._fields = fields
         if position < end:

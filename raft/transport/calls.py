@@ -117,6 +117,8 @@ class ClientConnection(BoxConnection):
     """
 
     rests = True
+    gathers = False
+    """Set while questions are asked and `flush` follows at once."""
 
     def __init__(self, reactor: Any) -> None:
         """Wait for a transport; `dial` makes and connects it."""
@@ -313,7 +315,7 @@ class ClientConnection(BoxConnection):
         self.post(b"\0\4_ask\0%c%b" % (len(tag), tag))
         self._queue += body
         self.queued_bytes += size_bytes
-        if self._flush_call is None:
+        if self._flush_call is None and not self.gathers:
             self._flush_call = self._reactor.callLater(0, self._flush_late)
         return answered
 

@@ -20,7 +20,7 @@ from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import server_endpoint
 from raft.transport.greeting import Identity
 from raft.transport.questions import ClientLimits, ClientServer
-from raft.transport.turns import ReadingTurns
+from raft.transport.turns import NodeTurns, ReadingTurns
 
 __all__ = ["ClientLimits", "ClientListener"]
 
@@ -31,6 +31,8 @@ class ClientListener:
     Attributes:
         identity: this server's identity; replace it when the cluster id becomes known.
         counters: the events so far.
+        reading: the time in which clients are read; `flush` begins it again.
+        unflushed: the connections with answers for the next `flush`.
     """
 
     log = Logger()
@@ -52,13 +54,17 @@ class ClientListener:
         self._reactor = reactor
         self._connections: dict[ClientServer, str] = {}
         self._addresses: Counter[str] = Counter()
-        self._dirty: dict[ClientServer, None] = {}
+        self.unflushed: dict[ClientServer, None] = {}
         self._flush_call: Any = None
         self._ports: list[IListeningPort] = []
         self._stopped = False
-        self._turns = ReadingTurns(reactor)
+        self.reading = ReadingTurns(reactor)
         self._tick_seconds = min(1.0, self.limits.first_seconds / 4, self.limits.stall_seconds / 4)
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
+
+    def follow(self, turns: NodeTurns) -> None:
+        """Let questions reach `turns` at once; each of them ends with `flush`."""
+        self.reading.node = turns
 
     def listen(self, address: str) -> Deferred[IListeningPort]:
         """Accept clients on `address`, an endpoint string; may be called several times.
@@ -98,7 +104,7 @@ class ClientListener:
                 self.counters,
                 self._answered,
             ),
-            turns=self._turns,
+            turns=self.reading,
         )
         self._connections[connection] = host
         self._addresses[host] += 1
@@ -115,7 +121,7 @@ class ClientListener:
             self._forget(silent)
 
     def _lost(self, text: str, connection: ClientServer) -> str:
-        self._dirty.pop(connection, None)
+        self.unflushed.pop(connection, None)
         self._forget(connection)
         return text
 
@@ -127,20 +133,21 @@ class ClientListener:
                 del self._addresses[host]
 
     def _answered(self, connection: ClientServer) -> None:
-        if not self._dirty and self._flush_call is None:
+        node = self.reading.node
+        if self._flush_call is None and not (node is not None and node.is_taking):
             self._flush_call = self._reactor.callLater(0, self._flush_late)
-        self._dirty[connection] = None
+        self.unflushed[connection] = None
 
     def flush(self) -> None:
         """Write the answers given in this turn: one `transport.write` for each connection."""
-        self._turns.ended()
+        self.reading.ended()
         call, self._flush_call = self._flush_call, None
         if call is not None:
             # It would cost the reactor a turn without any work.
             call.cancel()
-        dirty = self._dirty
+        dirty = self.unflushed
         if dirty:
-            self._dirty = {}
+            self.unflushed = {}
             for connection in dirty:
                 connection.flush()
 
@@ -168,7 +175,7 @@ class ClientListener:
         self._stopped = True
         self.flush()
         self._sweep.stop()
-        self._turns.stop()
+        self.reading.stop()
         if self._flush_call is not None:
             self._flush_call.cancel()
             self._flush_call = None

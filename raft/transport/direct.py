@@ -46,7 +46,7 @@ def direct_write(transport: Any) -> Write:
         except OSError:
             # The socket is full, or broken: the reactor will report that.
             done = 0
-        if rest := _behind(pieces, done):
+        if (len(pieces) != 1 or done < len(pieces[0])) and (rest := _behind(pieces, done)):
             transport.write(b"".join(rest))
 
     return write_at_once

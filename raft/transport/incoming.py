@@ -26,6 +26,7 @@ from raft.transport.greeting import (
     objection,
     read_greeting,
 )
+from raft.transport.lone_boxes import lone_message
 
 LARGEST_CHUNK_BYTES: Final = 1 << 20
 """The largest chunk of a snapshot: it must fit into one box."""
@@ -96,6 +97,8 @@ class IncomingHooks:
     """Whether a refused server is told that its cluster lives without it."""
     stranger: Callable[[Greeting], object] = lambda _greeting: None
     """Called with each greeting that is refused because of its cluster or its servers."""
+    receive_alone: Receive | None = None
+    """Takes an ordinary message that was read alone, in place of `receive`."""
 
 
 class Incoming(BoxConnection):
@@ -112,7 +115,16 @@ class Incoming(BoxConnection):
         self.greeting: Greeting | None = None
         self._hooks = hooks
         self._receive = hooks.receive
+        self._receive_alone = hooks.receive_alone or hooks.receive
         self._assembly = Assembly()
+
+    def dataReceived(self, data: bytes) -> None:
+        """Hand a lone ordinary message on at once; parse everything else."""
+        is_plain = self.is_greeted and self.parser.is_between_boxes and not self._reads_much
+        if is_plain and (lone := lone_message(data)):
+            self._receive_alone(self.speaker, *lone, None)
+        else:
+            super().dataReceived(data)
 
     def box_received(self, box: Box) -> None:
         """Hand a message on, with its sender; a fragment counts as contact."""

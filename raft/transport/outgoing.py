@@ -130,7 +130,9 @@ class Outgoing(BoxConnection):
         self.abandon(reason)
 
     def send(self, message: Message, records: bytes, chunk: wire.SnapshotChunk | None) -> bool:
-        """Queue `message`; return False if the bound of the queue is passed."""
+        """Queue `message`; return False before the greeting, or if the queue is at its bound."""
+        if not (self.is_greeted and self.is_open):
+            return False
         size_bytes = len(records) + (len(chunk.chunk) if chunk is not None else 0)
         waiting = self.queued_bytes + self._bulk_bytes
         # One message always fits into an empty queue, even a large one.

@@ -23,7 +23,7 @@ from raft.errors import BadConfiguration
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import parse_dial, server_endpoint
 from raft.transport.greeting import Greeting, Identity, objection
-from raft.transport.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks
+from raft.transport.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks, Receive
 from raft.transport.outgoing import Outgoing, PeerLink, RedialPauses
 from raft.transport.wire import SnapshotChunk, StateDigest
 
@@ -160,6 +160,10 @@ class PeerNetwork:
         self._tick_seconds = self.limits.tick_seconds
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
 
+    def take_lone_messages(self, receive: Receive) -> None:
+        """Call this `receive` if one read held one ordinary message; call it before `listen`."""
+        self._hooks = evolve(self._hooks, receive_alone=receive)
+
     def _speaking(self) -> Identity:
         return evolve(
             self.identity,
@@ -221,7 +225,7 @@ class PeerNetwork:
             BadConfiguration: `records` or the chunk is larger than any receiver would take.
         """
         link = self._links.get(peer)
-        connection = link.ready if link is not None else None
+        connection = link.connection if link is not None else None
         if len(records) > self.limits.message_bytes:
             raise BadConfiguration(
                 f"{len(records)} bytes of records in one message, the limit is "
@@ -234,7 +238,8 @@ class PeerNetwork:
         if connection is None or not connection.send(message, records, chunk):
             self.counters.dropped += 1
             return False
-        self._flush_soon()
+        if not self.gathers:
+            self._flush_soon()
         self._dirty[peer] = connection
         return True
 

@@ -11,7 +11,7 @@ cost two system calls for each, and the first to be resumed would always be serv
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raft.transport.boxes import BoxParser
 from raft.transport.connection import BoxConnection, Counters
@@ -20,23 +20,35 @@ READ_SECONDS: Final = 0.03
 """Half a heartbeat of the default timings, and a tenth of an election timeout."""
 
 
+class NodeTurns(Protocol):
+    """What a listener knows of the turns of its node: see `raft.node.context.TurnQueue`."""
+
+    is_due: bool
+    is_held: bool
+    is_taking: bool
+
+    def release(self) -> None:
+        """Take the turn that has become due, at once or later."""
+
+
 class ReadingTurns:
     """Tells connections whether there is time to parse, and calls the waiting ones, in order."""
 
     def __init__(self, reactor: Any, seconds: float = READ_SECONDS) -> None:
         """Give each turn `seconds` of the reactor's time."""
+        self.node: NodeTurns | None = None
         self._reactor = reactor
         self._seconds = seconds
-        self._end: float | None = None
+        self.end: float | None = None
         self._waiting: deque[PatientConnection] = deque()
         self._call: Any = None
 
     def has_time(self) -> bool:
         """Tell whether more may be parsed in this turn."""
-        if self._end is None:
-            self._end = self._reactor.seconds() + self._seconds
+        if self.end is None:
+            self.end = self._reactor.seconds() + self._seconds
             return True
-        return bool(self._reactor.seconds() < self._end)
+        return bool(self._reactor.seconds() < self.end)
 
     def wait(self, connection: PatientConnection) -> None:
         """Let `connection` catch up in a later turn, after those that wait already."""
@@ -46,7 +58,7 @@ class ReadingTurns:
 
     def ended(self) -> None:
         """Begin the time again: the node has taken its turn."""
-        self._end = None
+        self.end = None
 
     def stop(self) -> None:
         """Call no connection after this."""
@@ -57,7 +69,7 @@ class ReadingTurns:
 
     def _next(self) -> None:
         self._call = None
-        self._end = None
+        self.end = None
         while self._waiting and self.has_time():
             self._waiting.popleft().catch_up()
         if self._waiting:
@@ -85,7 +97,15 @@ class PatientConnection(BoxConnection):
     def dataReceived(self, data: bytes) -> None:
         """Parse while this turn has time; keep the rest for a later one."""
         if not self._late and self._turns.has_time():
-            super().dataReceived(data)
+            node = self._turns.node
+            if node is None or node.is_held or node.is_due:
+                super().dataReceived(data)
+                return
+            node.is_held = True
+            try:
+                super().dataReceived(data)
+            finally:
+                node.release()
             return
         if not self._late:
             self._turns.wait(self)

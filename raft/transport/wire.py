@@ -10,6 +10,7 @@ outside: each value is checked for type and range, and any failure is a `BadMess
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 from zlib import crc32
 
@@ -196,10 +197,15 @@ def _encode_append_result(message: AppendEntriesResult) -> bytes:
         box += pair(b"hint_index", b"%d" % message.hint_index)
         box += pair(b"hint_term", b"%d" % message.hint_term)
     if message.promise_seconds:
-        box += pair(b"promise_seconds", repr(float(message.promise_seconds)).encode())
+        box += _promise(message.promise_seconds)
     if message.repairing:
         box += _REPAIRING
     return box + b"\0\0"
+
+
+@lru_cache(maxsize=8)
+def _promise(seconds: float) -> bytes:
+    return pair(b"promise_seconds", repr(float(seconds)).encode())
 
 
 def _encode_snapshot(message: InstallSnapshot, chunk: SnapshotChunk) -> bytes:

@@ -8,10 +8,11 @@ disks do only what a test says: nothing is delivered, saved or dropped by itself
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import Any
 
+import pytest
 from attrs import Factory, define, evolve, frozen
 
 from raft.core.configuration import Configuration, Member
@@ -35,6 +36,7 @@ from raft.core.outputs import (
     Save,
 )
 from raft.core.server import Options, Server
+from tests.simulators import twin
 
 ENTRY_BYTES = 100
 TIMEOUT = 0.3
@@ -70,6 +72,11 @@ def entries(
 ) -> Entries:
     """Return entries of those terms, from index `start` on."""
     return Entries(start, runs(start, terms), configurations, arrival)
+
+
+def stepped(server: Server, events: Sequence[Event], now: float) -> Outputs:
+    """Take a step; an ordinary event goes both ways, which must end alike."""
+    return twin.step(server, events, now, lambda _, reason: pytest.fail(reason))
 
 
 def build(
@@ -131,7 +138,7 @@ def append(
 
 def step(server: Server, *events: Event) -> Outputs:
     """Step `server` at the time it knows."""
-    return server.step(events, server.now)
+    return stepped(server, events, server.now)
 
 
 def hear(server: Server, sender: str, *messages: Message) -> Outputs:
@@ -146,12 +153,12 @@ def save(server: Server) -> Outputs:
 
 def elapse(server: Server, seconds: float) -> Outputs:
     """Let time pass for `server`, with nothing arriving."""
-    return server.step((), server.now + seconds)
+    return stepped(server, (), server.now + seconds)
 
 
 def time_out(server: Server) -> Outputs:
     """Let the server's next deadline pass."""
-    return server.step((), server.election_deadline)
+    return stepped(server, (), server.election_deadline)
 
 
 def only(outputs: Outputs, kind: type[Any], receiver: str | None = None) -> list[Any]:
@@ -278,7 +285,7 @@ class Cluster:
     def step(self, id: str, *events: Event) -> Outputs:
         """Step one server; what it sends goes to the network, what it saves waits."""
         node = self.nodes[id]
-        outputs = node.outputs = node.server.step(events, self.now)
+        outputs = node.outputs = stepped(node.server, events, self.now)
         if outputs.save is not None:
             node.waiting.append((outputs.save, self._take_in(node, outputs.save)))
         for send in outputs.send:

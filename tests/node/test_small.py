@@ -196,22 +196,22 @@ class Rung:
 
 def test_an_alarm_rings_at_the_deadline_that_was_set_last() -> None:
     rung = Rung()
-    rung.alarm.set(1.0, 0.0)
+    rung.alarm.set(1.0)
     for now in (0.2, 0.4, 0.6):
         rung.clock.advance(0.2)
-        rung.alarm.set(now + 1.0, now)
+        rung.alarm.set(now + 1.0)
     assert len(rung.clock.getDelayedCalls()) == 1
     rung.clock.advance(0.5)
     assert rung.rang == 0
     rung.clock.advance(0.5)
     assert rung.rang == 1
-    rung.alarm.set(9.0, 1.6)
-    rung.alarm.set(2.0, 1.6)
+    rung.alarm.set(9.0)
+    rung.alarm.set(2.0)
     rung.clock.advance(0.5)
     assert rung.rang == 2
-    rung.alarm.set(math.inf, 2.1)
+    rung.alarm.set(math.inf)
     assert rung.clock.getDelayedCalls() == []
-    rung.alarm.set(3.0, 2.1)
+    rung.alarm.set(3.0)
     rung.alarm.cancel()
     assert rung.clock.getDelayedCalls() == []
 
@@ -220,7 +220,7 @@ def test_a_late_alarm_lets_the_reactor_read_first() -> None:
     rung = Rung()
     order: list[str] = []
     rung.alarm.ring = lambda: order.append("ring")
-    rung.alarm.set(1.0, 0.0)
+    rung.alarm.set(1.0)
     rung.late = 5.0
     rung.clock.callLater(1.0, order.append, "read")
     rung.clock.advance(1.0)
@@ -289,7 +289,7 @@ def test_records_are_cut_out_of_what_arrived() -> None:
     part = wrote.records_of(out.Replicated(6, 7, entries.arrival), [])
     assert [(each.index, each.payload) for each in decode(part)] == [(6, b"bb")]
     assert wrote.records_of(out.Replicated(5, 8, entries.arrival), []) == records
-    wrote.forget_arrivals()
+    wrote.arrivals.clear()
     with pytest.raises(KeyError):
         wrote.records_of(out.Replicated(5, 8, entries.arrival), [])
 

@@ -48,7 +48,12 @@ def planted(*rules: str) -> Callable[[Patch], Patch]:
     """Enter a bug under its function's name; `raised` stands for the core's own checks."""
 
     def enter(plant: Patch) -> Patch:
-        BUGS[plant.__name__] = Bug(plant, frozenset(rules))
+        def in_the_general_way(patch: pytest.MonkeyPatch) -> None:
+            # The comparison with the short way would find most bugs before their own monitors.
+            patch.setattr(Server, "short_step", lambda *_: None)
+            plant(patch)
+
+        BUGS[plant.__name__] = Bug(in_the_general_way, frozenset(rules))
         return plant
 
     return enter

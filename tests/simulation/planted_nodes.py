@@ -47,6 +47,7 @@ from raft.transport.calls import ClientConnection
 from raft.transport.retry_rules import Meaning, meaning
 from tests.simulation import planted_leases
 from tests.simulation.planted import Bug, Patch
+from tests.simulators import twin
 from tests.simulators.whole.scenes import SCENES
 from tests.simulators.whole.swarm import Swarm
 from tests.simulators.whole.writer import ClockedWriter
@@ -62,7 +63,12 @@ def planted(
     """Enter a bug under its function's name; it can show in the worlds `where` that is so."""
 
     def enter(plant: Patch) -> Patch:
-        NODE_BUGS[plant.__name__] = Bug(plant, frozenset(rules))
+        def uncompared(patch: pytest.MonkeyPatch) -> None:
+            # The comparison of both ways would find a bug of the core before its own monitor.
+            patch.setattr(twin, "short_step", lambda server, *given: server.short_step(*given[:2]))
+            plant(patch)
+
+        NODE_BUGS[plant.__name__] = Bug(uncompared, frozenset(rules))
         if where is not None:
             WORLDS[plant.__name__] = lambda swarm: bool(where(swarm))
         return plant

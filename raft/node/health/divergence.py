@@ -133,6 +133,8 @@ class DivergenceWatch:
     set_aside: Callable[[Judgement], None]
     """Is told that this server has diverged."""
     agreed_index: int = 0
+    due_index: int = 0
+    """`turned` has nothing to do after an ordinary turn until this entry is applied."""
     accused: dict[str, Accused] = Factory(dict)
     dispute: Dispute | None = None
     narrowing: Narrowing | None = None
@@ -153,6 +155,18 @@ class DivergenceWatch:
 
     def turned(self) -> None:
         """At the end of a turn: tell what is due."""
+        self._tell_due()
+        applied = self.context.replica.last_applied
+        period_end = self._asked_index + PERIOD_ENTRIES
+        self.due_index = min(
+            [period_end if period_end > applied else applied + PERIOD_ENTRIES, *self._waiting[:1]]
+        )
+        if self._doubt is not None or self.dispute is not None:
+            self.due_index = 0
+        if self.context.server.role is Role.LEADER:
+            self.context.turns.review_by(self._ask_at)
+
+    def _tell_due(self) -> None:
         context = self.context
         if not context.turns.is_open or self.narrowing is not None:
             return
@@ -201,6 +215,7 @@ class DivergenceWatch:
         context = self.context
         if not context.turns.is_open or sender not in context.server.configuration.ids:
             return
+        self.due_index = 0
         if message.diverged:
             self._accuse(sender, message.index, is_exact=True)
             return

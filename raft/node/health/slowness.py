@@ -1,16 +1,17 @@
 """What takes longer than an election timeout allows is told, with what was measured.
 
-Several times in an election timeout a beat looks how late it came itself (the reactor stood
-still: a command, a query or the whole process), how long the disk has been at a save, how long a
-leader has had no answer from each member that it is connected to, and how long the answers take.
-Nothing on the way of a write is measured for it: what is told is a lower bound, as fine as the
-beats are.
+The node's timer says when it came late, and a turn when it took long: the reactor stood still, for
+a command, a query or the whole process. Several times in an election timeout, at the end of a turn,
+a look finds how long the disk has been at a save, how long a leader has had no answer from each
+member that it is connected to, and how long the answers take. The watch has no timer of its own:
+what is told is a lower bound, as fine as the heartbeats are.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Final
 
 from attrs import Factory, define
 from twisted.logger import Logger
@@ -21,7 +22,7 @@ from raft.node.context import NodeContext, Serving
 _log = Logger()
 
 BEATS: Final = 5
-"""How often in an election timeout it looks."""
+"""How often in an election timeout it looks at most."""
 SLOW: Final = 0.5
 """What takes more than this part of an election timeout is told."""
 QUIET_SECONDS: Final = 60.0
@@ -41,7 +42,7 @@ class Slowness:
     """One matter: how often it was found to take too long, and how long at most.
 
     Attributes:
-        count: at how many beats it did.
+        count: at how many looks it did.
         longest_seconds: the longest so far.
     """
 
@@ -61,10 +62,11 @@ class Slowness:
 
 @define(eq=False)
 class SlownessWatch:
-    """Beats while its node runs.
+    """Looks at one node while that serves.
 
     Attributes:
         stalls, saves, silences, trips: what took too long, of each kind.
+        due: the time of the next `look`.
     """
 
     context: NodeContext
@@ -75,8 +77,8 @@ class SlownessWatch:
     saves: Slowness = Factory(Slowness)
     silences: Slowness = Factory(Slowness)
     trips: Slowness = Factory(Slowness)
-    _due: float = 0.0
-    _call: Any = None
+    due: float = 0.0
+    _stalled_at: float = -math.inf
     _awaited: tuple[int, float] = (0, 0.0)
     """(storage's ticket, since when it is waited for at least)."""
     _connected: dict[str, float] = Factory(dict)
@@ -90,37 +92,29 @@ class SlownessWatch:
         """The election timeout, at least."""
         return self.context.settings.options.election_timeout_seconds
 
-    def start(self) -> None:
-        """Begin to beat with the next turn: what else the process does to start is no stall."""
-        self._call = self.context.reactor.callLater(0, self._wait)
-
-    def _wait(self) -> None:
-        interval = self.timeout_seconds / BEATS
-        self._due = self.context.clock() + interval
-        self._call = self.context.reactor.callLater(interval, self._beat)
-
-    def stop(self) -> None:
-        """Beat no more."""
-        call, self._call = self._call, None
-        if call is not None and call.active():
-            call.cancel()
-
-    def _beat(self) -> None:
+    def stalled(self, seconds: float) -> None:
+        """Take note that the process has done nothing else for the last `seconds`."""
         now = self.context.clock()
-        late = now - self._due
-        self._wait()
-        if not self.serving.is_on:
-            return
-        slow = SLOW * self.timeout_seconds
-        if late > slow:
-            self._tell("stall", self.stalls, late, now)
+        # A long turn also makes the timer late: that is one stall.
+        seconds = min(seconds, now - self._stalled_at)
+        if seconds > SLOW * self.timeout_seconds and self.serving.is_on:
+            self._tell("stall", self.stalls, seconds, now)
             # What waited meanwhile waited for this process, and not for its disk or a peer.
-            self._awaited = (0, now)
+            self._stalled_at, self._awaited = now, (0, now)
             self._asked.clear()
-            return
+            self._connected.clear()
+
+    def look(self, turn_seconds: float = 0.0) -> None:
+        """Look at disk and members, after a turn that took `turn_seconds`."""
+        now, timeout = self.context.clock(), self.timeout_seconds
+        self.due, slow = now + timeout / BEATS, SLOW * timeout
+        if turn_seconds > slow:
+            self.stalled(turn_seconds)
         waited = self._save_seconds(now)
         if waited > slow:
             self._tell("save", self.saves, waited, now)
+        if self._leader is None and not isinstance(self.context.server.state, Leader):
+            return
         for peer, seconds in self._silent(now):
             if seconds > slow:
                 self._tell("silence", self.silences, seconds, now, peer)
@@ -144,7 +138,7 @@ class SlownessWatch:
         if not isinstance(state, Leader):
             self._connected.clear()
             return
-        # The last answer may wait for the next heartbeat to be taken in.
+        # A member has nothing to answer between two heartbeats.
         heard_by = now - self.context.settings.options.heartbeat_seconds
         for peer, progress in state.progress.items():
             if not self.context.network.is_connected(peer):
@@ -158,7 +152,7 @@ class SlownessWatch:
     def _answered(self, now: float) -> Iterator[tuple[str, float]]:
         """Yield each member that has answered a message sent after a noted moment, and in how long.
 
-        That message left with the next heartbeat, and its answer may have waited for another one.
+        That message left with the next heartbeat, and its answer is seen at the next look.
         """
         leader = self.context.server.state
         if leader is not self._leader:

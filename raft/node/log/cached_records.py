@@ -49,7 +49,8 @@ class RecordCache:
 
     def append(self, start: int, end: int, records: bytes) -> None:
         """Add the records of entries [start, end); what stood from `start` on is replaced."""
-        self.truncate(start)
+        if start != self.end:
+            self.truncate(start)
         if start == end:
             return
         self._starts.append(start)
@@ -100,6 +101,9 @@ class RecordCache:
         if start >= self.end:
             raise KeyError(start)
         at = bisect_right(self._starts, start) - 1
+        piece, borders = self._pieces[at], [*self._starts[at : at + 2], self.end]
+        if borders[:2] == [start, end] and len(piece) <= limit_bytes:
+            return end, piece
         taken: list[bytes] = []
         left, reached = limit_bytes, start
         while reached < end and at < len(self._starts):

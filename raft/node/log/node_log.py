@@ -16,6 +16,8 @@ from raft.node.log.cached_records import RecordCache
 from raft.node.log.record_encoding import RecordEncoding
 from raft.node.log.saves import Saves
 
+_RANGES = (out.Proposed, out.Replicated)
+
 Commands = Callable[[int], tuple[list[bytes], int]]
 """Returns the commands of a proposal, by its number, and the kind of their entries."""
 
@@ -64,21 +66,20 @@ class NodeLog:
 
     def save(self, save: out.Save, commands: Commands) -> None:
         """Make records of the entries that the core has appended, and prepare their save."""
-        start = end = 0
-        records = b""
-        if save.append:
-            first, last = save.append[0], save.append[-1]
-            start = first.index if isinstance(first, out.NoOp | out.Configured) else first.start
-            end = last.index + 1 if isinstance(last, out.NoOp | out.Configured) else last.end
-            pieces = [self._records_of(entry, commands) for entry in save.append]
-            records = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        pieces, start, end = [], 0, 0
+        for entry in save.append:
+            if isinstance(entry, _RANGES):
+                start, end = start or entry.start, entry.end
+            else:
+                start, end = start or entry.index, entry.index + 1
+            if type(entry) is out.Proposed:
+                pieces.append(self.encoding.records_of(entry, *commands(entry.request)))
+            else:
+                pieces.append(self.encoding.records_of(entry, []))
+        records = b"".join(pieces)
+        if pieces:
             self.cache.append(start, end, records)
         self.saves.save(save, start, end, records)
-
-    def _records_of(self, entry: out.Append, commands: Commands) -> bytes:
-        if isinstance(entry, out.Proposed):
-            return self.encoding.records_of(entry, *commands(entry.request))
-        return self.encoding.records_of(entry, [])
 
     @property
     def oldest_age_seconds(self) -> float:

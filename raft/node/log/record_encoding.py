@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import assert_never
 
-from attrs import Factory, define, evolve
+from attrs import Factory, define
 
 from raft.core import messages as ms
 from raft.core import outputs as out
@@ -44,7 +44,7 @@ class RecordEncoding:
     _led_since: tuple[int, float] | None = None
     """(cluster time in microseconds, monotonic seconds) when this server began to lead."""
     _number: int = 0
-    _arrivals: dict[int, tuple[int, int, bytes, dict[int, int]]] = Factory(dict)
+    arrivals: dict[int, tuple[int, int, bytes, dict[int, int]]] = Factory(dict)
     """Number -> (start, end, records, which of them skip which) that arrived in this turn."""
 
     def arrived(self, message: ms.AppendEntries, records: bytes) -> ms.AppendEntries:
@@ -61,12 +61,16 @@ class RecordEncoding:
             raise BadRecord(0, f"entries from {entries.start} where {start} must follow")
         if entries.runs and entries.runs[-1].term > message.term:
             raise BadRecord(0, f"entries of term {entries.runs[-1].term} from term {message.term}")
-        self._arrivals[self._number] = (start, entries.end, records, skips)
-        return evolve(message, entries=entries)
-
-    def forget_arrivals(self) -> None:
-        """The turn is over: what the core wanted of the arrived records it has taken."""
-        self._arrivals.clear()
+        self.arrivals[self._number] = (
+            start,
+            entries.runs[-1].end if records else start,
+            records,
+            skips,
+        )
+        return ms.AppendEntries(
+            *(message.term, message.prev_log_index, message.prev_log_term),
+            *(entries, message.leader_commit, message.sequence),
+        )
 
     @property
     def leads(self) -> bool:
@@ -84,7 +88,7 @@ class RecordEncoding:
 
     def advance_to(self, time_us: int) -> None:
         """Let cluster time go on from `time_us` if it has not come so far yet."""
-        if self.now_us() < time_us:
+        if (self.now_us() if self._led_since else self.log_time_us) < time_us:
             self.log_time_us = time_us
             if self._led_since is not None:
                 self._led_since = (time_us, self.clock())
@@ -100,7 +104,12 @@ class RecordEncoding:
         """
         match entry:
             case out.Replicated():
-                return self._arrived_records(entry)
+                first, end, records, skips = self.arrivals[entry.arrival]
+                if skips:
+                    self.skips.found(skips, entry.start, entry.end)
+                begin = offset_of(records, first, entry.start) if entry.start > first else 0
+                stop = offset_of(records, first, entry.end) if entry.end < end else len(records)
+                return records[begin:stop]
             case out.Proposed():
                 # What was truncated within the same step is not in the log, and skips nothing.
                 payloads = payloads[: entry.end - entry.start]
@@ -116,14 +125,6 @@ class RecordEncoding:
                 return encode(entry.index, entry.term, time_us, Kind.CONFIGURATION, payload)
             case _:
                 assert_never(entry)
-
-    def _arrived_records(self, entry: out.Replicated) -> bytes:
-        first, end, records, skips = self._arrivals[entry.arrival]
-        if skips:
-            self.skips.found(skips, entry.start, entry.end)
-        begin = offset_of(records, first, entry.start) if entry.start > first else 0
-        stop = offset_of(records, first, entry.end) if entry.end < end else len(records)
-        return records[begin:stop]
 
     def now_us(self) -> int:
         """Return the cluster's time, in microseconds.

@@ -12,7 +12,6 @@ from functools import partial
 
 from attrs import Factory, define
 
-from raft.core import events as ev
 from raft.core import outputs as out
 from raft.node.context import NodeContext
 
@@ -40,24 +39,23 @@ class Saves:
         """The storage's ticket of the oldest save under way, or 0."""
         return self._waiting[0][0] if self._waiting else 0
 
-    def saved(self, ticket: int) -> None:
-        """All saves up to `ticket` are durable: tell the core, and call what waits for them."""
+    def saved(self, ticket: int) -> int:
+        """Call what waits for the saves up to `ticket`; return the core's last ticket, or 0."""
         if not self.context.turns.is_open:
-            return
+            return 0
         core_ticket = 0
         while self._waiting and self._waiting[0][0] <= ticket:
             _, asked, then = self._waiting.popleft()
             core_ticket = asked or core_ticket
             if then is not None:
                 then()
-        if core_ticket:
-            self.context.turns.post(ev.Saved(core_ticket))
+        return core_ticket
 
     def mark(
         self, index: int, term: int, keep_log: bool, keep_from: int, then: Callable[[], None]
     ) -> None:
         """Mark a snapshot in the log; call `then` once that is durable."""
-        ticket = self._next(0, then)
+        ticket = self._next(then)
         self.context.storage.mark_snapshot(ticket, index, term, keep_log, keep_from)
 
     def install(
@@ -69,20 +67,21 @@ class Saves:
         the term is [RULES E1]: such a log is refused at the next start.
         """
         if save is not None and save.hard_state is not None:
-            ticket = self._next(0, None)
+            ticket = self._next(None)
             self.context.storage.save(ticket, save.hard_state, None, 0, 0, b"")
         self.mark(restore.index, restore.term, restore.keep_log, restore.index + 1, then)
 
-    def _next(self, core_ticket: int, then: Callable[[], None] | None) -> int:
+    def _next(self, then: Callable[[], None] | None) -> int:
         self._ticket += 1
-        self._waiting.append((self._ticket, core_ticket, then))
+        self._waiting.append((self._ticket, 0, then))
         return self._ticket
 
     def save(self, save: out.Save, start: int, end: int, records: bytes) -> None:
         """Prepare what the core has changed; `records` are those of the entries [start, end)."""
         self.entry_count += end - start
         self.save_count += 1
-        ticket = self._next(save.ticket, None)
+        ticket = self._ticket = self._ticket + 1
+        self._waiting.append((ticket, save.ticket, None))
         self.prepared = partial(
             self.context.storage.save,
             *(ticket, save.hard_state, save.truncate_from, start, end, records),

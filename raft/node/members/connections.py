@@ -69,6 +69,8 @@ class Connections:
         where it was before; one with edited files is where the log does not have it yet.
         """
         now = self.context.clock()
+        if self._unreached_since:
+            self.context.turns.review_by(now + DETOUR_SECONDS / 4)
         if now < self._looks_at:
             return
         self._looks_at = now + DETOUR_SECONDS / 4

@@ -35,6 +35,8 @@ class FullDisk:
     def follow(self) -> None:
         """At the end of a turn: hand the lead on if the disk has been full for long."""
         context = self.context
+        if context.storage.full:
+            context.turns.review_by(context.clock())
         if not context.storage.full:
             self._patience_seconds, self._hands_over_at = FIRST_SECONDS, None
         elif context.server.role is not Role.LEADER:

@@ -100,7 +100,7 @@ class KnownMembers:
             self._followed = None
         if greeting.excluded_index:
             context.turns.post(ev.Excluded(greeting.excluded_index))
-        context.turns.schedule()
+        context.turns.review()
         return None
 
     def is_wrong_directory(self, greeting: Greeting) -> bool:

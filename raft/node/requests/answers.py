@@ -116,20 +116,20 @@ def never() -> bool:
 class Answers:
     """Answers that are found and not given yet."""
 
-    _due: deque[tuple[Answered, list[Outcome] | RaftError]] = Factory(deque)
+    due: deque[tuple[Answered, list[Outcome] | RaftError]] = Factory(deque)
 
     def put(self, batch: Answerable, result: list[Outcome] | RaftError) -> None:
         """Answer `batch` at the end of the turn, unless it is answered already."""
         if not batch.answered:
-            self._due.append((batch.close(), result))
+            self.due.append((batch.close(), result))
 
     def give(self, enough: Callable[[], bool] = never) -> None:
         """Tell everybody, or those before it is `enough`; the others by the next call.
 
         What one of them raises is logged and harms nobody else.
         """
-        while self._due and not enough():
-            answer, result = self._due.popleft()
+        while self.due and not enough():
+            answer, result = self.due.popleft()
             try:
                 answer(result)
             except Exception:

@@ -43,12 +43,14 @@ class Backlog:
     Attributes:
         admission: judges by the rate that is learnt here.
         waiting_bytes: of the entries that were not applied at the end of the last turn.
+        is_watching: whether it must see every turn; otherwise a lone batch passes unseen.
     """
 
     context: NodeContext
     writes: Writes
     admission: Admission = Factory(Admission)
     waiting_bytes: int = 0
+    is_watching: bool = False
     _applied: int = 0
     _marks: deque[Mark] = Factory(deque)
     _worked_seconds: float = 0.0
@@ -67,6 +69,10 @@ class Backlog:
 
     def turned(self, now: float) -> None:
         """Look at what has been appended and applied in a turn that ends at `now`."""
+        self._look(now)
+        self.is_watching = bool(self._marks) or self.admission.is_known
+
+    def _look(self, now: float) -> None:
         context, marks = self.context, self._marks
         log, last_applied = context.server.log, context.replica.last_applied
         if context.server.role is not Role.LEADER or context.settings.hold:

@@ -149,6 +149,8 @@ class Group:
     @property
     def count(self) -> int:
         """How many commands there are."""
+        if len(self.batches) == 1:
+            return len(self.batches[0].payloads)
         return sum(len(batch.payloads) for batch in self.batches)
 
 

@@ -29,6 +29,8 @@ class Deadlines(Generic[W]):
     more than half of all, so that a time-out of a day keeps nothing for a day.
     """
 
+    soonest: float = math.inf
+    """Nothing is due before this time; what was due then may be answered by now."""
     _heap: list[tuple[float, int, W]] = Factory(list)
     _count: int = 0
     _sweep_at: int = SWEPT_AT_LEAST
@@ -39,12 +41,15 @@ class Deadlines(Generic[W]):
 
     def add(self, deadline: float, batch: W) -> None:
         """Let `batch` be due at `deadline`."""
+        while self._heap and self._heap[0][2].answered:
+            heapq.heappop(self._heap)
         if len(self._heap) >= self._sweep_at:
             self._heap = [each for each in self._heap if not each[2].answered]
             heapq.heapify(self._heap)
             self._sweep_at = max(SWEPT_AT_LEAST, 2 * len(self._heap))
         self._count += 1
         heapq.heappush(self._heap, (deadline, self._count, batch))
+        self.soonest = self._heap[0][0]
 
     @property
     def next(self) -> float:
@@ -58,7 +63,9 @@ class Deadlines(Generic[W]):
         """Remove and yield what is past its deadline and not answered."""
         while self.next <= now:
             yield heapq.heappop(self._heap)[2]
+        self.soonest = self.next
 
     def clear(self) -> None:
         """Forget them all."""
         self._heap.clear()
+        self.soonest = math.inf

@@ -116,10 +116,14 @@ class PendingRequests:
 
     def events(self, now: float) -> list[ev.Event]:
         """Return what the core is to be asked in this turn; answer what is past its deadline."""
-        self.writes.expire(now)
-        gone = self.reads.expire(now)
-        events: list[ev.Event] = [ev.CancelReads(gone)] if gone else []
-        events += self._proposals()
+        writes, reads = self.writes, self.reads
+        events: list[ev.Event] = []
+        if writes.deadlines.soonest <= now:
+            writes.expire(now)
+        if (reads.asked or reads.deadlines.soonest <= now) and (gone := reads.expire(now)):
+            events.append(ev.CancelReads(gone))
+        if writes.queued:
+            events += self._proposals()
         for lease, queued in ((False, self.reads.queued), (True, self.reads.leased)):
             if queued:
                 number = self.core.next_number()
@@ -157,8 +161,8 @@ class PendingRequests:
     def is_behind(self) -> bool:
         """Whether more waits for the machine than may: nothing is taken in that would wait too."""
         settings, log = self.context.settings, self.context.server.log
-        if settings.hold:
-            # What is not applied stays on the disk.
+        if settings.hold or log.held_bytes <= settings.bounds.unapplied_bytes:
+            # What a held machine does not apply stays on the disk.
             return False
         waiting = log.size_bytes(self.context.replica.last_applied + 1, log.last_index + 1)
         return waiting > settings.bounds.unapplied_bytes
@@ -180,10 +184,10 @@ class PendingRequests:
         """Pass on what the core says to its requests."""
         server = self.context.server
         for accepted in outputs.accepted:
-            if self.core.answered(accepted):
+            if self.core.changes and self.core.answered(accepted):
                 continue
             self.writes.accepted(accepted.request, accepted.start, accepted.end, accepted.term)
-            if not server.log.matches(accepted.start, accepted.term):
+            if outputs.changes and not server.log.matches(accepted.start, accepted.term):
                 # Leadership was lost within the step, and with it the entry's place.
                 self.writes.truncated(accepted.start)
         for rejected in outputs.rejected:

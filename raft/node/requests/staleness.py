@@ -22,6 +22,9 @@ from raft.replica import Replica
 NOTES = 1024
 """The most words of a leader that are kept while the machine is behind them."""
 
+SETTLED_AT = 16
+"""From this number of words on, those that are applied are dropped before anybody asks."""
+
 LONG_TURN_HEARTBEATS = 2
 
 
@@ -47,10 +50,13 @@ class Staleness:
         What arrives after a long silence may have been waiting in this stalled process, so it
         counts from the turn before: from when it can have arrived at the earliest.
         """
+        before, self._turned_at = self._turned_at, now
+        if not self._arrived:
+            return
         longest = LONG_TURN_HEARTBEATS * server.options.heartbeat_seconds
-        at = now if now - self._turned_at <= longest else self._turned_at
-        self._turned_at = now
-        self._settle(replica)
+        at = now if now - before <= longest else before
+        if len(self._notes) >= SETTLED_AT:
+            self._settle(replica)
         for sender, term, commit_index in self._arrived:
             if term == server.current_term and sender == server.leader_id:
                 self._note(commit_index, term, at)
@@ -66,7 +72,8 @@ class Staleness:
 
     def _settle(self, replica: Replica) -> None:
         notes = self._notes
-        while notes and _has(replica, notes[0]):
+        applied, term = replica.last_applied, replica.last_applied_term
+        while notes and applied >= notes[0][0] and term >= notes[0][1]:
             self.known_at = max(self.known_at, notes.popleft()[2])
 
     def _note(self, commit_index: int, term: int, at: float) -> None:
@@ -76,8 +83,3 @@ class Staleness:
             # The later word stands for the earlier one: it asks for no less, and is newer.
             at = max(at, notes.pop()[2])
         notes.append((commit_index, term, at))
-
-
-def _has(replica: Replica, note: tuple[int, int, float]) -> bool:
-    commit_index, term, _ = note
-    return replica.last_applied >= commit_index and replica.last_applied_term >= term

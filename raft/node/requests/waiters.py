@@ -24,7 +24,7 @@ class Waiters:
     """Asks at the end of each turn whether what they wait for has come."""
 
     reactor: Any
-    _waiting: list[_Waiter] = Factory(list)
+    waiting: list[_Waiter] = Factory(list)
 
     def wait(
         self,
@@ -46,25 +46,25 @@ class Waiters:
 
         deferred: Deferred[Any] = Deferred(lambda _: self._forget(waiter))
         waiter = _Waiter(deferred, done, self.reactor.callLater(timeout_seconds, expire))
-        self._waiting.append(waiter)
+        self.waiting.append(waiter)
         return deferred
 
     def look(self) -> None:
         """Ask for all of them."""
-        for waiter in list(self._waiting):
+        for waiter in list(self.waiting):
             # A caller that was told before may have ended this one.
-            if waiter in self._waiting and (result := waiter.done()):
+            if waiter in self.waiting and (result := waiter.done()):
                 self._end(waiter, result)
 
     def fail_all(self, error: RaftError) -> None:
         """End all of them with `error`."""
-        for waiter in list(self._waiting):
-            if waiter in self._waiting:
+        for waiter in list(self.waiting):
+            if waiter in self.waiting:
                 self._end(waiter, error)
 
     def _forget(self, waiter: _Waiter) -> None:
-        if waiter in self._waiting:
-            self._waiting.remove(waiter)
+        if waiter in self.waiting:
+            self.waiting.remove(waiter)
         if waiter.timer.active():
             waiter.timer.cancel()
 

@@ -77,7 +77,8 @@ class Writes:
         """Note where the batches of a proposal stand in the log."""
         batches = self.proposed.pop(request).batches
         # Entries of an older term from `start` on were replaced before these came.
-        self.truncated(start)
+        if self.appended:
+            self.truncated(start)
         for batch in batches:
             batch.start, batch.term = start, term
             start += len(batch.payloads)

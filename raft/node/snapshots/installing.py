@@ -29,15 +29,12 @@ class Installing:
     clock: Callable[[], float]
     time_us: int = 0
     """The cluster's time as of the latest snapshot."""
+    is_active: bool = False
+    """Whether the machine is between two states."""
     _steps: Iterator[None] | None = None
     _chunks: Iterator[bytes] | None = None
     _held: int = 0
     """The index of the snapshot that waits for its mark, or 0."""
-
-    @property
-    def is_active(self) -> bool:
-        """Whether the machine is between two states."""
-        return self._steps is not None
 
     @property
     def is_held(self) -> bool:
@@ -55,6 +52,7 @@ class Installing:
         self.drop()
         self.time_us = meta.time_us
         self._steps, self._chunks = self.replica.restoring(meta, chunks), chunks
+        self.is_active = True
         if self.replica.is_durable:
             self.replica.check_snapshot(meta)
             self._held = meta.index
@@ -89,6 +87,7 @@ class Installing:
     def drop(self) -> None:
         """Hold nothing more of the snapshot."""
         chunks, self._steps, self._chunks, self._held = self._chunks, None, None, 0
+        self.is_active = False
         close = getattr(chunks, "close", None)
         if close is not None:
             close()

@@ -59,6 +59,13 @@ class SnapshotPolicy:
         """The bytes of log that may wait for a peer that is being sent the last snapshot."""
         return self.period_bytes + self.bounds.trailing_bytes
 
+    def is_far(self, server: Server, last_applied: int) -> bool:
+        """Tell quickly whether no snapshot can be due; if not, `is_due` decides."""
+        bounds = self.bounds
+        return server.log.held_bytes < bounds.snapshot_floor_bytes and not (
+            0 < bounds.snapshot_entries <= last_applied - server.snapshot_index
+        )
+
     def is_due(self, server: Server, last_applied: int, sending: bool) -> bool:
         """Tell whether a snapshot up to `last_applied` should be begun.
 

@@ -25,10 +25,12 @@ class Alarm:
     ring: Callable[[], None]
     deadline: float = math.inf
     """When it is to ring; infinity for never."""
+    stalled: Callable[[float], object] = float
+    """Called with the seconds by which the timer came late, if the process stalled."""
     _call: Any = None
     _call_at: float = math.inf
 
-    def set(self, deadline: float, now: float) -> None:
+    def set(self, deadline: float) -> None:
         """Ring at `deadline` (monotonic seconds), and at no earlier one any more."""
         self.deadline = deadline
         if self._call is not None and deadline >= self._call_at:
@@ -36,7 +38,8 @@ class Alarm:
         self._disarm()
         if deadline < math.inf:
             self._call_at = deadline
-            self._call = self.reactor.callLater(max(0.0, deadline - now), self._fire, False)
+            seconds = max(0.0, deadline - self.clock())
+            self._call = self.reactor.callLater(seconds, self._fire, False)
 
     def cancel(self) -> None:
         """Ring no more."""
@@ -51,12 +54,15 @@ class Alarm:
     def _fire(self, drained: bool) -> None:
         now, planned = self.clock(), self._call_at
         self._call, self._call_at = None, math.inf
+        if now - planned > LATE_SECONDS:
+            self.stalled(now - planned)
         if now < self.deadline:
-            self.set(self.deadline, now)
+            self.set(self.deadline)
         elif now - planned > LATE_SECONDS and not drained:
             # The process stalled. What has arrived meanwhile is read first: it may be the
             # leader's heartbeat.
             self._call_at = now
             self._call = self.reactor.callLater(0, self._fire, True)
         else:
+            self.deadline = math.inf
             self.ring()

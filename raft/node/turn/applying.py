@@ -47,18 +47,32 @@ class Applying:
     def turn(self) -> None:
         """Apply what may be applied, for a few milliseconds; answer the callers."""
         context, log, pending = self.context, self.log, self.pending
-        replica = context.replica
-        if replica.is_diverged or self._is_idle():
+        replica, reads, writes = context.replica, pending.reads, pending.writes
+        installing, skips, end = (
+            self.snapshots.installing,
+            log.encoding.skips,
+            context.server.apply_end,
+        )
+        if replica.is_diverged or not (
+            end > replica.last_applied + 1
+            or reads.confirmed
+            or reads.local
+            or installing.is_active
+            or skips.named
+            or writes.replaced
+            or pending.order.early_bytes
+        ):
             return
         deadline = context.clock() + APPLY_SECONDS
-        if not self.snapshots.installing.advance(deadline):
-            if not self.snapshots.installing.is_held:
+        if installing.is_active and not installing.advance(deadline):
+            if not installing.is_held:
                 context.turns.schedule()
             return
         if context.settings.hold:
             self._answer_committed()
             return
-        end = log.encoding.skips.heed(replica, self._reach())
+        if skips.named or replica.stops_on_error:
+            end = skips.heed(replica, self._reach())
         self._apply(end, deadline)
         if not context.turns.is_open:
             # The machine itself has stopped the node.
@@ -67,30 +81,16 @@ class Applying:
         # A backup that was restored may be of a later time; of entries behind it none is earlier.
         if replica.last_time_us > log.encoding.log_time_us:
             log.encoding.advance_to(replica.last_time_us)
-        if pending.writes.replaced:
-            last_term = replica.last_applied_term
-            pending.writes.settle_replaced(last_applied + 1, last_term, self._term_at)
-        is_working = self._answer_reads(last_applied)
-        log.cache.evict(min(last_applied, context.server.log.saved_index) + 1)
-        self.snapshots.consider(last_applied)
+        if writes.replaced:
+            writes.settle_replaced(last_applied + 1, replica.last_applied_term, self._term_at)
+        is_working = (reads.confirmed or reads.local) and self._answer_reads(last_applied)
+        if log.cache.size_bytes > log.cache.limit_bytes:
+            log.cache.evict(min(last_applied, context.server.log.saved_index) + 1)
+        if not self.snapshots.policy.is_far(context.server, last_applied):
+            self.snapshots.consider(last_applied)
         released = pending.order.early_bytes and pending.order.release()
-        if last_applied + 1 < end or pending.reads.queued or released or is_working:
+        if last_applied + 1 < end or reads.queued or released or is_working:
             context.turns.schedule()
-
-    def _is_idle(self) -> bool:
-        """Tell whether there is nothing to apply and nobody to answer, as at most heartbeats."""
-        context, pending, reads = self.context, self.pending, self.pending.reads
-        return not (
-            context.server.apply_end > context.replica.last_applied + 1
-            or self.snapshots.installing.is_active
-            or self.log.encoding.skips.named
-            or reads.confirmed
-            or reads.local
-            or reads.queued
-            or pending.writes.appended
-            or pending.writes.replaced
-            or pending.order.early_bytes
-        )
 
     def _reach(self) -> int:
         """Return the end of what may be applied, as far as it is known to be right.
@@ -130,7 +130,7 @@ class Applying:
             if begins != following:
                 reached, records = self.log.cache.slice(following, end, APPLY_BYTES)
                 offset = 0
-            want_from, want_end = writes.wanted
+            want_from, want_end = writes.wanted if writes.appended else (0, 0)
             applied = replica.apply(records, offset, want_from, want_end, deadline)
             if applied.results:
                 writes.applied(applied.first_result, applied.results)

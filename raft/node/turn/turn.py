@@ -3,9 +3,13 @@
     receive, write, read, saved ... -> queued events -> step(events, now) -> Outputs
                                                      -> restore, save, send, answer, apply
 
+An event that comes alone is offered to the core's short way first (`raft.core.ordinary`), and if no
+turn is due, in the very call that brought it. Such a turn is *ordinary*: roles and members are as
+before, so the parts of the node that follow them are left alone.
+
 Callers that wait for an answer, and observers, are called when all of that is done.
 Everything runs in the reactor's thread; the core is never entered from within itself,
-because whatever comes in is queued for the next turn. What fails in here fails the
+because what comes in during a turn waits for the next. What fails in here fails the
 node: a server that cannot go on in order must not go on at all.
 """
 
@@ -14,15 +18,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import assert_never
+from typing import Final, assert_never
 
 from attrs import Factory, define, evolve, field
 from twisted.logger import Logger
 
 from raft.core import events as ev
 from raft.core import messages as ms
+from raft.core import ordinary
 from raft.core import outputs as out
-from raft.core import replication
 from raft.errors import RaftError
 from raft.formats.records import BadRecord
 from raft.interfaces import Recovered
@@ -39,6 +43,9 @@ from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
 
+REVIEW_SECONDS: Final = 1.0
+"""The longest time of ordinary turns alone: some parts of a node go by the clock."""
+
 
 @define(eq=False)
 class Turn:
@@ -48,6 +55,8 @@ class Turn:
         changed: called with each `out.Change` after the Outputs are carried out.
         turned: called at the end of each turn, to flush answers.
         failed: called once, with what stopped the node.
+        is_ordinary: whether the last turn took the short way.
+        alarm: the timer of the node.
     """
 
     context: NodeContext
@@ -59,9 +68,10 @@ class Turn:
     failed: Callable[[BaseException], None]
     staleness: Staleness = Factory(Staleness)
     bad_record_count: int = 0
+    is_ordinary: bool = False
     applying: Applying = field(init=False)
     _sending: Sending = field(init=False)
-    _alarm: Alarm = field(init=False)
+    alarm: Alarm = field(init=False)
 
     @classmethod
     def recovered(
@@ -82,10 +92,11 @@ class Turn:
         """Let nothing be under way."""
         context = self.context
         context.turns.take, context.turns.fail = self._turn, self.fail
+        context.turns.may_go = self._may_go
         parts = context, self.log, self.pending, self.snapshots
         self.applying = Applying(*parts, self.staleness)
         self._sending = Sending(context, self.log, self.snapshots.receiving.received_bytes)
-        self._alarm = Alarm(context.reactor, context.clock, self._ring)
+        self.alarm = Alarm(context.reactor, context.clock, self._ring)
 
     # Beginning and end.
 
@@ -93,14 +104,14 @@ class Turn:
         """Let the server take part."""
         context = self.context
         context.turns.is_open = True
-        context.storage.start(context.reactor.callFromThread, self.log.saves.saved, self.fail)
+        context.storage.start(context.reactor.callFromThread, self._saved, self.fail)
         context.turns.schedule()
 
     def stop(self) -> None:
         """Take and answer nothing more; everything pending ends with a stated outcome."""
         if not self.context.turns.is_open:
             return
-        self._alarm.cancel()
+        self.alarm.cancel()
         self.context.turns.close()
         self.snapshots.stop()
         self.pending.stop()
@@ -115,15 +126,27 @@ class Turn:
     # What other servers say.
 
     def receive(
-        self, sender: str, message: ms.Message, records: bytes, chunk: SnapshotChunk | None
+        self,
+        sender: str,
+        message: ms.Message,
+        records: bytes,
+        chunk: SnapshotChunk | None,
+        is_alone: bool = False,
     ) -> None:
-        """Take a peer's message; the records of an AppendEntries are verified here."""
+        """Take a peer's message; the records of an AppendEntries are verified here.
+
+        A message `is_alone` if no other one was read with it: several share one turn and one sync.
+        """
         context = self.context
         if not context.turns.is_open:
             return
-        if isinstance(message, ms.AppendEntries):
+        if type(message) is ms.AppendEntries:
             try:
-                message = self._summed_up(message, records)
+                if records and not (context.storage.full or self.pending.is_behind):
+                    message = self.log.encoding.arrived(message, records)
+                elif records:
+                    # Without room the entries are as good as lost; the leader is still heard.
+                    message = evolve(message, entries=ms.Entries(message.prev_log_index + 1))
             except BadRecord as error:
                 self.bad_record_count += 1
                 text = "Dropped a bad AppendEntries of {sender}: {error}"
@@ -133,17 +156,18 @@ class Turn:
             if message.term >= context.server.current_term:
                 told_commit = max(self.applying.told_commit, message.leader_commit)
                 self.applying.told_commit = told_commit
-        elif isinstance(message, ms.InstallSnapshot) and chunk is not None:
+        elif type(message) is ms.InstallSnapshot and chunk is not None:
             message = self.snapshots.receiving.receive(sender, message, chunk)
-        elif isinstance(message, ms.InstallSnapshotResult):
+        elif type(message) is ms.InstallSnapshotResult:
             self.snapshots.sending.acknowledged(sender, message)
-        elif isinstance(message, ms.AppendEntriesResult) and replication.may_wait(
-            context.server, sender, message
-        ):
-            # A write's second acknowledgement would take a turn in which nothing happens.
-            context.turns.events.append(ev.Received(sender, message, context.clock()))
-            return
-        context.turns.post(ev.Received(sender, message))
+        if is_alone:
+            self._turn(True, ev.Received(sender, message))
+        else:
+            context.turns.post(ev.Received(sender, message))
+
+    def _saved(self, ticket: int) -> None:
+        if core_ticket := self.log.saves.saved(ticket):
+            self._turn(True, ev.Saved(core_ticket))
 
     def contact(self, sender: str, term: int) -> None:
         """A fragment of a large message counts as hearing the leader [RULES N5]."""
@@ -152,63 +176,86 @@ class Turn:
             heartbeat = ms.AppendEntries(term, 0, 0, ms.Entries(1), 0, 0)
             context.turns.post(ev.Received(sender, heartbeat))
 
-    def _summed_up(self, message: ms.AppendEntries, records: bytes) -> ms.AppendEntries:
-        """Return the message with what the core must know of `records`; raise `BadRecord`."""
-        if not records:
-            return message
-        if self.context.storage.full or self.pending.is_behind:
-            # Without room the entries are as good as lost; the leader is heard all the same.
-            return evolve(message, entries=ms.Entries(message.prev_log_index + 1))
-        return self.log.encoding.arrived(message, records)
-
     # The turn.
 
-    def _turn(self, has_read: bool = False) -> None:
-        context = self.context
-        if not context.turns.is_open:
+    def _turn(self, has_read: bool = False, offered: ev.Event | None = None) -> None:
+        """Take a turn for all that is queued, or for an `offered` event if that is ordinary."""
+        turns, now = self.context.turns, self.context.clock()
+        if not turns.is_open:
             return
-        now = context.clock()
-        if now - self._alarm.deadline > LATE_SECONDS and not has_read:
+        if offered is not None and (turns.is_due or turns.is_held):
+            turns.post(offered)
+            return
+        if now - self.alarm.deadline > LATE_SECONDS and not has_read:
             # The process stalled. What has arrived meanwhile is read first: it may be the
             # leader's heartbeat, or the followers' answers.
-            context.turns.schedule(has_read=True)
+            turns.schedule(has_read=True)
             return
+        turns.is_held = turns.is_taking = True
         try:
-            self._step(now)
+            self._step(now, offered)
         except RaftError as error:
             self.fail(error)
         except Exception as error:
             _log.failure("The node stops: this is a bug")
             self.fail(error)
+        finally:
+            turns.is_held = turns.is_taking = False
+        if turns.is_due:
+            # Only one turn follows at once, or callers could keep the reactor from reading.
+            turns.release(at_once=offered is not None and not turns.events)
 
-    def _step(self, now: float) -> None:
+    def _step(self, now: float, offered: ev.Event | None) -> None:
         context, pending = self.context, self.pending
-        turns = context.turns
-        turns.events += pending.events(now)
-        outputs = context.server.step(turns.taken(), now)
-        self.staleness.judge(context.server, context.replica, now)
+        turns, server = context.turns, context.server
+        if offered is None:
+            events, turns.events = turns.events + pending.events(now), []
+        else:
+            events = [offered]
+        outputs = None
+        if len(events) < 2 and now < turns.review_at:
+            outputs = server.short_step(events[0] if events else None, now)
+        self.is_ordinary = outputs is not None
+        if outputs is None:
+            if offered is not None:
+                # Deadlines are judged only after all sockets were read.
+                turns.post(offered)
+                return
+            turns.review_at = now + REVIEW_SECONDS
+            outputs = server.step(events, now)
+        self.staleness.judge(server, context.replica, now)
         changes = outputs.changes
-        saved = self._carry_out(outputs, waits=True)
-        if saved and self._only_others_can_commit():
-            # Nothing follows from it before one of them answers: the next step takes it in.
-            turns.events.append(ev.Saved(saved))
-        elif saved:
-            outputs = context.server.step((ev.Saved(saved),), now)
+        if ticket := self._carry_out(outputs, waits=True):
+            saved = ev.Saved(ticket)
+            outputs = server.short_step(saved, now)
+            if outputs is None:
+                outputs, self.is_ordinary = server.step((saved,), now), False
             changes += outputs.changes
             self._carry_out(outputs, waits=False)
+        self.log.encoding.arrivals.clear()
         if turns.is_open:
             # The acknowledgements of this turn have left by now [RULES L1].
             self.applying.turn()
-            pending.backlog.turned(context.clock())
-        self.log.encoding.forget_arrivals()
+            if (
+                not self.is_ordinary
+                or pending.backlog.is_watching
+                or len(pending.writes.appended) > 1
+            ):
+                pending.backlog.turned(context.clock())
         if turns.is_open:
-            deadlines = pending.writes.deadlines.next, pending.reads.deadlines.next
-            self._alarm.set(min(outputs.next_deadline, *deadlines), context.clock())
+            writes, reads = pending.writes.deadlines.soonest, pending.reads.deadlines.soonest
+            if (deadline := min(outputs.next_deadline, writes, reads)) != self.alarm.deadline:
+                self.alarm.set(deadline)
         # From here on others are called: they may write, cancel, or stop this node.
-        pending.answers.give(pending.writes.is_worth_a_turn)
+        if pending.answers.due:
+            pending.answers.give(pending.writes.is_worth_a_turn)
         for change in changes:
             self.changed(change)
         self.turned()
+
+    def _may_go(self) -> bool:
+        waiting = self.pending.writes.queued or self.pending.reads.queued
+        return bool(waiting) and self.is_ordinary and ordinary.is_at_rest(self.context.server)
 
     def _ring(self) -> None:
         if not self.context.turns.is_due:
@@ -218,36 +265,28 @@ class Turn:
 
     def _carry_out(self, outputs: out.Outputs, waits: bool) -> int:
         """Do what the step says; return the ticket of its save if that is durable already."""
+        save, saved = outputs.save, 0
         if outputs.restore is not None:
-            self._restore(outputs.restore, outputs.save)
+            self._restore(outputs.restore, save)
         if outputs.changes:
             self._keep_time()
-        if outputs.save is not None:
-            self._save(outputs.save)
-        self._sending.carry_out(outputs.send)
-        # The followers save what was sent at the same time [D 10.2.1].
-        saved = self.log.saves.hand_over(waits)
-        self.pending.answered(outputs)
+        if save is not None:
+            if save.truncate_from is not None:
+                self.log.truncate(save.truncate_from)
+                self.pending.writes.truncated(save.truncate_from)
+            self.log.save(save, self.pending.writes.commands_of)
+        if outputs.send or self._sending.held:
+            self._sending.carry_out(outputs.send)
+        if save is not None:
+            # The followers save what was sent at the same time [D 10.2.1].
+            saved = self.log.saves.hand_over(waits)
+        if outputs.accepted or outputs.confirmed or outputs.rejected or outputs.lost:
+            self.pending.answered(outputs)
         for start in outputs.start_snapshots:
             self.snapshots.sending.begin(start)
         for change in outputs.changes:
             self._note(change)
         return saved if self.context.turns.is_open else 0
-
-    def _only_others_can_commit(self) -> bool:
-        """Tell whether this server leads, and its own disk alone makes no majority [RULES L8]."""
-        server = self.context.server
-        return (
-            server.role is out.Role.LEADER
-            and not self._sending.is_holding
-            and not server.configuration.majority((server.id,))
-        )
-
-    def _save(self, save: out.Save) -> None:
-        if save.truncate_from is not None:
-            self.log.truncate(save.truncate_from)
-            self.pending.writes.truncated(save.truncate_from)
-        self.log.save(save, self.pending.writes.commands_of)
 
     def _restore(self, restore: out.RestoreSnapshot, save: out.Save | None) -> None:
         writes = self.pending.writes

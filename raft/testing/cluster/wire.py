@@ -87,7 +87,8 @@ class Wire(Links, Generic[AnyNode]):
             return
         node = self.nodes[receiver]
         if not isinstance(message, StateDigest):
-            node.turn.receive(sender, message, *beside)
+            records, chunk = beside
+            node.turn.receive(sender, message, records, chunk, is_alone=True)
         elif node.divergence is not None:
             node.divergence.heard(sender, message)
 

@@ -25,6 +25,7 @@ from raft.node.context import Serving
 from raft.node.health.leaderless import leaderless_reason
 from raft.node.health.slowness import BEATS, QUIET_SECONDS, SlownessWatch, better_timeout
 from raft.node.service import RaftService
+from raft.node.turn.alarm import Alarm
 from raft.storage.files import RealFiles
 from raft.storage.wal import WriteAheadLog
 from tests.core.cluster import build, newcomer
@@ -75,67 +76,78 @@ def beating(
     context.network.links = {"b"} if connected else set()
     saves = [0]
     watch = SlownessWatch(context, Serving(context.turns, 1.0, is_begun=True), lambda: saves[-1])
-    watch.start()
-    clock.advance(0)
+
+    def turn() -> None:
+        watch.look()
+        alarm.set(watch.due)
+
+    alarm = Alarm(clock, clock.seconds, turn, stalled=watch.stalled)
+    alarm.set(T / BEATS)
     return watch, saves
 
 
 def test_what_is_in_time_is_not_told(lines: Lines) -> None:
-    """A pulse of an idle node counts nothing."""
+    """A watch of an idle node counts nothing."""
     clock = Clock()
-    pulse, saves = beating(clock)
+    watch, saves = beating(clock)
     for save in range(40):
         saves.append(save % 3)
         clock.advance(T / BEATS)
-    assert (pulse.stalls.count, pulse.saves.count, pulse.silences.count) == (0, 0, 0)
+    assert (watch.stalls.count, watch.saves.count, watch.silences.count) == (0, 0, 0)
     assert lines.of(LogLevel.warn) == []
-    pulse.stop()
-    assert clock.getDelayedCalls() == []
 
 
 def test_a_process_that_stood_still_is_told_with_what_it_took(lines: Lines) -> None:
     """sc-P6."""
     clock = Clock()
-    pulse, _ = beating(clock)
+    watch, _ = beating(clock)
     clock.advance(3 * T)
-    assert pulse.stalls.count == 1
-    assert pulse.stalls.longest_seconds == pytest.approx(3 * T - T / BEATS)
+    assert watch.stalls.count == 1
+    assert watch.stalls.longest_seconds == pytest.approx(3 * T - T / BEATS)
     (line,) = lines.of(LogLevel.warn)
     assert "did nothing for 1.12 s" in line
     assert "the election timeout is 0.4 s" in line
 
 
-def test_the_rest_of_a_start_is_no_stall(lines: Lines) -> None:
+@pytest.mark.integration
+@pytest_twisted.ensureDeferred
+async def test_the_rest_of_a_start_is_no_stall(nodes: Nodes) -> None:
     """The node has started, and its process still has to."""
+    node = nodes.start("a", first_members=(Member("a", "", "tcp:127.0.0.1:1"),), cluster_id="c")
+    threading.Event().wait(1.5)
+    await node.when_leader()
+    assert node.slowness.stalls.longest_seconds < 1.0
+
+
+def test_a_long_turn_that_makes_the_timer_late_is_one_stall() -> None:
     clock = Clock()
-    pulse, _ = beating(clock)
-    pulse.stop()
-    pulse.start()
-    clock.advance(3 * T)
-    clock.advance(T / BEATS)
-    assert pulse.stalls.count == 0
+    watch, _ = beating(clock)
+    clock.rightNow += 3 * T
+    watch.look(3 * T)
+    clock.advance(0)
+    assert watch.stalls.count == 1
 
 
 def test_a_disk_that_is_too_slow_for_the_election_timeout_is_told(lines: Lines) -> None:
     """sc-K6: with what was measured, and an election timeout that would do."""
     clock = Clock()
-    pulse, saves = beating(clock)
+    watch, saves = beating(clock)
     saves.append(7)
     for _ in range(6):
         clock.advance(T / BEATS)
     (line,) = lines.of(LogLevel.warn)
     assert "the disk has been at one save for 0.24 s" in line
     assert f"timings.election_timeout to {better_timeout(0.24):g}" in line
-    assert pulse.saves.longest_seconds == pytest.approx(T)
+    assert watch.saves.longest_seconds == pytest.approx(T)
 
 
 def test_saves_that_follow_each_other_are_not_one_slow_save() -> None:
     clock = Clock()
-    pulse, saves = beating(clock)
+    watch, saves = beating(clock)
     for save in range(1, 30):
         saves.append(save)
         clock.advance(T / BEATS)
-    assert pulse.saves.count == 0
+    assert watch.saves.count == 0
 
 
 @pytest.mark.parametrize(("connected", "answered", "counted"), [(1, 1, 1), (0, 1, 0), (1, 0, 0)])
@@ -145,11 +157,11 @@ def test_a_network_that_is_too_slow_for_the_election_timeout_is_told(
     """sc-K6: of members that are connected, and have answered before."""
     clock = Clock()
     progress = Progress(1, 0.0, acked_sequence=answered)
-    pulse, _ = beating(clock, Leader({"b": progress}, 1, math.inf), bool(connected))
+    watch, _ = beating(clock, Leader({"b": progress}, 1, math.inf), bool(connected))
     # The first sees the connection; one is a heartbeat, for which an answer may wait.
     for _ in range(5):
         clock.advance(T / BEATS)
-    assert pulse.silences.count == counted
+    assert watch.silences.count == counted
     assert ["no answer for 0.24 s from b" in line for line in lines.of(LogLevel.warn)] == (
         [True] * counted
     )
@@ -159,14 +171,14 @@ def test_silence_counts_from_the_connection_on(lines: Lines) -> None:
     """sc-K6: a follower that was restarted could not answer, and its network is well."""
     clock, links = Clock(), {"b"}
     progress = Progress(1, 0.0, acked_sequence=1)
-    pulse, _ = beating(clock, Leader({"b": progress}, 1, math.inf))
-    pulse.context.network.links = links
+    watch, _ = beating(clock, Leader({"b": progress}, 1, math.inf))
+    watch.context.network.links = links
     for beat in range(60):
         links ^= {"b"} if beat in (2, 58) else set()
         clock.advance(T / BEATS)
     progress.heard(clock.seconds(), 2)
     clock.advance(T / BEATS)
-    assert pulse.silences.count == 0
+    assert watch.silences.count == 0
     assert lines.of(LogLevel.warn) == []
 
 
@@ -178,31 +190,31 @@ def test_members_that_are_too_far_away_for_the_election_timeout_are_told(
     clock = Clock()
     progress = Progress(1, 0.0)
     leader = Leader({"b": progress}, 1, math.inf, sequence=1)
-    pulse, _ = beating(clock, leader)
+    watch, _ = beating(clock, leader)
     for _ in range(100):
         clock.advance(T / BEATS)
         leader.sequence += 1
         clock.callLater(trip * T, progress.heard, clock.seconds() + trip * T, leader.sequence)
-    assert bool(pulse.trips.count) is is_told
-    assert pulse.trips.longest_seconds <= trip * T
+    assert bool(watch.trips.count) is is_told
+    assert watch.trips.longest_seconds <= trip * T
     told = [
         re.search(r"a message to b and its answer take 0\.\d+ s", line) is not None
         for line in lines.of(LogLevel.warn)
     ]
     assert told == [True] * is_told
-    assert pulse.silences.count == 0
+    assert watch.silences.count == 0
 
 
 def test_a_matter_is_told_once_in_a_while_and_counted_always(lines: Lines) -> None:
     """A fault that lasts does not fill the log."""
     clock = Clock()
-    pulse, saves = beating(clock)
+    watch, saves = beating(clock)
     saves.append(1)
     beats = int(2.5 * QUIET_SECONDS / (T / BEATS))
     for _ in range(beats):
         clock.advance(T / BEATS)
     assert len(lines.of(LogLevel.warn)) == 3
-    assert pulse.saves.count > beats / 2
+    assert watch.saves.count > beats / 2
 
 
 class SlowQuery(KeyValueStore):
@@ -235,6 +247,9 @@ class HangingFiles(RealFiles):
         super().__init__()
         self.open_for_syncs = threading.Event()
         self.open_for_syncs.set()
+
+    def pwrite_synced(self, *_: Any) -> int:
+        return 0
 
     def fdatasync(self, fd: int) -> None:
         self.open_for_syncs.wait(10)

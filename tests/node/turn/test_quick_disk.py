@@ -70,8 +70,8 @@ def test_who_is_alone_commits_in_the_turn_that_saves() -> None:
     assert told.value
 
 
-def test_a_second_acknowledgement_takes_no_turn() -> None:
-    """E7: the leader learns from it with the next heartbeat, in time to count the contact."""
+def test_a_second_acknowledgement_is_taken_in_the_call_that_brings_it() -> None:
+    """O1: it needs no turn of the reactor."""
     world, wire, leader = quick_cluster(3)
     slow, quick = others(wire, leader)
     wire.delay = lambda: 0.001
@@ -85,14 +85,11 @@ def test_a_second_acknowledgement_takes_no_turn() -> None:
     world.run(0.01, until=lambda: told.fired)
     assert told.value
     world.run(0.002)
-    turns = leader.turns
     sender, message = held.pop()
-    leader.turn.receive(sender, message, b"", None)
-    world.run(0.002)
-    assert leader.turns == turns
-    assert leader.context.server.match_index(slow.id) < leader.context.server.log.last_index
-    world.run(0.1)
+    leader.turn.receive(sender, message, b"", None, is_alone=True)
     assert leader.context.server.match_index(slow.id) == leader.context.server.log.last_index
+    assert not leader.context.turns.is_due
+    world.run(0.1)
     assert quick.applied == leader.applied
 
 

@@ -42,6 +42,7 @@ from raft.core.outputs import (
     Send,
 )
 from raft.core.server import Server
+from tests.simulators import twin
 from tests.simulators.cores.clock import Dice, LocalClock
 from tests.simulators.cores.disk import (
     NO_OP,
@@ -332,7 +333,10 @@ class ModelNode:
     def step(self, events: list[Event]) -> None:
         """Hand the core what happened and carry out what it answers, in order."""
         self.monitors.stepping(self, events)
-        outputs = self.server.step(events, self.clock.now())
+        if self.swarm.short_ways:
+            outputs = twin.step(self.server, events, self.clock.now(), self.monitors.violated)
+        else:
+            outputs = self.server.step(events, self.clock.now())
         if outputs.restore is not None:
             snapshot = self.snapshots.restore(outputs.restore)
             self.save(outputs.save or Save(0), snapshot, outputs.restore.keep_log)

@@ -85,6 +85,8 @@ class Swarm:
     loss: float = 0.0
     duplicate: float = 0.0
     in_order: bool = False
+    short_ways: bool = False
+    """Whether ordinary events take the short way, while a copy takes the general one."""
     turn_seconds: float = 0.0
     """How long a node gathers events before it steps; 0 steps for each."""
     save_seconds: tuple[float, float] = (0.0, 0.0)
@@ -157,6 +159,7 @@ class Swarm:
             delay_seconds=_ticks(rng.choices(((0.1, 1), (0.5, 3), (0, 20)), (5, 3, 2))[0]),
             loss=rng.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
             duplicate=rng.choice((0.0, 0.0, 0.05, 0.2)),
+            short_ways=random.Random(f"{seed}/short").random() < 0.2,
             in_order=rng.random() < 0.5,
             turn_seconds=rng.choice((0.0, 0.0, 0.0, 0.002, 0.02)),
             save_seconds=rng.choice(((0.0, 0.0), (0.0005, 0.005), (0.01, 0.15))),

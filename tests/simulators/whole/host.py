@@ -156,7 +156,8 @@ class Host:
             world.fired["repair begun"] += 1
             world.tell(self.id, f"repairs its log: {repair}")
         context, log = service.context, service.turn.log
-        context.server = WatchedServer(context.server, self.view)  # type: ignore[assignment]
+        share = process.chance.choice((0.0, 0.5, 1.0, 1.0))
+        context.server = WatchedServer(context.server, self.view, share)  # type: ignore[assignment]
         log.saves = WatchedSaving(log.saves, self.view)  # type: ignore[assignment]
         self.view.began(context.server, service.replica, process)
         self._watch(service, process)

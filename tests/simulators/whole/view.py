@@ -20,6 +20,7 @@ from raft.core.events import Event
 from raft.formats.records import HEADER, HEADER_BYTES, Kind, decode_configuration
 from raft.interfaces import Recovered
 from raft.node.requests.reads import ReadBatch
+from tests.simulators import twin
 from tests.simulators.cores.disk import Disk, Entry, Records, SessionRecord, StoredSnapshot, Write
 
 if TYPE_CHECKING:
@@ -369,7 +370,9 @@ class WatchedReads:
 class WatchedServer:
     """A core whose steps are seen; all else is the core's own."""
 
-    def __init__(self, server: Any, view: View) -> None:
+    def __init__(self, server: Any, view: View, short_share: float) -> None:
+        """Offer `short_share` of the lone events to the short way."""
+        object.__setattr__(self, "_short_share", short_share)
         object.__setattr__(self, "_server", server)
         object.__setattr__(self, "_view", view)
 
@@ -385,6 +388,18 @@ class WatchedServer:
         view.stepping(events)
         outputs: out.Outputs = self._server.step(events, now)
         view.stepped(events, outputs)
+        return outputs
+
+    def short_step(self, event: Event | None, now: float) -> out.Outputs | None:
+        """See `raft.core.ordinary.step`."""
+        view: View = self._view
+        if view.process.chance.random() >= self._short_share:
+            return None
+        outputs = twin.short_step(self._server, event, now, view.monitors.violated)
+        if outputs is not None:
+            events = [event] if event else []
+            view.stepping(events)
+            view.stepped(events, outputs)
         return outputs
 
 

@@ -1,0 +1,156 @@
+"""Which events take the short way. `stepped` compares both ways in all tests of the core."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from raft.core import ordinary
+from raft.core.configuration import Member
+from raft.core.events import (
+    ChangeConfiguration,
+    Propose,
+    Read,
+    Received,
+    Saved,
+    TransferLeadership,
+    Unreachable,
+)
+from raft.core.messages import AppendEntries, AppendEntriesResult, Entries, Run
+from raft.core.replication import IDLE_HEARTBEATS
+from tests.core.cluster import append, build, hear, leader, stepped
+from tests.simulators import twin
+
+
+def answer(server, **changes):
+    last = server.log.last_index
+    found = AppendEntriesResult(server.current_term, True, last, server.state.sequence, last)
+    return evolve(found, **changes)
+
+
+def settled():
+    """Return a leader of three whose log is committed, and known to be on all of them."""
+    server = leader()
+    for peer in "bc":
+        hear(server, peer, answer(server))
+    return server
+
+
+def following():
+    server = build("a", [1, 1], term=1)
+    hear(server, "b", append((2, 1), commit=2))
+    return server
+
+
+def short(server, event, now=None):
+    now = server.now if now is None else now
+    return twin.short_step(server, event, now, lambda _, reason: pytest.fail(reason))
+
+
+NEXT = AppendEntries(1, 2, 1, Entries(3, (Run(4, 1, 50),)), 2, 9)
+
+
+@pytest.mark.parametrize("count", [1, 64])
+def test_a_write_is_ordinary_on_its_leader(count):
+    """O1: proposal, save and both answers."""
+    server = settled()
+    assert ordinary.is_at_rest(server)
+    assert len(short(server, Propose(1, count, 100 * count)).send) == 2
+    assert not ordinary.is_at_rest(server)
+    assert short(server, Saved(server.last_ticket)).commit_index < server.log.last_index
+    for peer in "bc":
+        assert short(server, Received(peer, answer(server))).commit_index == server.log.last_index
+    assert ordinary.is_at_rest(server)
+
+
+def test_a_write_is_ordinary_on_a_follower():
+    """O1: entries, their save, and the heartbeat that tells of their commit."""
+    server = following()
+    assert not ordinary.is_at_rest(server)
+    assert not short(server, Received("b", NEXT)).send
+    assert short(server, Saved(server.last_ticket)).send[0].message.match_index == 3
+    assert short(server, Received("b", append((3, 1), commit=3))).apply_end == 4
+
+
+def test_a_read_and_a_heartbeat_are_ordinary():
+    """O1: an answer to an earlier message confirms no read."""
+    server = settled()
+    early = answer(server)
+    assert len(short(server, Read(7)).send) == 2
+    assert not ordinary.is_at_rest(server)
+    assert not short(server, Received("b", early)).confirmed
+    assert short(server, Received("b", answer(server))).confirmed[0].request == 7
+    assert len(short(server, None, server.next_deadline).send) == 2
+
+
+def test_a_dead_follower_makes_nothing_unusual():
+    """O1: a cluster that lost a node is as fast as before."""
+    server = settled()
+    server.step([Unreachable("c"), Propose(1, 1, 100)], server.now)
+    assert [send.receiver for send in short(server, Propose(2, 1, 100)).send] == ["b"]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"success": False}, {"term": 0}, {"term": 9}, {"last_log_index": 99}, {"match_index": 99}],
+)
+def test_an_answer_that_does_not_just_go_on_is_unusual(changes):
+    """O1: the short way leaves it, and the server, alone."""
+    server = settled()
+    assert short(server, Received("b", answer(server, **changes)), server.now + 0.001) is None
+    assert short(server, Received("stranger", answer(server))) is None
+
+
+@pytest.mark.parametrize("what", ["joining", "leaving", "transfer", "probing"])
+def test_a_leader_with_more_to_do_takes_the_general_way(what):
+    """O1: any answer may move a change, a transfer or a probe on."""
+    server = settled()
+    members = server.configuration.members
+    event = {
+        "joining": ChangeConfiguration(1, (*members, Member("d")), force=True),
+        "leaving": ChangeConfiguration(1, members[:2], force=True),
+        "transfer": TransferLeadership("b"),
+        "probing": Unreachable("b"),
+    }[what]
+    server.step([event], server.now)
+    server.step([Saved(server.last_ticket)], server.now)
+    if what != "probing":
+        hear(server, "b", answer(server))
+    assert short(server, Received("b", answer(server))) is None
+
+
+@pytest.mark.parametrize(
+    "changes", [{"term": 0}, {"term": 2}, {"prev_log_index": 1}, {"prev_log_term": 2}]
+)
+def test_entries_that_do_not_just_continue_the_log_are_unusual(changes):
+    """O1: so are those of another sender, and those that come too late."""
+    server = following()
+    assert short(server, Received("b", evolve(NEXT, **changes))) is None
+    assert short(server, Received("c", NEXT)) is None
+    assert short(server, Received("b", NEXT), server.election_deadline) is None
+
+
+def beat(server, answering="bc"):
+    """Let the next heartbeat be answered; return the pause that follows it."""
+    for send in stepped(server, (), server.next_deadline).send:
+        if send.receiver in answering:
+            hear(server, send.receiver, answer(server, sequence=send.message.sequence))
+    return server.next_deadline - server.now
+
+
+@pytest.mark.parametrize(
+    ("heartbeat", "timeout", "idle"), [(0.06, 3.0, 0.1), (0.09, 0.3, 0.1), (0.12, 0.3, 0.12)]
+)
+@pytest.mark.parametrize("end", ["write", "silent b", "silent c"])
+def test_an_idle_leader_beats_less_often(heartbeat, timeout, idle, end):
+    """E7: three times in an election timeout, until a write comes or an answer is missing."""
+    server = settled()
+    timings = {"heartbeat_seconds": heartbeat, "election_timeout_seconds": timeout}
+    server.options = evolve(server.options, **timings)
+    pauses = [beat(server) for _ in range(IDLE_HEARTBEATS + 2)]
+    assert pauses == pytest.approx([heartbeat] * IDLE_HEARTBEATS + [idle] * 2)
+    if end == "write":
+        stepped(server, [Propose(1, 1, 100)], server.now)
+    else:
+        beat(server, "bc".replace(end[-1], ""))
+    assert beat(server) == pytest.approx(heartbeat)
