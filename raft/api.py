@@ -46,6 +46,7 @@ from raft.machines.kv import KeyValueStore
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.numbering import OpenedSession, SessionCall, checked_session
+from raft.security.credentials import Credentials
 from raft.storage.scratch import make_scratch, remove_scratch
 from raft.transport.arguments import pack_members, unpack_plain
 from raft.transport.calls import GRACE_SECONDS, ClientConnection
@@ -53,6 +54,7 @@ from raft.transport.commands import GetEntry, SetConfiguration
 from raft.transport.dialling import dial
 from raft.transport.ports import address_of
 from raft.transport.steady_reactor import steady
+from raft.transport.tls.client_side import ClientTls, client_tls
 
 Peer = str | tuple[str, str]
 """The name of a node in this process, or (name, client endpoint) of one elsewhere."""
@@ -61,7 +63,19 @@ TIMEOUT_SECONDS = 3.0
 LONGEST_SECONDS = 86_400
 
 _nodes: dict[str, RaftService] = {}
-"""The nodes of this process that `start_node` started: the one module-level state there is."""
+"""The nodes of this process that `start_node` started."""
+_tls: ClientTls | None = None
+"""What `use` was given. There is no other state in this module."""
+
+
+def use(credentials: Credentials | None, token: str = "") -> None:
+    """Reach nodes elsewhere with TLS from now on, in the whole process; None ends that.
+
+    Raises:
+        BadConfiguration: one of the files is wrong.
+    """
+    global _tls
+    _tls = client_tls(credentials, token)
 
 
 def start_node(
@@ -395,7 +409,7 @@ async def _elsewhere(
     if not isinstance(timeout, int | float) or not 0 <= timeout <= LONGEST_SECONDS:
         raise BadCommand(f"timeout is {timeout!r}; give seconds from 0 to {LONGEST_SECONDS}")
     deadline = elapsed_seconds() + timeout
-    connection = await dial(steady(reactor), address, timeout)
+    connection = await dial(steady(reactor), address, timeout, tls=_tls)
     try:
         return await ask(connection, max(0, int((deadline - elapsed_seconds()) * 1000)))
     finally:

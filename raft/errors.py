@@ -261,13 +261,13 @@ class WouldReplace(Refused):
 
 
 class PeerRefused(Refused):
-    """The other side belongs to another cluster, server or protocol version."""
+    """The two sides differ in cluster, server or protocol version, or refuse a certificate."""
 
     code = "PEER_REFUSED"
 
 
 class Unauthorized(Refused):
-    """The caller may not do this. This release never says so."""
+    """The caller may not do this; the text names the role that it needs."""
 
     code = "UNAUTHORIZED"
 

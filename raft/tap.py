@@ -161,6 +161,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         forward=config.node.forward,
         allow_plaintext=listen.allow_plaintext,
         timeout_seconds=timings.request_timeout,
+        tls=config.credentials,
         hold=hold,
         segment_size_bytes=limits.segment_bytes,
         repair=config.node.repair,

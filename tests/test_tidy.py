@@ -39,14 +39,14 @@ numbering           errors
 security            errors
 interfaces          core errors numbering
 codec               canonical errors interfaces
-formats             codec core errors
+formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces
-transport           clock codec core errors formats interfaces numbering
+transport           clock codec core errors formats interfaces numbering security
 ordered             transport
-ops                 core errors interfaces transport
-storage             codec core errors formats interfaces
+ops                 core errors interfaces transport security
+storage             codec core errors formats interfaces security
 node.bounds
-node.settings       codec core errors formats node.bounds storage transport
+node.settings       codec core errors formats node.bounds storage transport security
 node.context        core errors interfaces node.settings replica transport
 node.requests       codec core errors formats interfaces node.bounds node.context replica
 node.requests       transport
@@ -58,32 +58,33 @@ node.turn           node.requests node.snapshots replica transport
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
 node.rescue         node.snapshots replica
 node.callers        codec core errors formats interfaces node.context node.requests numbering
-node.callers        transport
+node.callers        transport security
 node.members        core errors formats node.context node.requests storage transport
 node.health         core errors formats interfaces node.context storage transport
 node.client_service core interfaces node.callers node.members node.requests node.rescue
-node.client_service numbering
+node.client_service numbering security transport
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport
 node.service        clock codec core errors interfaces node.callers node.context node.health
 node.service        node.client_service node.log node.members node.requests node.rescue
 node.service        node.settings node.status node.turn ops
-node.service        replica storage transport
+node.service        replica storage transport security
 service             node.service
-config              codec core errors interfaces transport
+config              codec core errors interfaces transport security
 tap                 clock codec config core errors formats node.bounds node.service
 tap                 node.settings ops transport
 machines            codec errors interfaces
 api                 clock codec core errors formats interfaces machines node.service
-api                 node.settings numbering storage transport
-client              codec core errors formats interfaces numbering transport
+api                 node.settings numbering storage transport security
+client              codec core errors formats interfaces numbering transport security
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
-testing             node.turn numbering replica storage transport
+testing             node.turn numbering replica storage transport security
 chaos               client codec config errors interfaces testing transport
 bench               client codec config errors node.service ops storage tap testing transport
+bench               security
 cli                 bench chaos client config errors formats interfaces storage testing
-cli                 transport
+cli                 transport security
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

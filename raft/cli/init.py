@@ -10,9 +10,14 @@ from pathlib import Path
 import click
 from attrs import evolve
 
+from raft.cli.certs import authority_in
 from raft.config import parse_config
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
 from raft.errors import BadConfiguration
+from raft.security.authority import AUTHORITY_FILE, TLS_DIRECTORY, found_directory
+from raft.security.credentials import AUTHORITIES_FILE
+from raft.security.names import Principal
+from raft.security.private_files import write_private
 
 NODES_END = 100
 
@@ -64,6 +69,7 @@ def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
 )
 @click.option("--cluster", default="demo", show_default=True, help="The cluster's name.")
 @click.option("--machine", default="kv", show_default=True, help="The state machine.")
+@click.option("--tls", is_flag=True, help="Use mutual TLS; write certificates into DIRECTORY/tls.")
 @click.option(
     "--allow-plaintext", is_flag=True, help="Let nodes on several hosts talk without encryption."
 )
@@ -75,6 +81,7 @@ def init(
     joining: int | None,
     cluster: str,
     machine: str,
+    tls: bool,
     allow_plaintext: bool,
 ) -> None:
     """Write the configuration files of a new cluster into DIRECTORY.
@@ -85,12 +92,7 @@ def init(
     run `raft join`. --host is then the host of this node.
     """
     hosts = [host[1:-1] if host[:1] + host[-1:] == "[]" else host for host in hosts]
-    beyond = [host for host in hosts if not is_loopback(host)]
-    if beyond and not allow_plaintext:
-        raise click.UsageError(
-            f"nodes at {beyond[0]} would talk without encryption; give --allow-plaintext on a "
-            "network that you trust"
-        )
+    _check_encryption(hosts, tls, allow_plaintext)
     try:
         founders = places(nodes, base_port, hosts) if joining is None else []
         everyone = founders if joining is None else [newcomer(joining, base_port, hosts)]
@@ -102,18 +104,63 @@ def init(
             raise click.ClickException(f"{path} is there already; choose another directory")
     starts = [f"twistd -n --pidfile= raft --config {shlex.quote(str(path))}" for path in paths]
     texts = [
-        content(place, founders, cluster, machine, start)
+        content(place, founders, cluster, machine, start, tls)
         for place, start in zip(everyone, starts, strict=True)
     ]
     for path, text in zip(paths, texts, strict=True):
         parse_config(text, path)
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, mode=0o755, exist_ok=True)
+    if tls:
+        _write_certificates(directory, cluster, everyone, joining is not None)
     for path, text in zip(paths, texts, strict=True):
         write_file(path, text)
     _explain(directory, starts)
+    if tls:
+        _explain_tls(directory / TLS_DIRECTORY, founders)
     if joining is not None:
         join = f"raft join --config {shlex.quote(str(paths[0]))} --to ADDRESS"
         click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
+
+
+def _check_encryption(hosts: Sequence[str], tls: bool, allow_plaintext: bool) -> None:
+    if tls and allow_plaintext:
+        raise click.UsageError("--allow-plaintext would undo --tls; give one of them")
+    beyond = [host for host in hosts if not is_loopback(host)]
+    if beyond and not (tls or allow_plaintext):
+        raise click.UsageError(
+            f"nodes at {beyond[0]} would talk without encryption; give --tls, or give "
+            "--allow-plaintext on a network that you trust"
+        )
+
+
+def _write_certificates(
+    directory: Path, cluster: str, nodes: Sequence[NodePlace], joins: bool
+) -> None:
+    if not joins:
+        found_directory(directory / TLS_DIRECTORY, cluster, {n.id: [n.host] for n in nodes})
+        return
+    (node,) = nodes
+    path = directory / TLS_DIRECTORY / f"{node.id}.pem"
+    # The authority may be kept elsewhere, and have issued it there.
+    if not path.exists():
+        _, authority = authority_in(directory)
+        if authority.cluster != cluster:
+            raise click.UsageError(
+                f"the authority is another's; give --cluster {authority.cluster}"
+            )
+        write_private(path, authority.issue(Principal(cluster, "peer", node.id), [node.host]))
+
+
+def _explain_tls(directory: Path, founders: Sequence[NodePlace]) -> None:
+    click.echo(
+        f"\nEach node needs its own file of {directory}, and {AUTHORITIES_FILE}."
+        f"\nKeep {AUTHORITY_FILE} off the nodes: it can sign any name. Be the cluster's admin:\n"
+    )
+    admin = os.path.abspath(directory / "admin.pem")
+    click.echo(f"    export RAFT_CERTIFICATE={shlex.quote(admin)}")
+    if founders:
+        endpoints = ",".join(each.clients for each in founders)
+        click.echo(f"    export RAFT_ENDPOINTS={shlex.quote(endpoints)}\n    raft status")
 
 
 def _explain(directory: Path, starts: Sequence[str]) -> None:

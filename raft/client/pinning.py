@@ -12,6 +12,7 @@ from raft.client.route import FoundCluster
 from raft.errors import PeerRefused
 from raft.transport.calls import ClientConnection
 from raft.transport.dialling import dial
+from raft.transport.tls.client_side import TlsDialler
 
 
 def _nothing(_: str) -> None:
@@ -35,11 +36,12 @@ class OneCluster:
     reactor: Any
     cluster_id: str = ""
     moved: Callable[[str], object] = _nothing
+    tls: TlsDialler | None = None
     _found: FoundCluster = Factory(FoundCluster)
 
     def __call__(self, address: str, timeout_seconds: float) -> Deferred[ClientConnection]:
         """Connect to the node at `address`, as `raft.transport.dialling.dial` does."""
-        dialled = dial(self.reactor, address, timeout_seconds, self.cluster_id)
+        dialled = dial(self.reactor, address, timeout_seconds, self.cluster_id, self.tls)
         return dialled.addCallback(self._checked)
 
     def _checked(self, connection: ClientConnection) -> ClientConnection:

@@ -28,6 +28,7 @@ from attrs import field, frozen
 
 from raft.codec import LARGEST_COMMAND_BYTES
 from raft.config import addresses
+from raft.config.security_tables import TlsTable
 from raft.config.tables import (
     as_dialled,
     as_flag,
@@ -49,7 +50,8 @@ from raft.config.toml_faults import explain
 from raft.core.configuration import Configuration, Member
 from raft.errors import BadConfiguration
 from raft.interfaces import IOnDiskStateMachine, IStateMachine
-from raft.transport.endpoints import parse_dial, parse_listen
+from raft.security.credentials import NodeCredentials
+from raft.transport.endpoints import UNCHECKED_TLS, parse_dial, parse_listen
 
 FILE_BYTES = 1 << 20
 HEARTBEATS_IN_TIMEOUT = 2
@@ -147,7 +149,8 @@ class ListenTable:
     http: str | None = field(default=None, metadata=read_by(as_listening))
     """For read-only HTTP: `/health`, `/status` and `/metrics`; without it there is none."""
     allow_plaintext: bool = field(default=False, metadata=read_by(as_flag))
-    """Allow addresses beyond this computer, for a network that you trust."""
+    """Allow plaintext beyond this computer, for a network that you trust. With `[tls]`: take
+    plaintext beside TLS, and let everybody who speaks it do everything."""
 
 
 @frozen
@@ -238,6 +241,8 @@ class NodeConfig:
     limits: LimitsTable = LimitsTable()
     warnings: tuple[str, ...] = ()
     """What is allowed and yet deserves a second look; one sentence each."""
+    credentials: NodeCredentials | None = None
+    """What `[tls]` says; None without it."""
 
     @property
     def cluster_id(self) -> str | None:
@@ -375,7 +380,7 @@ def _toml(text: str) -> dict[str, object]:
 
 
 def _config(toml: dict[str, object], path: Path) -> NodeConfig:
-    refuse_unknown(toml, ("node", "listen", "advertise", "members", "timings", "limits"), "")
+    refuse_unknown(toml, ("node", "listen", "advertise", "members", "timings", "limits", "tls"), "")
     node = read_section(NodeTable, toml, "node")
     directory = Path(os.path.abspath(path.parent / node.data_directory.expanduser()))
     node = attrs.evolve(node, data_directory=directory)
@@ -391,6 +396,9 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
         timings=read_section(TimingsTable, toml, "timings", {}),
         limits=read_section(LimitsTable, toml, "limits", {}),
     )
+    if "tls" in toml:
+        credentials = read_section(TlsTable, toml, "tls").credentials(path.parent, node.cluster)
+        config = attrs.evolve(config, credentials=credentials)
     _check_together(config)
     keyed("node.machine", load_machine, node.machine)
     return attrs.evolve(config, warnings=tuple(_warnings(config)))
@@ -466,7 +474,7 @@ def _check_together(config: NodeConfig) -> None:
         parse_listen(listen.peers).port or "unix" in listen.peers
     ):
         raise ValueError(f"listen.clients: the same as listen.peers, {listen.peers!r}")
-    if not listen.allow_plaintext:
+    if not listen.allow_plaintext and config.credentials is None:
         _refuse_plaintext(config)
 
 
@@ -479,16 +487,20 @@ def _refuse_plaintext(config: NodeConfig) -> None:
     for place, member in enumerate(config.members, start=1):
         used.append((f"members[{place}].peers", member.peers, parse_dial(member.peers)))
     for key, endpoint, address in used:
+        if address.is_encrypted and key != "listen.http":
+            raise ValueError(f"{key}: {endpoint!r} {UNCHECKED_TLS}")
         if not address.is_encrypted and not address.is_private:
             raise ValueError(
                 f"{key}: {endpoint!r} would carry plaintext beyond this machine, readable and "
                 "writable by anyone on the way; use 127.0.0.1 (for [listen], "
-                ":interface=127.0.0.1), or set listen.allow_plaintext = true on a network that "
-                "you trust"
+                ":interface=127.0.0.1), add [tls], or set listen.allow_plaintext = true on a "
+                "network that you trust"
             )
 
 
 def _warnings(config: NodeConfig) -> Iterator[str]:
+    if config.credentials is not None and config.listen.allow_plaintext:
+        yield "with listen.allow_plaintext, anybody may do anything without a certificate"
     count = len(config.members)
     if count and count % 2 == 0:
         yield (

@@ -49,7 +49,7 @@ http = "$listen_http"
 # Without encryption, anyone on the way can read and change what is sent. It is refused on
 # anything but this machine itself unless you allow it, for a network that you trust.
 ${plaintext}allow_plaintext = ${allowed}
-
+${tls}
 ${advertised}[advertise]
 # The addresses at which others reach this node, if they are not those in [[members]].
 ${advertised}peers = "$peers"
@@ -87,6 +87,14 @@ ${advertised}clients = "$clients"
 # The size of the log's files, about.
 # segment_bytes = 16_777_216
 
+""")
+
+TLS = string.Template("""
+[tls]
+# This node's key and certificate, with authorities.pem beside them. See `raft certs --help`.
+certificate = "tls/$id.pem"
+# Tokens, and names that are shut out.
+# access = "access.toml"
 """)
 
 FOUNDERS = """\
@@ -174,10 +182,15 @@ def places(nodes: int, base_port: int, hosts: Sequence[str]) -> list[NodePlace]:
 
 
 def content(
-    place: NodePlace, everyone: Sequence[NodePlace], cluster: str, machine: str, start: str
+    place: NodePlace,
+    everyone: Sequence[NodePlace],
+    cluster: str,
+    machine: str,
+    start: str,
+    tls: bool = False,
 ) -> str:
     """Return the text of one node's file; `everyone` are the first members, or none of them."""
-    beyond = any(not is_loopback(other.host) for other in (place, *everyone))
+    beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
     head = HEAD.substitute(
         id=place.id,
         cluster=cluster,
@@ -191,6 +204,7 @@ def content(
         clients=_toml(place.clients),
         # If no member is listed, nothing else tells where this one is.
         advertised="# " if everyone else "",
+        tls=TLS.substitute(id=place.id) if tls else "",
         plaintext="" if beyond else "# ",
         allowed="true" if beyond else "false",
     )

@@ -5,18 +5,21 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Sequence
 
-from attrs import define
+from attrs import asdict, define, field
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from raft.core.configuration import Member
 from raft.interfaces import IClientService, IRescueService, ReadTerms, StatedAnswer
 from raft.node.callers.client_requests import ClientRequests
+from raft.node.callers.named_callers import NamedCaller
 from raft.node.callers.session_entries import SessionCalls
 from raft.node.members.api import MemberCalls
 from raft.node.requests.refusals import elsewhere
 from raft.node.rescue.api import RescueCalls
 from raft.numbering import OpenedSession, SessionCall
+from raft.security.names import Principal
+from raft.transport.tls.node_side import NodeTls
 
 
 class NodeCalls(SessionCalls, MemberCalls, RescueCalls):
@@ -50,6 +53,12 @@ class ClientService:
 
     requests: ClientRequests
     node: NodeCalls
+
+    def on_behalf_of(self, name: Principal, tls: NodeTls) -> ClientService:
+        """Return the same service for a client with a proven name."""
+        requests = self.requests
+        caller = NamedCaller(name, tls, requests.codec, requests.context.replica.machine)
+        return NamedService(**asdict(self, recurse=False), caller=caller)
 
     def write_batch(
         self,
@@ -154,3 +163,51 @@ class ClientService:
         """Let a backup replace the state."""
         ending = self.node.restorations.end(id, size_bytes, digest, timeout_seconds)
         return Deferred.fromCoroutine(ending)
+
+
+@define(eq=False)
+class NamedService(ClientService):
+    """Keeps a client to its own sessions, and names it in what is passed on to the leader."""
+
+    caller: NamedCaller = field(kw_only=True)
+
+    def write_batch(
+        self,
+        commands: list[bytes],
+        timeout_seconds: float,
+        answer: StatedAnswer,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+    ) -> None:
+        """Append the commands that the caller may write."""
+        caller = self.caller
+        if session is not None and session.id != caller.last_session:
+            caller.require_own("Write", [session.id])
+        self.requests.write_batch(commands, timeout_seconds, answer, with_index, session, caller)
+
+    def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
+        """Open a session that is the caller's."""
+        entries, marked = self.node.session_entries, self.caller.marked(nonce)
+        return self.node.serving.call(
+            timeout_seconds, lambda seconds: entries.open(seconds, marked, caller=self.caller)
+        )
+
+    def keep_sessions(
+        self, sessions: Sequence[bytes], timeout_seconds: float
+    ) -> Deferred[list[bool]]:
+        """Keep the caller's sessions alive."""
+        self.caller.require_own("KeepSessions", sessions)
+        keep = self.node.session_entries.keep
+        return self.node.serving.call(
+            timeout_seconds, lambda left: keep(sessions, left, self.caller)
+        )
+
+    def close_sessions(
+        self, sessions: Sequence[bytes], timeout_seconds: float
+    ) -> Deferred[list[bool]]:
+        """End the caller's sessions."""
+        self.caller.require_own("CloseSessions", sessions)
+        close = self.node.session_entries.close
+        return self.node.serving.call(
+            timeout_seconds, lambda left: close(sessions, left, self.caller)
+        )

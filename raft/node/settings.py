@@ -12,9 +12,10 @@ from raft.core.server import Options
 from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
+from raft.security.credentials import NodeCredentials
 from raft.storage.wal import SEGMENT_SIZE_BYTES
 from raft.transport.clients import ClientLimits
-from raft.transport.endpoints import require_private
+from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
 from raft.transport.peers import PeerLimits
 
 SESSION_RESULTS: Final = 4096
@@ -48,6 +49,8 @@ class NodeSettings:
         repair: let a log that is found damaged at the start be repaired by the other servers.
         session_limits: what the sessions of the cluster are bounded by while this node leads,
             from the next session on that is opened.
+        tls: the files of mutual TLS for peers and clients, or None. `allow_plaintext` then lets
+            plaintext in beside it, with all rights.
     """
 
     id: str
@@ -68,6 +71,7 @@ class NodeSettings:
     client_limits: ClientLimits = ClientLimits()
     repair: bool = False
     session_limits: SessionLimits = SessionLimits(results=SESSION_RESULTS)
+    tls: NodeCredentials | None = None
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -78,13 +82,26 @@ def check_settings(settings: NodeSettings) -> None:
     """
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
-        require_private(endpoint, settings.allow_plaintext, listen=True)
+        _check_endpoint(settings, endpoint)
+    if settings.tls is not None:
+        raise BadConfiguration("tls: this version of a node cannot use it")
     if settings.first_members:
         ids = [member.id for member in settings.first_members]
         if settings.id not in ids:
             raise BadConfiguration(f"{settings.id!r} is not among the first members {ids}")
         if not settings.cluster_id:
             raise BadConfiguration("first members need a cluster id that all of them share")
+
+
+def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:
+    address = parse_listen(endpoint)
+    if settings.tls is not None:
+        if address.kind not in ("tcp", "tcp6", "unix", "systemd"):
+            raise BadConfiguration(f"{endpoint!r} does not go with [tls]; write tcp:PORT")
+    elif not settings.allow_plaintext:
+        if address.is_encrypted and endpoint != settings.http_endpoint:
+            raise BadConfiguration(f"{endpoint!r} {UNCHECKED_TLS}")
+        require_private(endpoint, False, listen=True)
 
 
 def peer_limits() -> PeerLimits:

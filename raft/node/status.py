@@ -103,6 +103,10 @@ KEYS: Final[Mapping[str, str]] = {
     "diverged": "Members whose digest differs from the majority's, with the first known entry.",
     "disputed_index": "The entry at which digests differ without a majority, or 0.",
     "disputed": "The nodes by digest there.",
+    "tls": "Null without `[tls]`. Else the node's `name`; `expires_at`, `expires_seconds` and "
+    "`expires_soon` of its certificate or authority; `reloads`; `reload_error` while it keeps its "
+    "former files; `allow_plaintext`; `plaintext_connections` of clients; `unauthorized` questions "
+    "by command.",
     "failure": "Why the node stopped, or empty.",
     "cpu_seconds": "CPU time of the process; only if the process runs nothing but the node.",
     "resident_bytes": "Memory of that process.",
@@ -189,6 +193,7 @@ def status_of(parts: Parts, usage: Mapping[str, object]) -> dict[str, object]:
         **_of_slowness(parts.slowness),
         **_of_bytes(parts),
         **_of_disk(parts),
+        "tls": parts.forwarder.tls.status() if parts.forwarder.tls else None,
         "digest": replica.digest,
         **_compared(parts.divergence),
         **usage,

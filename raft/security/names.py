@@ -46,6 +46,11 @@ class Principal:
         return f"{self.role}/{self.id}"
 
 
+def is_word(text: str) -> bool:
+    """Tell whether `text` can be a cluster or an id in a name."""
+    return re.fullmatch(_WORD, text) is not None
+
+
 def principal_in(uris: Iterable[str]) -> Principal | None:
     """Return the name among a certificate's URIs; two names count as none."""
     ours = [uri for uri in uris if uri.lower().startswith("raft:")]

@@ -48,6 +48,8 @@ from raft.config.node_files import (
     write_file,
 )
 from raft.errors import BadConfiguration, NoSuchNode, RaftError, Timeout
+from raft.security.authority import found_directory
+from raft.security.credentials import Credentials
 from raft.testing.ports import HOST, free_base_port
 from raft.transport.steady_reactor import steady
 
@@ -158,6 +160,7 @@ class ProcessCluster:
         base_port: int | None = None,
         reactor: Any = None,
         dialled: Callable[[NodePlace], NodePlace] = lambda place: place,
+        tls: bool = False,
     ) -> None:
         """Write the nodes' files into `directory`, which is made if need be; start nothing.
 
@@ -172,6 +175,7 @@ class ProcessCluster:
             reactor: the global one if it is None.
             dialled: returns a place with the addresses at which a node is dialled, where these
                 are not those at which it listens.
+            tls: use mutual TLS, as `raft init --tls` does; clients are admins by default.
 
         Raises:
             FileExistsError: there are node files already.
@@ -189,9 +193,12 @@ class ProcessCluster:
         for place, member in zip(everyone, members, strict=True):
             path = self.directory / f"{place.id}.toml"
             start = f"twistd -n --pidfile= raft --config {path}"
-            text = content(member, members, cluster, machine, start)
+            text = content(member, members, cluster, machine, start, tls)
             write_file(path, with_settings(text, settings or {}))
             self.nodes[place.id] = self._node(place, path)
+        if tls:
+            found_directory(self.directory / "tls", cluster, dict.fromkeys(self.nodes, (HOST,)))
+        self._client_options = {"tls": self.credentials("admin")} if tls else {}
         self._reactor: Any = steady(reactor)
         self._asking: RaftClient | None = None
         atexit.register(self.destroy)
@@ -306,7 +313,11 @@ class ProcessCluster:
 
     def client(self, **options: Any) -> RaftClient:
         """Return a client that knows all nodes; closing it is yours. Options as `RaftClient`."""
-        return RaftClient(self.addresses, reactor=self._reactor, **options)
+        return RaftClient(self.addresses, reactor=self._reactor, **self._client_options | options)
+
+    def credentials(self, name: str) -> Credentials:
+        """Return the files of `admin`, `writer`, `reader` or a node, in a cluster with TLS."""
+        return Credentials(self.directory / "tls" / f"{name}.pem")
 
     async def status(self, id: str, timeout_seconds: float = ASK_SECONDS) -> Status | None:
         """Return what node `id` says of itself, or None if it does not answer in time."""

@@ -84,7 +84,7 @@ class Question(amp.Command):
         method: the method of `IClientService` or `IRescueService` that answers it. Each parameter
             has the name of an argument; `timeout_seconds` is `timeout_ms`.
         role: the role of a client that needs the question. An `admin` is a `writer` too, and a
-            `writer` is a `reader`. Nodes answer every client, whatever its role.
+            `writer` is a `reader`. Without `[tls]` every client is an admin.
         changes: whether it changes something. Without an answer its outcome is unknown then.
         raises: the errors that a node may answer, or their subclasses.
         takes: functions that turn an argument into the value of the parameter, if they differ.
@@ -182,6 +182,9 @@ class Hello(Question):
     - `member_index`: the committed configuration that names the speaker's data directory. A server
       whose log names an earlier directory lets it in.
     - `is_new`: the speaker's log has no entry of a leader, so others can have lost no data with it.
+    - `token`: a client's, in place of a certificate; it counts in the first box only.
+    - `forwards`: the speaker is a member that passes questions on. Each of its further boxes has
+      the key `caller`, such as `writer/shop`, and needs the role of that caller.
 
     Only in the answer:
 
@@ -208,6 +211,8 @@ class Hello(Question):
         (b"committed", _OPTIONAL_BOOLEAN),
         (b"member_index", _OPTIONAL_INTEGER),
         (b"is_new", _OPTIONAL_BOOLEAN),
+        (b"token", _OPTIONAL_UNICODE),
+        (b"forwards", _OPTIONAL_BOOLEAN),
     ]
     response: ClassVar = [
         (b"version", _INTEGER),

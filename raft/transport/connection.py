@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from attrs import define, field
@@ -22,6 +23,9 @@ from zope.interface import implementer
 from raft.transport.boxes import BadBox, Box, BoxParser, Piece
 from raft.transport.direct import Write, direct_write
 from raft.transport.rate_limited_log import RateLimitedLog
+from raft.transport.tls.handshakes import HandshakeTurns
+from raft.transport.tls.session import FIRST_BYTE, TlsSession
+from raft.transport.tls.short_way import ShortWay
 from raft.transport.wire import BadMessage
 
 _log = Logger()
@@ -59,7 +63,7 @@ class Counters:
     log: RateLimitedLog = field(factory=lambda: RateLimitedLog(_log))
 
 
-@implementer(interfaces.IPushProducer)
+@implementer(interfaces.IPushProducer, interfaces.IHandshakeListener)
 class BoxConnection(Protocol):
     """A connection that parses boxes and writes queued bytes when the transport takes them.
 
@@ -80,6 +84,12 @@ class BoxConnection(Protocol):
     _write: Write
     speaker = ""
     """The id of the member at the other end, if known."""
+    tls: TlsSession | None = None
+    """Its TLS. Set before the connect, it makes this side begin a handshake."""
+    is_plaintext = False
+    """Whether the other side speaks plaintext over TCP to a port that has TLS."""
+    is_proven = False
+    """Whether the other side's certificate has verified."""
 
     def __init__(self, parser: BoxParser, counters: Counters) -> None:
         """Wait for a transport."""
@@ -106,6 +116,47 @@ class BoxConnection(Protocol):
     def drained(self) -> None:
         """Write more, if there is: the transport takes bytes again and the queue is empty."""
 
+    def channel_known(self) -> None:
+        """Look at `tls` and `is_plaintext`, before the first bytes are parsed."""
+
+    # -- TLS -------------------------------------------------------------------------------
+
+    def expect_tls(self, make_session: Callable[[], TlsSession], turns: HandshakeTurns) -> None:
+        """Let the first byte tell whether the other side speaks TLS; later reads pay nothing."""
+        self.dataReceived = partial(self._first_bytes, make_session, turns)  # type: ignore[method-assign]
+
+    def _first_bytes(
+        self, make_session: Callable[[], TlsSession], turns: HandshakeTurns, octets: bytes
+    ) -> None:
+        del self.dataReceived
+        is_network = not interfaces.IUNIXTransport.providedBy(self.transport)
+        if is_network and octets.startswith(FIRST_BYTE):
+            self.tls = make_session()
+            self.tls.accept(self.transport, turns, octets)
+            return
+        self.is_plaintext = is_network
+        self.channel_known()
+        self.dataReceived(octets)
+
+    def handshakeCompleted(self) -> None:
+        """Write what has waited for the handshake. An endpoint's own TLS calls this too."""
+        if self.tls is not None:
+            self.tls.completed()
+            self.is_proven = self.tls.certificate is not None
+            self._write = ShortWay(self.transport, self).write_pieces
+            self.channel_known()
+            self.resumeProducing()
+
+    def _tls_lost(self, session: TlsSession, reason: Failure) -> None:
+        cause = session.lost(reason, by_this_side=bool(self._ending))
+        if cause and not self._ending:
+            self._ending = cause
+            # The side that dialled tells its caller.
+            if session.is_accepted:
+                self.counters.refused += 1
+                line = "No TLS with {peer}: {reason}"
+                self.counters.log.warn(line, peer=self.peer_text(), reason=cause)
+
     # -- Reading ---------------------------------------------------------------------------
 
     def connectionMade(self) -> None:
@@ -116,6 +167,10 @@ class BoxConnection(Protocol):
             self.transport.setTcpNoDelay(True)
             self.transport.setTcpKeepAlive(True)
         self.transport.registerProducer(self, True)
+        if self.tls is not None:
+            # Nothing leaves before the other side has proved its name.
+            self.is_paused = True
+            self.transport.startTLS(self.tls)
 
     def give_up_unacknowledged(self, seconds: float) -> None:
         """Let the kernel close a TCP connection after `seconds` without an acknowledgement.
@@ -128,7 +183,9 @@ class BoxConnection(Protocol):
         if option is None or handle is None:
             return
         try:
-            handle().setsockopt(socket.IPPROTO_TCP, option, int(seconds * 1000))
+            # Under TLS the handle is OpenSSL's connection.
+            found = handle() if self.tls is None else self.transport.socket
+            found.setsockopt(socket.IPPROTO_TCP, option, int(seconds * 1000))
         except (OSError, AttributeError):
             # A Unix socket, or TLS over something else: the stall limit remains.
             return
@@ -141,7 +198,10 @@ class BoxConnection(Protocol):
             self.parser.feed(data, self.box_received)
         except (BadBox, BadMessage) as error:
             self.counters.malformed += 1
-            self.abandon(f"malformed: {error}")
+            is_tls = not self.parser.finished and data.startswith(FIRST_BYTE + b"\3")
+            self.abandon(
+                "it speaks TLS; [tls] is missing here" if is_tls else f"malformed: {error}"
+            )
 
     def _change_reading(self) -> None:
         """Read more at a time, or no more than usual: a large box should take few turns."""
@@ -155,6 +215,8 @@ class BoxConnection(Protocol):
         self.parser.stop()
         self._queue.clear()
         self.queued_bytes = 0
+        if self.tls is not None:
+            self._tls_lost(self.tls, reason)
         self.closed.callback(self._ending or reason.getErrorMessage())
 
     # -- Writing ---------------------------------------------------------------------------
@@ -236,6 +298,9 @@ class BoxConnection(Protocol):
             return
         self.transport.unregisterProducer()
         self.transport.loseConnection()
+        if self.tls is not None and self.tls.is_done:
+            # TLS has said goodbye, and would wait for the other side's without a limit.
+            self.transport.protocol.transport.loseConnection()
 
     def peer_text(self) -> str:
         """Return the other side's address, for the log."""

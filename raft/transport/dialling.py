@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from twisted.internet import defer
@@ -10,28 +12,35 @@ from twisted.internet.error import ConnectingCancelledError
 from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
-from raft.errors import NotAppended, PeerRefused
+from raft.errors import BadConfiguration, NotAppended, PeerRefused
 from raft.transport import commands
 from raft.transport.boxes import encode_box
 from raft.transport.calls import ClientConnection
-from raft.transport.endpoints import client_endpoint
+from raft.transport.endpoints import client_endpoint, parse_dial
 from raft.transport.greeting import Greeting, read_greeting
+from raft.transport.tls.client_side import TlsDialler
+from raft.transport.tls.session import TlsSession
 
 
 def dial(
-    reactor: Any, address: str, timeout_seconds: float = 5.0, cluster_id: str = ""
+    reactor: Any,
+    address: str,
+    timeout_seconds: float = 5.0,
+    cluster_id: str = "",
+    tls: TlsDialler | None = None,
 ) -> Deferred[ClientConnection]:
     """Connect to a node and greet it; cancelling gives up.
 
     `address` is an endpoint string or `host:port`. A node of another cluster than `cluster_id`
-    (if it is not empty) refuses.
+    (if it is not empty) refuses. `tls` counts for TCP addresses only.
 
     Raises:
-        PeerRefused: the node belongs to another cluster or speaks another version.
+        PeerRefused: the node belongs to another cluster or speaks another version; or one side
+            does not accept the other's certificate.
         NotAppended: it cannot be reached within `timeout_seconds`.
         BadConfiguration: `address` is none.
     """
-    dialled = Deferred.fromCoroutine(_dial(reactor, address, timeout_seconds, cluster_id))
+    dialled = Deferred.fromCoroutine(_dial(reactor, address, timeout_seconds, cluster_id, tls))
 
     def too_late(value: object, _seconds: float) -> object:
         if isinstance(value, Failure) and value.check(defer.CancelledError):
@@ -42,9 +51,36 @@ def dial(
 
 
 async def _dial(
-    reactor: Any, address: str, timeout_seconds: float, cluster_id: str
+    reactor: Any, address: str, timeout_seconds: float, cluster_id: str, tls: TlsDialler | None
+) -> ClientConnection:
+    connect = partial(_connect, reactor, address, timeout_seconds, cluster_id)
+    if tls is None:
+        return await connect(None, ())
+    parsed = parse_dial(address)
+    if parsed.kind in ("tcp", "tcp6"):
+        session = tls.session_to(parsed.host)
+        try:
+            return await connect(session, tls.greeting_pairs)
+        except NotAppended:
+            if session.refusal:
+                raise PeerRefused(f"{address}: {session.refusal}") from None
+            if not (session.was_hung_up and tls.allow_plaintext):
+                raise
+    elif parsed.kind != "unix":
+        raise BadConfiguration(f"{address!r} would not use the credentials; write HOST:PORT")
+    return await connect(None, tls.greeting_pairs)
+
+
+async def _connect(
+    reactor: Any,
+    address: str,
+    timeout_seconds: float,
+    cluster_id: str,
+    session: TlsSession | None,
+    pairs: Sequence[tuple[bytes, bytes]],
 ) -> ClientConnection:
     connection = ClientConnection(reactor)
+    connection.tls = session
     factory = Factory.forProtocol(lambda: connection)
     factory.noisy = False
     endpoint = client_endpoint(reactor, address, timeout_seconds)
@@ -57,7 +93,7 @@ async def _dial(
     except Exception as error:
         raise NotAppended(f"{address} cannot be reached: {error}") from error
     try:
-        connection.greeting = await greet(connection, cluster_id, timeout_seconds)
+        connection.greeting = await greet(connection, cluster_id, timeout_seconds, pairs)
     except BaseException:
         connection.close()
         raise
@@ -65,7 +101,12 @@ async def _dial(
     return connection
 
 
-async def greet(connection: ClientConnection, cluster_id: str, seconds: float) -> Greeting:
+async def greet(
+    connection: ClientConnection,
+    cluster_id: str,
+    seconds: float,
+    pairs: Sequence[tuple[bytes, bytes]] = (),
+) -> Greeting:
     """Greet the other end; raise `PeerRefused` if it is not the right node."""
     question = encode_box(
         [
@@ -75,6 +116,7 @@ async def greet(connection: ClientConnection, cluster_id: str, seconds: float) -
             (b"server_id", b""),
             (b"incarnation", b""),
             (b"role", b"client"),
+            *pairs,
         ]
     )
     answered = connection.ask(

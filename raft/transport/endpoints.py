@@ -26,6 +26,11 @@ if TYPE_CHECKING:
 
 ATTEMPT_DELAY_SECONDS: Final = 0.05
 """The pause before the next address of a name is tried."""
+BACKLOG: Final = 1024
+"""Connects that may wait to be accepted; Twisted's 50 overflow when a crowd of clients moves."""
+UNCHECKED_TLS: Final = (
+    "asks nobody for a certificate; write tcp:PORT and add [tls], or set allow_plaintext = true"
+)
 
 _SHORT = re.compile(r"^(?:\[(?P<v6>[0-9A-Fa-f:.%\w]+)\]|(?P<host>[^:\[\]/]+)):(?P<port>\d+)$")
 _PLAIN_IPV6 = re.compile(
@@ -182,8 +187,8 @@ def require_private(address: str, allow_plaintext: bool, listen: bool = False) -
         return
     raise BadConfiguration(
         f"{address!r} can be reached from other machines, and nothing on it would be encrypted: "
-        "use a loopback address or a unix: socket, or set allow_plaintext = true if you trust the "
-        "network"
+        "use TLS, a loopback address or a unix: socket, or set allow_plaintext = true if you trust "
+        "the network"
     )
 
 
@@ -226,8 +231,10 @@ def _tcp_endpoint(
     return named
 
 
-def server_endpoint(reactor: Any, address: str) -> IStreamServerEndpoint:
+def server_endpoint(reactor: Any, address: str, private: bool = False) -> IStreamServerEndpoint:
     """Return the endpoint that listens on `address`.
+
+    With `private`, a UNIX socket that names no mode is for this user alone.
 
     Raises:
         BadConfiguration: `address` is none, or no plug-in knows it.
@@ -237,8 +244,14 @@ def server_endpoint(reactor: Any, address: str) -> IStreamServerEndpoint:
     from raft.transport.unix_sockets import CleanedSocket
 
     parsed = parse_listen(address)
+    text = parsed.text
+    words, named = words_of(text)
+    if parsed.kind in ("tcp", "tcp6") and "backlog" not in named:
+        text += f":backlog={BACKLOG}"
+    if private and parsed.kind == "unix" and "mode" not in named and len(words) <= 2:
+        text += ":mode=600"
     try:
-        found: IStreamServerEndpoint = endpoints.serverFromString(reactor, parsed.text)
+        found: IStreamServerEndpoint = endpoints.serverFromString(reactor, text)
     except (ValueError, TypeError, LookupError, OSError) as error:
         raise _bad(address, str(error)) from error
     return CleanedSocket(found, parsed.path) if parsed.kind == "unix" else found

@@ -9,6 +9,7 @@ faster than it is answered, or does not read its answers, until that changes.
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from raft.transport import commands
 from raft.transport.arguments import BadValue, describe_error, unpack_commands
 from raft.transport.boxes import (
     BOX_KEYS,
+    KEY_BYTES,
     PIECE_BYTES,
     Box,
     BoxParser,
@@ -49,6 +51,10 @@ LONGEST_TIMEOUT_MS: Final = 86_400_000
 """A question may wait for a day at most."""
 TAG_BYTES: Final = 64
 """The longest tag (`_ask`) of a question."""
+FIRST_ANSWER_BYTES: Final = 256 << 10
+"""The room that is kept for the answer to a read, until a connection's answers are known."""
+LEAST_ANSWER_BYTES: Final = 64 << 10
+"""The least room that is kept for one: the next answer may be larger than all before it."""
 
 
 @frozen
@@ -61,11 +67,13 @@ class ClientLimits:
             more from the connection.
         in_flight: the same as a number of boxes.
         queue_bytes: answers that one connection has not read. Above it the node closes it.
+            Reads wait while their answers might take more than half of it.
         first_seconds: how long a connection may take to its first question.
         stall_seconds: how long a box may take to arrive, or an answer to be taken.
         connections: connections in all.
         connections_of_address: connections from one address.
         timeout_seconds: the timeout of a question that names none.
+        strangers: with TLS, connections that have not proved a name yet; the oldest goes.
     """
 
     box_bytes: int = (4 << 20) + (64 << 10)
@@ -77,6 +85,7 @@ class ClientLimits:
     connections: int = 4096
     connections_of_address: int = 2048
     timeout_seconds: float = 3.0
+    strangers: int = 256
 
 
 class ClientServer(PatientConnection):
@@ -104,6 +113,9 @@ class ClientServer(PatientConnection):
         self._in_flight = 0
         self._in_flight_bytes = 0
         self._is_reading = True
+        self._held_reads: deque[tuple[Box, int]] = deque()
+        self._open_reads = 0
+        self._answer_bytes = FIRST_ANSWER_BYTES
         # As a rule a client has only one timeout, which need not be read again in each box.
         self._last_timeout = b"0", 0.0
 
@@ -119,7 +131,10 @@ class ClientServer(PatientConnection):
         if command == b"Write":
             self._batch(ask, box, b"commands")
         elif command == b"Read":
-            self._batch(ask, box, b"queries")
+            if self._held_reads or self.is_paused or (self._open_reads and not self._has_room()):
+                self._hold(box)
+            else:
+                self._batch(ask, box, b"queries")
         elif command == b"Hello":
             self._greet(ask, box)
         else:
@@ -141,9 +156,10 @@ class ClientServer(PatientConnection):
             return
         size_bytes = len(packed)
         self._began(size_bytes)
-        answer = self._answerer(ask, size_bytes, stated)
+        answer = self._answerer(ask, size_bytes, stated, terms is not None)
         try:
             if terms is not None:
+                self._open_reads += 1
                 self._service.read_batch(items, timeout_seconds, terms, answer)
             elif session is not None:
                 with_index = box.get(b"with_index") == b"True"
@@ -160,7 +176,7 @@ class ClientServer(PatientConnection):
             answer(None)
 
     def _answerer(
-        self, ask: bytes, size_bytes: int, stated: bool
+        self, ask: bytes, size_bytes: int, stated: bool, is_read: bool = False
     ) -> Callable[[bytes | Stated | RaftError | None], None]:
         is_answered = False
 
@@ -168,7 +184,7 @@ class ClientServer(PatientConnection):
             nonlocal is_answered
             if is_answered:
                 return
-            is_answered = True
+            is_answered, before = True, self.queued_bytes
             if isinstance(outcome, bytes):
                 self._answer(answer_box(ask, outcome))
             elif isinstance(outcome, Stated):
@@ -176,6 +192,12 @@ class ClientServer(PatientConnection):
                 self._answer(close_box(head, b"results", outcome.results))
             else:
                 self._answer_error(ask, outcome)
+            if is_read:
+                self._open_reads -= 1
+                fading = self._answer_bytes * 15 // 16
+                self._answer_bytes = max(self.queued_bytes - before, fading, LEAST_ANSWER_BYTES)
+                if self._held_reads:
+                    self._turns.wait(self)
             self._ended(size_bytes)
 
         return answer
@@ -197,7 +219,14 @@ class ClientServer(PatientConnection):
         reason = objection(identity, greeting, "client")
         if reason is None:
             self._answer(encode_answer(identity, ask))
-            return
+        else:
+            self.refuse(ask, reason)
+
+    def review(self) -> None:
+        """Close the connection if its client may be here no longer; without TLS all may."""
+
+    def refuse(self, ask: bytes, reason: str) -> None:
+        """Answer the question `ask` with `reason`, and close."""
         self.counters.refused += 1
         self.counters.log.warn(
             "Refused the client at {peer}: {reason}", peer=self.peer_text(), reason=reason
@@ -267,6 +296,25 @@ class ClientServer(PatientConnection):
 
     # -- Pressure --------------------------------------------------------------------------
 
+    def _has_room(self) -> bool:
+        """Tell whether one more read may begin: a small one can have a large answer."""
+        expected_bytes = self.queued_bytes + self._open_reads * self._answer_bytes
+        return not self._open_reads or expected_bytes < self._limits.queue_bytes // 2
+
+    def _hold(self, box: Box) -> None:
+        size_bytes = sum(map(len, box.values())) + KEY_BYTES * len(box)
+        self._held_reads.append((box, size_bytes))
+        self._began(size_bytes)
+
+    def catch_up(self) -> None:
+        """Begin the reads that have waited for room, then parse what has waited for time."""
+        while self._held_reads and self.is_open and not self.is_paused and self._has_room():
+            box, size_bytes = self._held_reads.popleft()
+            self._batch(box[b"_ask"], box, b"queries")
+            self._ended(size_bytes)
+        if self.is_late:
+            super().catch_up()
+
     def _began(self, size_bytes: int) -> None:
         self._in_flight += 1
         self._in_flight_bytes += size_bytes
@@ -304,6 +352,8 @@ class ClientServer(PatientConnection):
     def resumeProducing(self) -> None:
         """Read again: the client takes its answers."""
         super().resumeProducing()
+        if self._held_reads:
+            self._turns.wait(self)
         self.regulate()
 
 

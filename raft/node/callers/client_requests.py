@@ -14,6 +14,7 @@ from raft.interfaces import PLAIN_TERMS, ReadTerms, Stated, StatedAnswer
 from raft.node.callers.box_parts import checked, gathered, parts_of
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.joined_boxes import JoinedReads, JoinedWrites
+from raft.node.callers.named_callers import NamedCaller
 from raft.node.context import NodeContext, Serving
 from raft.node.requests.answers import TOO_LARGE, Outcome, nobody, pack_outcomes
 from raft.node.requests.batches import Batch, Place
@@ -105,6 +106,7 @@ class ClientRequests:
         answer: StatedAnswer,
         with_index: bool = False,
         session: SessionCall | None = None,
+        caller: NamedCaller | None = None,
     ) -> None:
         """Check, then append; or pass on to the leader if this node is set to forward."""
         if not self.serving.is_on:
@@ -113,16 +115,19 @@ class ClientRequests:
         if overloaded is not None:
             # Before anything is spent on the commands: there are many of these.
             raise overloaded
+        check = self.codec.check if caller is None else caller.check
         forwards = self.forwarder.is_needed
         if len(commands) == 1 and session is None and not (with_index or forwards):
-            if self._passes(commands[0], answer):
+            if self._passes(commands[0], answer, check):
                 self._writes.write(commands[0], timeout_seconds).waiting.append(answer)
             return
         deadline = self.context.clock() + timeout_seconds
-        accepted, refused = checked(commands, self.codec.check)
-        if forwards and (session is not None or (accepted and not refused)):
+        accepted, refused = checked(commands, check)
+        if forwards and (session is not None or (accepted and (caller or not refused))):
             # The leader must hear of all numbers of a session, of bad commands too.
-            self.forwarder.write_batch(commands, timeout_seconds, answer, with_index, session)
+            self.forwarder.write_batch(
+                commands, timeout_seconds, answer, with_index, session, caller
+            )
         elif not accepted:
             packing(answer)([refused[at] for at in sorted(refused)])
             if session is not None:
@@ -144,10 +149,10 @@ class ClientRequests:
                 places = places_of(parts, len(commands), refused, session)
                 self._write_in_session(batches, places)
 
-    def _passes(self, payload: bytes, answer: StatedAnswer) -> bool:
+    def _passes(self, payload: bytes, answer: StatedAnswer, check: Callable[[bytes], None]) -> bool:
         """Tell whether the one item of a box may be taken; `answer` hears why not."""
         try:
-            self.codec.check(payload)
+            check(payload)
         except RaftError as error:
             answer(pack_outcomes([outcome_of(error)]))
             return False
@@ -171,7 +176,7 @@ class ClientRequests:
         if not self.serving.is_on:
             raise NodeStopped()
         if len(queries) == 1 and terms is PLAIN_TERMS:
-            if self._passes(queries[0], answer):
+            if self._passes(queries[0], answer, self.codec.check):
                 self._reads.read(queries[0], timeout_seconds, answer)
             return
         deadline = self.context.clock() + timeout_seconds

@@ -12,12 +12,15 @@ from twisted.python.failure import Failure
 
 from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout
 from raft.interfaces import Stated, StatedAnswer
+from raft.node.callers.named_callers import NamedCaller
 from raft.node.context import NodeContext
 from raft.numbering import SessionCall
 from raft.transport.arguments import pack_results
+from raft.transport.boxes import pair
 from raft.transport.calls import ClientConnection, Results
 from raft.transport.dialling import dial
 from raft.transport.overload import is_too_much
+from raft.transport.tls.node_side import NodeTls
 
 HOP_SECONDS = 0.05
 """What each hop takes off the time-out: two nodes that each think the other leads end soon."""
@@ -39,6 +42,7 @@ class Forwarded:
     deadline: float
     ask: Callable[[ClientConnection, int], object]
     refuse: Callable[[RaftError], object]
+    caller: NamedCaller | None = None
     timer: Any = None
 
 
@@ -48,10 +52,12 @@ class Forwarder:
 
     Attributes:
         client_address: returns where clients reach a member, or nothing.
+        tls: the node's. With it each question names its caller, or else this node.
     """
 
     context: NodeContext
     client_address: Callable[[str], str]
+    tls: NodeTls | None = None
     _address: str = ""
     _connection: ClientConnection | None = None
     _dialling: Deferred[None] | None = None
@@ -81,6 +87,7 @@ class Forwarder:
         answer: StatedAnswer,
         with_index: bool = False,
         session: SessionCall | None = None,
+        caller: NamedCaller | None = None,
     ) -> None:
         """Write through the leader; whatever it answers is the answer."""
 
@@ -90,10 +97,13 @@ class Forwarder:
                 lambda failure: answer(_error(failure)),
             )
 
-        self._pass_on(timeout_seconds, sum(map(len, commands)), ask, answer)
+        self._pass_on(timeout_seconds, sum(map(len, commands)), ask, answer, caller)
 
     def question(
-        self, timeout_seconds: float, ask: Callable[[ClientConnection, int], Deferred[T]]
+        self,
+        timeout_seconds: float,
+        ask: Callable[[ClientConnection, int], Deferred[T]],
+        caller: NamedCaller | None = None,
     ) -> Deferred[T]:
         """Let `ask` ask the leader; fires, or fails, with its answer."""
         asked: Deferred[T] = Deferred()
@@ -109,7 +119,7 @@ class Forwarder:
             if not asked.called:
                 asked.errback(error)
 
-        self._pass_on(timeout_seconds, 0, asking, refuse)
+        self._pass_on(timeout_seconds, 0, asking, refuse, caller)
         return asked
 
     def _pass_on(
@@ -118,6 +128,7 @@ class Forwarder:
         size_bytes: int,
         ask: Callable[[ClientConnection, int], object],
         refuse: Callable[[RaftError], object],
+        caller: NamedCaller | None,
     ) -> None:
         left, address = timeout_seconds - HOP_SECONDS, self.leader_address
         if not address or left <= 0:
@@ -126,7 +137,7 @@ class Forwarder:
         if address != self._address:
             self.close()
             self._address = address
-        question = Forwarded(size_bytes, self.context.clock() + left, ask, refuse)
+        question = Forwarded(size_bytes, self.context.clock() + left, ask, refuse, caller)
         if self._connection is not None:
             self._ask(self._connection, question)
         elif is_too_much(
@@ -141,7 +152,7 @@ class Forwarder:
         question.timer = self.context.reactor.callLater(seconds, self._expire, question)
         self._waiting.append(question)
         if self._dialling is None:
-            dialled = dial(self.context.reactor, self._address, DIAL_SECONDS)
+            dialled = dial(self.context.reactor, self._address, DIAL_SECONDS, tls=self.tls)
             # `close` cancels it, and both are told.
             self._dialling = dialling = dialled.addCallbacks(self._connected, self._failed)
             if dialling.called:
@@ -176,6 +187,9 @@ class Forwarder:
 
     def _ask(self, connection: ClientConnection, question: Forwarded) -> None:
         timeout_ms = max(1, int((question.deadline - self.context.clock()) * 1000))
+        if self.tls is not None:
+            name = question.caller.name if question.caller else self.tls.principal
+            connection.caller_pair = pair(b"caller", str(name).encode())
         question.ask(connection, timeout_ms)
 
     def close(self) -> None:

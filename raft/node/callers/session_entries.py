@@ -28,6 +28,7 @@ from raft.formats.records import (
     session_id,
 )
 from raft.node.callers.forwarding import Forwarder
+from raft.node.callers.named_callers import NamedCaller
 from raft.node.context import NodeContext, Serving
 from raft.node.requests.answers import Outcome, error_of, nobody
 from raft.node.requests.batches import Batch
@@ -63,7 +64,11 @@ class SessionEntries:
     _warned_at: float = -WARNING_SECONDS
 
     def open(
-        self, seconds: float, nonce: bytes | None, anywhere: bool = False
+        self,
+        seconds: float,
+        nonce: bytes | None,
+        anywhere: bool = False,
+        caller: NamedCaller | None = None,
     ) -> Deferred[OpenedSession]:
         """See `SessionCalls.open_session`; `anywhere` passes it on whatever the settings say."""
         drawn = secrets.token_bytes(NONCE_BYTES) if nonce is None else nonce
@@ -78,7 +83,7 @@ class SessionEntries:
                 raise BadCommand(f"nonce is {drawn!r}; give {NONCE_BYTES} random bytes")
             if self.forwarder.is_needed or (anywhere and self.forwarder.follows):
                 return self.forwarder.question(
-                    seconds, lambda to, left: to.open_session(drawn, left)
+                    seconds, lambda to, left: to.open_session(drawn, left), caller
                 )
             if self.context.server.role is Role.LEADER:
                 self._check_room()
@@ -129,19 +134,28 @@ class SessionEntries:
             )
         raise Overloaded(reason)
 
-    def keep(self, sessions: Sequence[bytes], seconds: float) -> Deferred[list[bool]]:
+    def keep(
+        self, sessions: Sequence[bytes], seconds: float, caller: NamedCaller | None = None
+    ) -> Deferred[list[bool]]:
         """See `SessionCalls.keep_sessions`."""
         return self._name(
-            Kind.KEEP_ALIVE, sessions, seconds, lambda to, left: to.keep_sessions(sessions, left)
+            Kind.KEEP_ALIVE,
+            sessions,
+            seconds,
+            lambda to, left: to.keep_sessions(sessions, left),
+            caller,
         )
 
-    def close(self, sessions: Sequence[bytes], seconds: float) -> Deferred[list[bool]]:
+    def close(
+        self, sessions: Sequence[bytes], seconds: float, caller: NamedCaller | None = None
+    ) -> Deferred[list[bool]]:
         """See `SessionCalls.close_sessions`."""
         return self._name(
             Kind.CLOSE_SESSION,
             sessions,
             seconds,
             lambda to, left: to.close_sessions(sessions, left),
+            caller,
         )
 
     def _name(
@@ -150,6 +164,7 @@ class SessionEntries:
         sessions: Sequence[bytes],
         seconds: float,
         ask: Callable[[ClientConnection, int], Deferred[list[bool]]],
+        caller: NamedCaller | None,
     ) -> Deferred[list[bool]]:
         try:
             if len(sessions) > SESSION_IDS_LIMIT:
@@ -158,7 +173,7 @@ class SessionEntries:
         except RaftError as error:
             return fail(error)
         if self.forwarder.is_needed:
-            return self.forwarder.question(seconds, ask)
+            return self.forwarder.question(seconds, ask, caller)
         return self._append(kind, payload, seconds, _decode_present)
 
     def _append(

@@ -195,7 +195,7 @@ class Storm:
 def storm_of(seed: int, monkeypatch: Any) -> Storm:
     storm = Storm(seed)
     monkeypatch.setattr(
-        forwarding, "dial", lambda _, address, seconds: storm.network.dial(address, seconds)
+        forwarding, "dial", lambda _, address, seconds, tls: storm.network.dial(address, seconds)
     )
     for _ in range(BLOWS):
         for application in storm.applications:
@@ -284,7 +284,7 @@ def test_what_was_passed_on_over_a_link_that_breaks_is_unknown(monkeypatch: Any)
     world, wire, _ = cluster(3)
     leader = leader_of(wire)
     network = Network(world, random.Random(1))
-    monkeypatch.setattr(forwarding, "dial", lambda _, *given: network.dial(*given))
+    monkeypatch.setattr(forwarding, "dial", lambda _, *given, tls: network.dial(*given))
     for node in wire.nodes.values():
         network.serve(node, LIMITS, True)
     follower = next(each for each in network.served.values() if each.id != leader.id)

@@ -1,0 +1,196 @@
+"""raft certs: a cluster's authority, its certificates, and tokens."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from raft.errors import BadConfiguration
+from raft.security.access import hashed
+from raft.security.authority import (
+    AUTHORITY_DAYS,
+    AUTHORITY_FILE,
+    CERTIFICATE_DAYS,
+    TLS_DIRECTORY,
+    Authority,
+    found_directory,
+)
+from raft.security.certificates import CertificateFacts, moment, read_certificates
+from raft.security.credentials import AUTHORITIES_FILE
+from raft.security.names import Principal, is_word
+from raft.security.private_files import read_guarded, write_private
+
+RENEWED_SHARE: Final = 1 / 3
+DAY_SECONDS: Final = 86_400
+
+_FILE: Final = click.Path(path_type=Path, dir_okay=False)
+_directory = click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+_DAYS: Final = click.IntRange(1, AUTHORITY_DAYS)
+
+
+@click.group()
+def certs() -> None:
+    """Make, renew and explain certificates and tokens.
+
+    The files are in DIRECTORY/tls, as `raft init --tls` writes them. Only these commands need
+    authority.pem, which can sign any name: keep it off the nodes. Running nodes take up changed
+    files within 10 seconds, or at SIGHUP.
+    """
+
+
+@certs.command()
+@_directory
+@click.argument("nodes", nargs=-1)
+@click.option("--cluster", required=True, help="The cluster's name, as node.cluster has it.")
+def init(directory: Path, nodes: Sequence[str], cluster: str) -> None:
+    """Make an authority, and certificates for NODES and three clients."""
+    for word in (cluster, *nodes):
+        if not is_word(word):
+            raise click.UsageError(f"{word!r} is no name; use letters, digits, '.', '_', '-'")
+    found_directory(directory / TLS_DIRECTORY, cluster, dict.fromkeys(nodes, ()))
+    click.echo(f"Wrote {directory / TLS_DIRECTORY}. Keep {AUTHORITY_FILE} off the nodes.")
+
+
+@certs.command()
+@_directory
+@click.argument("name")
+@click.option("--host", "hosts", multiple=True, help="A node's host, for curl and stock clients.")
+@click.option("--days", type=_DAYS, default=CERTIFICATE_DAYS, show_default=True, help="Its life.")
+def issue(directory: Path, name: str, hosts: Sequence[str], days: int) -> None:
+    """Write the key and certificate of NAME into ID.pem.
+
+    NAME is peer/ID for a node; admin/ID, writer/ID or reader/ID for a client.
+    """
+    directory, authority = authority_in(directory)
+    principal = _named(authority.cluster, name)
+    path = unused(directory / f"{principal.id}.pem")
+    write_private(path, authority.issue(principal, hosts, days))
+    click.echo(f"Wrote {path} for {principal.uri}. It needs {AUTHORITIES_FILE} beside it.")
+
+
+@certs.command()
+@_directory
+@click.option("--all", "everything", is_flag=True, help="Renew also those that need it not yet.")
+@click.option("--days", type=_DAYS, help="The new life; by default as long as the former.")
+def renew(directory: Path, everything: bool, days: int | None) -> None:
+    """Renew certificates, each with a new key.
+
+    These are renewed: those in the last third of their life, and those of a former authority.
+    """
+    directory, authority = authority_in(directory)
+    now, count = time.time(), 0
+    for path, principal, old in list(_issued(directory, authority)):
+        if everything or old.ends_soon(now, RENEWED_SHARE) or not authority.has_signed(old.parsed):
+            life = days or max(1, round((old.ends_at - old.begins_at) / DAY_SECONDS))
+            write_private(path, authority.issue(principal, old.hosts, life))
+            count += 1
+            click.echo(f"Renewed {path}")
+    if not count:
+        click.echo("No certificate needs it yet; --all renews them all the same.")
+    if (root := CertificateFacts.of(authority.certificate)).ends_soon(now):
+        click.echo(f"The authority ends at {moment(root.ends_at)}; see `raft certs rollover`.")
+
+
+@certs.command()
+@_directory
+@click.option("--finish", is_flag=True, help="Trust the new authority alone from here on.")
+def rollover(directory: Path, finish: bool) -> None:
+    """Replace the authority; both are trusted until --finish."""
+    directory, authority = authority_in(directory)
+    trusted = directory / AUTHORITIES_FILE
+    if finish:
+        for path, _, certificate in _issued(directory, authority):
+            if not authority.has_signed(certificate.parsed):
+                raise BadConfiguration(f"{path} is of a former authority; run `raft certs renew`")
+        write_private(trusted, authority.public_pem)
+        click.echo(f"Give {trusted} to all nodes and clients: it has the new authority alone.")
+        return
+    new = Authority.new(authority.cluster)
+    # In this order: an authority that is not trusted must sign nothing.
+    write_private(trusted, new.public_pem + read_guarded(trusted, secret=False))
+    write_private(directory / AUTHORITY_FILE, new.pem)
+    click.echo(f"Give {trusted} to all nodes and clients, then run `raft certs renew`.")
+
+
+@certs.command()
+@click.argument("file", type=_FILE)
+def show(file: Path) -> None:
+    """Explain the certificates in FILE; exit with 1 if one is not valid now."""
+    now, found = time.time(), read_certificates(file)
+    click.echo("\n\n".join("\n".join(_explained(each, now)) for each in found))
+    if not all(each.begins_at <= now <= each.ends_at for each in found):
+        raise click.ClickException(f"{file} is not valid now")
+
+
+@certs.command()
+@click.argument("name")
+@click.argument("file", type=_FILE)
+def token(name: str, file: Path) -> None:
+    """Write a token for NAME into FILE, and print its line for [tokens]."""
+    principal = _named("any", name)
+    if principal.role == "peer":
+        raise click.UsageError("a node needs a certificate; see `raft certs issue`")
+    secret = secrets.token_urlsafe(32).encode()
+    write_private(unused(file), secret + b"\n")
+    click.echo(f'"{principal}" = "{hashed(secret)}"')
+
+
+def authority_in(directory: Path) -> tuple[Path, Authority]:
+    """Return the directory with the authority, which is `directory` or below it, and that."""
+    for each in (directory / TLS_DIRECTORY, directory):
+        if (each / AUTHORITY_FILE).exists():
+            return each, Authority.read(each / AUTHORITY_FILE)
+    raise BadConfiguration(
+        f"{directory / TLS_DIRECTORY / AUTHORITY_FILE} is not there; run this where the cluster's "
+        "authority is kept, or make one with `raft certs init`"
+    )
+
+
+def unused(path: Path) -> Path:
+    """Return `path`; raise BadConfiguration unless a new file can be made there."""
+    if os.path.lexists(path):
+        raise BadConfiguration(f"{path} is there already; choose another name, or remove it")
+    if not path.parent.is_dir():
+        raise BadConfiguration(f"{path.parent} is no directory; make it first")
+    return path
+
+
+def _named(cluster: str, name: str) -> Principal:
+    try:
+        return Principal.named(cluster, name)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _issued(directory: Path, by: Authority) -> Iterator[tuple[Path, Principal, CertificateFacts]]:
+    """Yield the files that hold a key and a certificate of the authority's cluster."""
+    for path in sorted(directory.glob("*.pem")):
+        content = read_guarded(path, secret=False)
+        if b"PRIVATE KEY-----" in content and b"CERTIFICATE-----" in content:
+            found = read_certificates(path)[0]
+            if found.principal is not None and found.principal.cluster == by.cluster:
+                yield path, found.principal, found
+
+
+def _explained(certificate: CertificateFacts, now: float) -> Iterator[str]:
+    name, parsed = certificate.principal, certificate.parsed
+    state = f"{int((certificate.ends_at - now) / DAY_SECONDS)} days left"
+    if not certificate.begins_at <= now <= certificate.ends_at:
+        state = "expired" if now > certificate.ends_at else "not valid yet"
+    nameless = "an authority" if parsed.subject == parsed.issuer else "no raft://CLUSTER/ROLE/ID"
+    lines = {
+        "name": f"{name} of the cluster {name.cluster}" if name else nameless,
+        "all names": " ".join(certificate.names),
+        "subject": parsed.subject.rfc4514_string(),
+        "signed by": parsed.issuer.rfc4514_string(),
+        "valid": f"{moment(certificate.begins_at)} to {moment(certificate.ends_at)}: {state}",
+    }
+    for label, text in lines.items():
+        if text:
+            yield f"{label:<10} {text if text.isprintable() else ascii(text)}"

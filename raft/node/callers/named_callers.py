@@ -1,0 +1,67 @@
+"""What a client with a name may do within a write: its own sessions, and commands of its role.
+
+A session's id ends in the nonce of its opening. The node replaces the second half of that nonce by
+a hash of the first half and the caller's name. So every node can tell whose session it is, and
+neither the log nor a snapshot needs to know.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable
+from typing import Final, NoReturn
+
+from raft.codec import Codec
+from raft.errors import Unauthorized
+from raft.formats.records import NONCE_BYTES
+from raft.security.names import RANKS, Principal
+from raft.transport.tls.node_side import NodeTls
+
+_HALF: Final = NONCE_BYTES // 2
+
+
+class NamedCaller:
+    """One client, by its proven name.
+
+    Attributes:
+        check: raises a RaftError for an encoded command that this caller may not write.
+        last_session: the last one that was found to be its own.
+    """
+
+    def __init__(self, name: Principal, tls: NodeTls, codec: Codec, machine: object) -> None:
+        self.name = name
+        self.last_session = b""
+        self._tls = tls
+        self._codec = codec
+        self.check: Callable[[bytes], None] = codec.check
+        if name.role != "admin" and hasattr(machine, "role_of"):
+            self._role_of, self.check = machine.role_of, self._check_role
+
+    def _check_role(self, payload: bytes) -> None:
+        command = self._codec.decode(payload)
+        try:
+            is_allowed = RANKS[self._role_of(command)] <= RANKS[self.name.role]
+        except Exception:
+            # A command that the machine cannot judge is left to admins.
+            is_allowed = False
+        if not is_allowed:
+            self._refuse("Write", f"the command needs the role admin; {self.name} has writer")
+
+    def marked(self, nonce: bytes) -> bytes:
+        """Return the nonce of a session that is this caller's; a second time changes nothing."""
+        drawn = nonce[:_HALF]
+        return drawn + hashlib.sha256(drawn + str(self.name).encode()).digest()[:_HALF]
+
+    def require_own(self, command: str, sessions: Iterable[bytes]) -> None:
+        """Raise Unauthorized unless this caller opened all `sessions`."""
+        for session in sessions:
+            nonce = session[-NONCE_BYTES:]
+            # On the way to TLS, sessions are older than names.
+            if nonce != self.marked(nonce) and not self._tls.allow_plaintext:
+                self._refuse(command, f"the session was not opened by {self.name}")
+            self.last_session = session
+
+    def _refuse(self, command: str, reason: str) -> NoReturn:
+        error = Unauthorized(reason)
+        self._tls.note_refusal(command, error)
+        raise error

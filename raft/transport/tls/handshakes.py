@@ -1,0 +1,57 @@
+"""The time in which a node shakes hands.
+
+A handshake costs a millisecond, and anybody may ask for one. A thousand at once would keep a leader
+from its heartbeats for longer than an election timeout [SECURITY 12].
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+SHARE: Final = 0.5
+"""The part of all time that handshakes may take."""
+STRETCH_SECONDS: Final = 0.002
+"""How long they may take without a break."""
+
+
+class HandshakeTurns:
+    """Runs steps of handshakes in slices of time, the newest first.
+
+    In a storm the oldest has given up by its turn, and a member would wait until the storm ends.
+    """
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+        self._waiting: dict[object, Callable[[], object]] = {}
+        self._credit = STRETCH_SECONDS
+        self._at: float = reactor.seconds()
+        self._call: Any = None
+
+    def take(self, owner: object, step: Callable[[], object]) -> None:
+        """Run `step` when there is time; an owner has one step at most."""
+        self._waiting[owner] = step
+        if self._call is None:
+            self._call = self._reactor.callLater(0, self._next)
+
+    def forget(self, owner: object) -> None:
+        """Drop the step of a connection that is lost."""
+        self._waiting.pop(owner, None)
+        if self._call is not None and not self._waiting:
+            self._call.cancel()
+            self._call = None
+
+    def _next(self) -> None:
+        seconds = self._reactor.seconds
+        self._call, now = None, seconds()
+        self._credit = min(STRETCH_SECONDS, self._credit + SHARE * (now - self._at))
+        self._at = now
+        try:
+            while self._waiting and self._credit > 0:
+                begun = seconds()
+                self._waiting.popitem()[1]()
+                self._credit -= seconds() - begun
+        finally:
+            if self._waiting and self._call is None:
+                owed = -self._credit / SHARE - (seconds() - now)
+                self._call = self._reactor.callLater(max(0.001, owed), self._next)

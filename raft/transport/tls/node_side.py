@@ -1,0 +1,231 @@
+"""A node's TLS: its files, read again when they change, and the names that it believes."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final
+
+from attrs import frozen
+from OpenSSL import SSL
+from twisted.logger import Logger
+
+from raft.errors import BadConfiguration, RaftError, Unauthorized
+from raft.security.access import AccessRules, read_access
+from raft.security.certificates import CertificateFacts, moment, read_certificates
+from raft.security.credentials import NodeCredentials
+from raft.security.names import Principal, node_objection
+from raft.security.private_files import change_marks
+from raft.transport.rate_limited_log import RateLimitedLog
+from raft.transport.tls.causes import NO_CERTIFICATE
+from raft.transport.tls.contexts import LoadedCredentials
+from raft.transport.tls.handshakes import HandshakeTurns
+from raft.transport.tls.session import TlsSession
+
+_log = Logger()
+
+LOOK_SECONDS: Final = 10.0
+"""How often the files are looked at, and the connections judged again."""
+WARNING_SECONDS: Final = 86_400.0
+
+
+@frozen
+class NodeContexts:
+    """All that a node's files said at one moment; it is replaced as a whole.
+
+    `first_to_end` is the certificate in the node's chain with the earliest end.
+    """
+
+    principal: Principal
+    peers: SSL.Context
+    clients: SSL.Context
+    access: AccessRules
+    first_to_end: CertificateFacts
+
+    @classmethod
+    def read(cls, files: NodeCredentials, id: str, cluster: str = "") -> NodeContexts:
+        """Read and check the files of node `id`; raise a BadConfiguration that names one."""
+        loaded = LoadedCredentials.read(files)
+        own = loaded.chain[0]
+        cluster = cluster or files.cluster or (own.principal.cluster if own.principal else "")
+        access = read_access(files.access, cluster) if files.access and cluster else AccessRules()
+        if objection := node_objection(access.holder(own), cluster, id):
+            raise BadConfiguration(
+                f"{files.certificate}: others would refuse this node: {objection}; "
+                f"`raft certs issue DIRECTORY peer/{id}` makes the right one"
+            )
+        more = read_certificates(files.client_authorities) if files.client_authorities else []
+        return cls(
+            Principal(cluster, "peer", id),
+            loaded.context(),
+            loaded.context(more, files.minimum),
+            access,
+            min(loaded.proven_chain(), key=lambda each: each.ends_at),
+        )
+
+
+class NodeTls:
+    """The TLS of all ports and dials of one node; the `TlsDialler` of its forwarder.
+
+    Attributes:
+        reviews: called when open connections must be judged again.
+        unauthorized: the questions that were refused, by command.
+        plaintext: the open connections of clients without TLS, UNIX sockets apart.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        files: NodeCredentials,
+        id: str,
+        allow_plaintext: bool,
+        is_member: Callable[[str], bool],
+    ) -> None:
+        """Read the files; raise BadConfiguration if one of them is wrong."""
+        self.allow_plaintext = allow_plaintext
+        self.greeting_pairs = [(b"forwards", b"True")]
+        self.turns = HandshakeTurns(reactor)
+        self.reviews: list[Callable[[], object]] = []
+        self.unauthorized: Counter[str] = Counter()
+        self.plaintext: set[object] = set()
+        self._reactor = reactor
+        self._files = files
+        self._is_member = is_member
+        self._marks = self._present_marks()
+        self._contexts = NodeContexts.read(files, id)
+        self.principal = self._contexts.principal
+        self._refusals = RateLimitedLog(_log)
+        self._reloads = 0
+        self._error = ""
+        self._warned_at = 0.0
+        self._call: Any = None
+
+    # -- Files -----------------------------------------------------------------------------
+
+    def watch(self) -> None:
+        """Look at the files and the dates, now and until `stop`."""
+        self._call = self._reactor.callLater(LOOK_SECONDS, self.watch)
+        # A certificate that was not valid yet becomes so without a change of its file.
+        if self._error or self._present_marks() != self._marks:
+            self.reload()
+        else:
+            self._review()
+        now, first = time.time(), self._contexts.first_to_end
+        if first.ends_soon(now) and abs(now - self._warned_at) >= WARNING_SECONDS:
+            self._warned_at = now
+            _log.warn(
+                "{path} is valid until {end} only; see `raft certs renew`",
+                path=self._files.certificate,
+                end=moment(first.ends_at),
+            )
+
+    def stop(self) -> None:
+        """Look no more."""
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None
+
+    def reload(self) -> None:
+        """Use the files' present content for new connections; keep the former if it is wrong."""
+        id, former, self._marks = self.principal.id, self._marks, self._present_marks()
+        try:
+            self._contexts = NodeContexts.read(self._files, id, self.principal.cluster)
+        except BadConfiguration as error:
+            if not self._error or former != self._marks:
+                _log.warn("{id} keeps its former files of TLS: {error}", id=id, error=error)
+            self._error = str(error)
+        else:
+            self._error = ""
+            self._reloads += 1
+            end = moment(self._contexts.first_to_end.ends_at)
+            _log.info("{id} has read its files of TLS again; valid until {end}", id=id, end=end)
+        self._review()
+
+    def _review(self) -> None:
+        for review in self.reviews:
+            review()
+
+    def _present_marks(self) -> list[object]:
+        files = self._files
+        own = files.certificate, files.key, files.authorities_file
+        return change_marks(*own, files.client_authorities, files.access)
+
+    def status(self) -> dict[str, object]:
+        """Return the value of the key `tls` in the node's status."""
+        now, first = time.time(), self._contexts.first_to_end
+        return {
+            "name": self.principal.uri,
+            "expires_at": int(first.ends_at),
+            "expires_seconds": int(first.ends_at - now),
+            "expires_soon": first.ends_soon(now),
+            "reloads": self._reloads,
+            "reload_error": self._error,
+            "allow_plaintext": self.allow_plaintext,
+            "plaintext_connections": len(self.plaintext),
+            "unauthorized": dict(self.unauthorized),
+        }
+
+    # -- Sessions --------------------------------------------------------------------------
+
+    def session_to(self, host: str, peer: str = "") -> TlsSession:
+        """Return the session with which to dial `peer`, or any node; the host proves nothing."""
+        return TlsSession(self._contexts.peers, lambda shown: self.peer_objection(shown, peer))
+
+    def peer_session(self) -> TlsSession:
+        """Return a session of the port for peers. It judges names later, to answer in words."""
+        return TlsSession(self._contexts.peers)
+
+    def client_session(self, for_anybody: bool = False) -> TlsSession:
+        """Return a session of the port for clients; with tokens, a certificate is optional."""
+        is_optional = for_anybody or bool(self._contexts.access.tokens)
+        return TlsSession(self._contexts.clients, needs_certificate=not is_optional)
+
+    # -- Names -----------------------------------------------------------------------------
+
+    def peer_objection(self, certificate: CertificateFacts | None, id: str) -> str | None:
+        """Return why the holder of `certificate` may not be the node `id`, or None."""
+        if certificate is None:
+            return NO_CERTIFICATE
+        found = self._contexts.access.holder(certificate)
+        return node_objection(found, self.principal.cluster, id) or self.denial(found)
+
+    def identify(self, session: TlsSession | None, token_hash: str = "") -> Principal:
+        """Return the name of a client: that of its token if it gave one, else its certificate's.
+
+        Raises:
+            Unauthorized: it has no name that counts here at this moment.
+        """
+        access, certificate = self._contexts.access, session.certificate if session else None
+        if token_hash:
+            found = access.bearer(token_hash)
+            if found is None:
+                raise Unauthorized("its token is not in this node's access file")
+        elif certificate is None:
+            raise Unauthorized(f"{NO_CERTIFICATE}, and no token")
+        else:
+            found = access.holder(certificate)
+            if found is None or found.cluster != self.principal.cluster:
+                raise Unauthorized(node_objection(found, self.principal.cluster))
+            # Connections between nodes live on: a cluster must not stop at midnight.
+            if found.role != "peer" and certificate.ends_at < time.time():
+                raise Unauthorized(f"its certificate expired at {moment(certificate.ends_at)}")
+        if objection := self.caller_objection(found):
+            raise Unauthorized(objection)
+        return found
+
+    def caller_objection(self, caller: Principal) -> str | None:
+        """Return why a proven name does not count at the port for clients, or None."""
+        if caller.role == "peer" and caller != self.principal and not self._is_member(caller.id):
+            return f"{caller.id} is no member of the cluster; use the certificate of an admin"
+        return self.denial(caller)
+
+    def denial(self, found: Principal | None) -> str | None:
+        """Return a reason if the access file shuts `found` out, or None."""
+        is_denied = found in self._contexts.access.denied
+        return f"{found} is denied by the access file" if is_denied else None
+
+    def note_refusal(self, command: str, error: RaftError) -> None:
+        """Count and log that a caller may not ask `command`."""
+        self.unauthorized[command] += 1
+        self._refusals.warn("Refused {command}: {reason}", command=command, reason=error.args[0])

@@ -1,0 +1,131 @@
+"""TLS on one connection: its handshake, the certificate that it proved, or why it failed.
+
+TLS starts on the TCP transport, and wraps no factory. So one port can take TLS and plaintext, and
+socket options, pauses and admission work as without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from cryptography import x509
+from OpenSSL import SSL
+from twisted.internet.interfaces import (
+    IOpenSSLClientConnectionCreator,
+    IOpenSSLServerConnectionCreator,
+)
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from raft.security.certificates import CertificateFacts
+from raft.transport.tls.causes import HUNG_UP, alert_cause, verification_cause
+from raft.transport.tls.handshakes import HandshakeTurns
+
+FIRST_BYTE: Final = b"\x16"
+"""TLS begins with this; AMP begins with 0, and HTTP with a letter."""
+HANDSHAKE_BYTES: Final = 64 << 10
+"""A stranger that has sent more than this, and has not finished its handshake, is cut off."""
+
+
+@implementer(IOpenSSLServerConnectionCreator, IOpenSSLClientConnectionCreator)
+class TlsSession:
+    """One side of one connection.
+
+    Attributes:
+        chain: the other side's certificate, then its authorities. Believe it once `is_done`.
+        is_done: whether the handshake has ended well.
+        refusal: why either side refused the other, or empty.
+        was_hung_up: whether the dialled side left the handshake silently, as a plaintext port does.
+    """
+
+    def __init__(
+        self,
+        context: SSL.Context,
+        judge: Callable[[CertificateFacts], str | None] = lambda _: None,
+        needs_certificate: bool = True,
+    ) -> None:
+        """Begin nothing; `judge` may refuse a verified certificate within the handshake."""
+        self.chain: list[CertificateFacts] = []
+        self.is_done = self.was_hung_up = False
+        self.refusal = ""
+        self._context = context
+        self._judge = judge
+        self._mode = SSL.VERIFY_PEER | (SSL.VERIFY_FAIL_IF_NO_PEER_CERT if needs_certificate else 0)
+        self._turns: HandshakeTurns | None = None
+        self._layer: Any = None
+        self._taken_bytes = 0
+
+    @property
+    def certificate(self) -> CertificateFacts | None:
+        """The certificate whose key the other side has proved to hold."""
+        return self.chain[0] if self.is_done and self.chain else None
+
+    @property
+    def is_accepted(self) -> bool:
+        """Whether the other side has dialled."""
+        return self._turns is not None
+
+    def serverConnectionForTLS(self, tlsProtocol: object) -> SSL.Connection:
+        """Return OpenSSL's connection."""
+        self._layer = tlsProtocol
+        connection = SSL.Connection(self._context, None)
+        connection.set_verify(self._mode, self._verify)
+        return connection
+
+    clientConnectionForTLS = serverConnectionForTLS
+
+    def _verify(self, _: object, shown: Any, error: int, depth: int, is_valid: int) -> bool:
+        """Judge one certificate of the chain; the root comes first."""
+        try:
+            certificate = CertificateFacts.of(shown.to_cryptography())
+        except (ValueError, x509.InvalidVersion):
+            self.refusal = "its certificate cannot be parsed"
+            return False
+        self.chain.insert(0, certificate)
+        if not is_valid:
+            self.refusal = verification_cause(error, depth, certificate)
+        elif depth == 0:
+            self.refusal = self.refusal or self._judge(certificate) or ""
+        return not self.refusal
+
+    def accept(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
+        """Take bytes of a stranger's handshake when `turns` has time; read no more until then."""
+        self._turns = turns
+        transport.pauseProducing()
+        turns.take(self, partial(self._shake, transport, turns, octets))
+
+    def _shake(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
+        if transport.disconnecting or transport._aborting:
+            return
+        transport.resumeProducing()
+        if self._layer is None:
+            transport.startTLS(self)
+            self._layer.dataReceived = partial(self.accept, transport, turns)
+        type(self._layer).dataReceived(self._layer, octets)
+        self._taken_bytes += len(octets)
+        if not self.is_done and self._taken_bytes > HANDSHAKE_BYTES:
+            self.refusal = f"its handshake has more than {HANDSHAKE_BYTES} bytes"
+            transport.abortConnection()
+
+    def completed(self) -> None:
+        """Note that the handshake is done: further bytes wait for no turn."""
+        self.is_done = True
+        vars(self._layer).pop("dataReceived", None)
+
+    def lost(self, reason: Failure, by_this_side: bool = False) -> str:
+        """Let go of the connection; return why TLS ended it, or nothing."""
+        layer, self._layer = self._layer, None
+        if layer is not None:
+            # These would keep OpenSSL's buffers until the garbage collector comes.
+            vars(layer).pop("dataReceived", None)
+            vars(layer).pop("write", None)
+        if isinstance(reason.value, SSL.Error):
+            self.refusal = self.refusal or alert_cause(reason.value)
+        if self._turns is not None:
+            self._turns.forget(self)
+        elif not (self.is_done or self.refusal or by_this_side):
+            self.was_hung_up = True
+            return HUNG_UP
+        return self.refusal
