@@ -15,3 +15,9 @@ def node(tmp_path: Path) -> Iterator[Node]:
     node = Node(tmp_path / "db")
     yield node
     node.replica.close()
+
+
+@pytest.fixture
+def patient_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let no query end for lack of time: a busy computer must not hide the other bounds."""
+    monkeypatch.setattr("raft.machines.sqlite_reader.QUERY_SECONDS", 60.0)

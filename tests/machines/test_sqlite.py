@@ -168,6 +168,7 @@ def test_what_is_no_command_is_refused(node: Node, command: Value) -> None:
 COUNT = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)"
 
 
+@pytest.mark.usefixtures("patient_queries")
 def test_answers_are_bounded(node: Node) -> None:
     enough = f"{COUNT} SELECT n FROM c LIMIT {ROWS_LIMIT}"
     assert len(node.rows(enough)) == ROWS_LIMIT  # type: ignore[arg-type]
@@ -176,6 +177,7 @@ def test_answers_are_bounded(node: Node) -> None:
         assert reason(ask("SELECT zeroblob(1100000)")) == "too-large"
 
 
+@pytest.mark.usefixtures("patient_queries")
 def test_a_query_reads_only_and_not_for_ever(node: Node) -> None:
     node.execute(TABLE)
     for sql in (

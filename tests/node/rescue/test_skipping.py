@@ -23,7 +23,6 @@ from raft.errors import (
     Timeout,
 )
 from raft.node.service import RaftService
-from raft.node.status import status_of
 from raft.numbering import SessionCall
 from raft.transport.ports import address_of
 from tests.node.running import Nodes, outcome, until
@@ -118,7 +117,7 @@ async def test_what_concerns_one_computer_stops_its_server_alone(nodes: Nodes) -
     await leader.write(["set", "after", 1], SOON)
     assert ill.replica.last_applied < leader.replica.last_applied
     assert "see to this computer" in str(ill.failure)
-    assert status_of(ill)["role"] == "stopped"
+    assert ill.status()["role"] == "stopped"
     await fleet.stop()
 
 
