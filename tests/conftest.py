@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import gc
 import inspect
+import os
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
@@ -21,6 +22,14 @@ from twisted.python.failure import Failure
 
 DEADLINE_SECONDS = 10.0
 CLOSING_TURNS = 100
+
+
+def pytest_configure() -> None:
+    """Let no test find the clusters of the person who runs it."""
+    names = "ENDPOINTS CONFIG CONTEXT TIMEOUT JSON ALLOW_PLAINTEXT CERTIFICATE KEY AUTHORITIES"
+    for name in (*names.split(), "TOKEN_FILE"):
+        os.environ.pop(f"RAFT_{name}", None)
+    os.environ["RAFT_CONTEXTS_FILE"] = os.path.join(os.devnull, "contexts.toml")
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
-from raft.cli.cluster_options import ENDPOINTS_VARIABLE, TIMEOUT_SECONDS, Cluster, reason, run
-from raft.cli.json_output import moment
+from raft.cli import consent
+from raft.cli.cluster_options import Cluster, cluster_options_with, reason, run, wait_option
+from raft.cli.json_output import moment, tell
+from raft.cli.progress import progress
+from raft.cli.tables import harmless
 from raft.client import RaftClient
 from raft.errors import OutcomeUnknown, Timeout, WouldReplace
 from raft.formats.backup_file import Backup, verify
@@ -18,34 +20,13 @@ RESTORE_SECONDS = 600.0
 
 
 @click.command()
-@click.option(
-    "--from",
-    "endpoints",
-    multiple=True,
-    envvar=ENDPOINTS_VARIABLE,
-    help=f"A node's address for clients; may be repeated. [env: {ENDPOINTS_VARIABLE}]",
-)
-@click.option(
-    "-c",
-    "--config",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="A node's file, to take the addresses from.",
-)
-@click.option("--allow-plaintext", is_flag=True, help="Talk to other computers without encryption.")
-@click.option(
-    "--wait",
-    "wait_seconds",
-    type=click.FloatRange(min=0, min_open=True, max=3600),
-    default=WAIT_SECONDS,
-    show_default=True,
-    help="How many seconds a node may take to begin.",
-)
+@cluster_options_with("--from")
+@wait_option(WAIT_SECONDS, "How many seconds a node may take to begin.")
 @click.option("--verify", "only_verify", is_flag=True, help="Only check that FILE is whole.")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 def backup(
-    endpoints: Sequence[str],
-    config: Path | None,
-    allow_plaintext: bool,
+    cluster: Cluster,
+    as_json: bool,
     wait_seconds: float,
     only_verify: bool,
     file: Path,
@@ -57,51 +38,33 @@ def backup(
     """
     if only_verify:
         found = verify(str(file))
-        click.echo(f"{file} is whole: {told(found)}.")
+        tell(as_json, f"{file} is whole: {told(found)}.", **facts(found))
         return 0
-    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext)
 
     async def work(client: RaftClient) -> int:
-        saved = await client.backup(str(file), wait_seconds)
-        click.echo(f"Saved {file}: {told(saved)}.")
+        with progress("Saving") as done:
+            saved = await client.backup(str(file), wait_seconds, progress=done)
+        tell(as_json, f"Saved {file}: {told(saved)}.", **facts(saved))
         return 0
 
     return run(cluster, work)
 
 
 @click.command()
-@click.option(
-    "--to",
-    "endpoints",
-    multiple=True,
-    envvar=ENDPOINTS_VARIABLE,
-    help=f"A member's address for clients; may be repeated. [env: {ENDPOINTS_VARIABLE}]",
-)
-@click.option(
-    "-c",
-    "--config",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="A node's file, to take the addresses from.",
-)
-@click.option("--allow-plaintext", is_flag=True, help="Talk to other computers without encryption.")
-@click.option(
-    "--wait",
-    "wait_seconds",
-    type=click.FloatRange(min=0, min_open=True, max=86400),
-    default=RESTORE_SECONDS,
-    show_default=True,
-    help="How many seconds it may take.",
-)
+@cluster_options_with("--to")
+@wait_option(RESTORE_SECONDS, "How many seconds it may take.")
+@consent.consent_options
 @click.option("--replace", is_flag=True, help="Replace a state that is there.")
 @click.option("--check", is_flag=True, help="Only check that FILE is whole, and restore nothing.")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 def restore(
-    endpoints: Sequence[str],
-    config: Path | None,
-    allow_plaintext: bool,
+    cluster: Cluster,
+    as_json: bool,
     wait_seconds: float,
     replace: bool,
     check: bool,
+    yes: bool,
+    name: str | None,
     file: Path,
 ) -> int:
     """Replace the state of a running cluster by the backup FILE.
@@ -111,13 +74,19 @@ def restore(
     """
     found = verify(str(file))
     if check:
-        click.echo(f"{file} is whole: {told(found)}.")
+        tell(as_json, f"{file} is whole: {told(found)}.", **facts(found))
         return 0
-    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext)
+    if replace:
+        consent.ask(cluster, yes, name, f"replace its whole state by {file}?")
+    elif name is not None:
+        consent.check_name(cluster, True, name)
 
     async def work(client: RaftClient) -> int:
         try:
-            index = await client.restore(str(file), wait_seconds, replace=replace)
+            with progress("Restoring", found.size_bytes) as done:
+                index = await client.restore(
+                    str(file), wait_seconds, replace=replace, progress=done
+                )
         except WouldReplace as error:
             hint = reason(error).replace("allow it with replace", "allow it with --replace")
             raise click.ClickException(f"nothing is restored: {hint}") from error
@@ -127,7 +96,8 @@ def restore(
                 "; it may be restored yet: look at the state, or restore again" if is_open else ""
             )
             raise click.ClickException(f"not done in time: {reason(error)}{hint}") from error
-        click.echo(f"Restored {file} as entry {index}: {told(found)}.")
+        said = f"Restored {file} as entry {index}: {told(found)}."
+        tell(as_json, said, restored_index=index, **facts(found))
         return 0
 
     return run(cluster, work)
@@ -146,4 +116,11 @@ def told(found: Backup) -> str:
         f"{meta.server_id}"
     )
     # These names come from the file: they must not command a terminal.
-    return "".join(each if each.isprintable() else "?" for each in said)
+    return harmless(said)
+
+
+def facts(found: Backup) -> dict[str, object]:
+    """Return the same for programs."""
+    keys = ("cluster_id", "index", "term", "machine", "machine_version", "taken_at", "server_id")
+    meta = {key: getattr(found.meta, key) for key in keys}
+    return {"file": found.path, "size_bytes": found.size_bytes, **meta}

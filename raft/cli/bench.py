@@ -19,7 +19,7 @@ from raft.bench.plan import Plan, Running, Task
 from raft.bench.plot import svg
 from raft.bench.workloads import WORKLOADS, Workload, chosen
 from raft.cli.bench_report import Report
-from raft.cli.cluster_options import Cluster, config_option, endpoint_option, plaintext_option
+from raft.cli.cluster_options import NODE_FILE, Cluster
 from raft.cli.reactor import perform
 from raft.errors import RaftError
 
@@ -96,9 +96,11 @@ def listed(flag: str) -> Decorator:
 
 @click.command("bench", epilog=EPILOG)
 @click.argument("names", nargs=-1, metavar="[WORKLOAD]...")
-@endpoint_option(None, "Measure the running cluster of this node.")
-@config_option
-@plaintext_option
+@click.option(
+    "-e", "--endpoint", "endpoints", multiple=True, help="Measure the running cluster of this node."
+)
+@click.option("-c", "--config", type=NODE_FILE, help="A node's file, to take the addresses from.")
+@click.option("--allow-plaintext", is_flag=True, help="Talk to other computers without encryption.")
 @counted("--runs", 1, 100, 3, "How often to measure each line.")
 @timed("--seconds", "seconds", 0.1, 3.0, "How many seconds each run takes.")
 @timed(
@@ -197,7 +199,7 @@ def _running(
         if allow_plaintext:
             raise click.UsageError("--allow-plaintext is for a cluster named by --endpoint")
         return None
-    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext)
+    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, context="")
     prefix = f"raft-bench-{secrets.token_hex(4)}/"
     return Running(cluster.endpoints, prefix, cluster.allow_plaintext)
 

@@ -1,19 +1,33 @@
-"""What the commands that talk to a cluster share: their options, and a run of the reactor."""
+"""What the commands that talk to a cluster share: their options, and their clients.
+
+A command that only asks uses `Cluster.connect`, and never imports Twisted. Long work uses `run`.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import math
 import re
-from collections.abc import Awaitable, Callable, Sequence
+import signal
+import threading
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
-from attrs import frozen
+from attrs import field, frozen
+from click.core import ParameterSource
+from msgspec.structs import replace
 
+from raft.blocking import BlockingClient
+from raft.cli.contexts import PATHS, Reach, read_contexts
 from raft.cli.reactor import perform
-from raft.client import RaftClient
-from raft.config import read_config
 from raft.errors import RaftError
+from raft.security.credentials import Credentials, read_token
+
+if TYPE_CHECKING:
+    from raft.client import RaftClient
 
 DEFAULT_ENDPOINTS = ("tcp:127.0.0.1:8001", "tcp:127.0.0.1:8002", "tcp:127.0.0.1:8003")
 """Where the nodes of a plain `raft init` listen for clients."""
@@ -22,7 +36,8 @@ ENDPOINTS_VARIABLE = "RAFT_ENDPOINTS"
 TIMEOUT_SECONDS = 3.0
 
 Command = TypeVar("Command", bound=Callable[..., Any])
-Work = Callable[[RaftClient], Awaitable[int]]
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+Work = Callable[["RaftClient"], Awaitable[int]]
 
 
 @frozen
@@ -32,87 +47,256 @@ class Cluster:
     endpoints: tuple[str, ...]
     timeout_seconds: float = TIMEOUT_SECONDS
     allow_plaintext: bool = False
-    spread_reads: bool = False
-    """Ask the named nodes, not the leader alone: a node that is cut off from it may answer."""
+    tls: Credentials | None = None
+    token: str = field(default="", repr=False)
+    context: str = ""
+    """The context from which the endpoints come, if they do."""
 
     @classmethod
     def chosen(
         cls,
         endpoints: Sequence[str],
         config: Path | None,
-        timeout_seconds: float,
+        timeout_seconds: float | None,
         allow_plaintext: bool,
+        context: str | None = None,
+        **files: str | None,
     ) -> Cluster:
-        """Take the endpoints given, or those in the file, or those of a plain `raft init`.
+        """Take what is given; the rest comes from `config`, a context, or a plain `raft init`.
+
+        `context` is None for the current one, and empty for none. `files` are `tls_options`.
 
         Raises:
-            BadConfiguration: the file is wrong; the text says what.
-            click.UsageError: the file names no address for clients.
+            BadConfiguration: a file is wrong; the text says what.
         """
-        given = [one for each in endpoints for one in re.split(r"[\s,]+", each) if one]
-        if given or config is None:
-            return cls(tuple(given) or DEFAULT_ENDPOINTS, timeout_seconds, allow_plaintext)
-        node = read_config(config)
-        found = [node.advertise.clients, *(member.clients for member in node.members)]
-        known = tuple(dict.fromkeys(each for each in found if each))
-        if not known:
-            raise click.UsageError(f"{config} names no address for clients; give --endpoint")
-        return cls(known, timeout_seconds, allow_plaintext or node.listen.allow_plaintext)
-
-    def client(self, reactor: Any = None) -> RaftClient:
-        """Return a client of the cluster; close it."""
-        return RaftClient(
-            self.endpoints,
-            reactor=reactor,
-            timeout_seconds=self.timeout_seconds,
-            connect_timeout_seconds=min(1.0, self.timeout_seconds),
-            allow_plaintext=self.allow_plaintext,
-            spread_reads=self.spread_reads,
-            # One command is one write: opening and ending a session for it would write two
-            # entries more, and a loop in a shell would fill the cluster's memory of sessions.
-            sessions=False,
+        given = tuple(one for each in endpoints for one in re.split(r"[\s,]+", each) if one)
+        paths = {key.removeprefix("tls_"): path for key, path in files.items() if path}
+        reach, name = Reach(DEFAULT_ENDPOINTS), ""
+        if config is not None:
+            reach = _of_node(config)
+        elif context != "":
+            known = read_contexts()
+            name = context or known.current
+            reach = known.named(name) if name else reach
+        if "certificate" in paths or "token_file" in paths:
+            # The caller is somebody else then, and only the authorities stay.
+            roots = _credentials(reach)
+            kept = roots.authorities_file if roots else ""
+            reach = replace(reach, certificate="", key="", token_file="", authorities=kept)
+        reach = replace(reach, **paths)
+        return cls(
+            given or reach.endpoints,
+            timeout_seconds or reach.timeout or TIMEOUT_SECONDS,
+            allow_plaintext or reach.allow_plaintext,
+            _credentials(reach),
+            read_token(reach.token_file) if reach.token_file else "",
+            "" if given else name,
         )
 
+    def _settings(self) -> dict[str, Any]:
+        secured = {"tls": self.tls, "token": self.token} if self.tls or self.token else {}
+        return {
+            "timeout_seconds": self.timeout_seconds,
+            "connect_timeout_seconds": min(1.0, self.timeout_seconds),
+            "allow_plaintext": self.allow_plaintext,
+            # One command is one write: opening and ending a session for it would write two
+            # entries more, and a loop in a shell would fill the cluster's memory of sessions.
+            "sessions": False,
+            **secured,
+        }
 
-config_option = click.option(
-    "-c",
-    "--config",
-    type=click.Path(path_type=Path, dir_okay=False),
-    help="A node's file, to take the addresses from.",
-)
-plaintext_option = click.option(
-    "--allow-plaintext", is_flag=True, help="Talk to other computers without encryption."
-)
+    def client(self, reactor: Any = None, **options: Any) -> RaftClient:
+        """Return a client of the cluster; close it."""
+        from raft.client import RaftClient
+
+        return RaftClient(self.endpoints, reactor=reactor, **self._settings() | options)
+
+    def blocking(self, **options: Any) -> BlockingClient:
+        """Return a blocking client of the cluster; close it."""
+        return BlockingClient(self.endpoints, **self._settings() | options)
+
+    @contextlib.contextmanager
+    def connect(self, **options: Any) -> Iterator[BlockingClient]:
+        """Yield a blocking client; Ctrl-C and SIGTERM end its calls."""
+        with interruptible(), self.blocking(**options) as client:
+            yield client
 
 
-def endpoint_option(variable: str | None, text: str) -> Callable[[Command], Command]:
-    """Return the option that names nodes, which `variable` of the environment stands in for."""
-    shown = f" [env: {variable}]" if variable else ""
-    return click.option(
-        *("-e", "--endpoint", "endpoints"), multiple=True, envvar=variable, help=f"{text}{shown}"
+def _of_node(config: Path) -> Reach:
+    from raft.config import read_config
+
+    node = read_config(config)
+    found = [node.advertise.clients, *(member.clients for member in node.members)]
+    tls = getattr(node, "credentials", None)
+    files = (tls.certificate, tls.key, tls.authorities) if tls else ()
+    return Reach(tuple(dict.fromkeys(found)), None, node.listen.allow_plaintext, *files)
+
+
+def _credentials(reach: Reach) -> Credentials | None:
+    files = reach.certificate, reach.key, reach.authorities
+    return Credentials(*files) if any(files) else None
+
+
+@contextlib.contextmanager
+def interruptible() -> Iterator[None]:
+    """Raise `click.Abort` at the first Ctrl-C or SIGTERM, and ignore later ones."""
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = (signal.SIGINT, signal.SIGTERM) if is_main else ()
+
+    def interrupted(*_: object) -> NoReturn:
+        before.clear()
+        for number in numbers:
+            signal.signal(number, signal.SIG_IGN)
+        raise click.Abort
+
+    before = {number: signal.getsignal(number) for number in numbers}
+    try:
+        for number in numbers:
+            signal.signal(number, interrupted)
+        yield
+    finally:
+        for number, action in list(before.items()):
+            signal.signal(number, action)
+
+
+class Seconds(click.FloatRange):
+    """A time above 0."""
+
+    name = "seconds"
+
+    def __init__(self, most: float = 3600) -> None:
+        super().__init__(min=0, min_open=True, max=most)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Refuse `nan` too, which is in every range."""
+        seconds = super().convert(value, param, ctx)
+        return self.fail("give a number of seconds", param, ctx) if math.isnan(seconds) else seconds
+
+
+def _option(*names: str, variable: str, text: str, **more: Any) -> Decorator:
+    return click.option(*names, envvar=variable, help=f"{text} [env: {variable}]", **more)
+
+
+def _file(flag: str, text: str) -> Decorator:
+    name = flag.removeprefix("--").replace("-", "_")
+    # Commands have arguments called `key` too.
+    return _option(
+        flag,
+        f"tls_{name}",
+        variable=f"RAFT_{name.upper()}",
+        text=text,
+        type=click.Path(dir_okay=False),
     )
 
 
-def cluster_options(command: Command) -> Command:
-    """Add the options that `Cluster.chosen` takes."""
-    for option in reversed(
-        (
-            endpoint_option(ENDPOINTS_VARIABLE, "A node's address for clients; may be repeated."),
-            config_option,
-            click.option(
-                "-t",
-                "--timeout",
-                "timeout_seconds",
-                type=click.FloatRange(min=0, min_open=True, max=3600),
-                default=TIMEOUT_SECONDS,
-                show_default=True,
-                help="Give up after this many seconds.",
-            ),
-            plaintext_option,
-        )
-    ):
-        command = option(command)
-    return command
+def _together(*options: Decorator) -> Decorator:
+    return lambda command: functools.reduce(lambda made, add: add(made), options[::-1], command)
+
+
+def context_names(_context: object, _parameter: object, begun: str) -> list[str]:
+    """Return the contexts that a shell offers."""
+    with contextlib.suppress(RaftError):
+        return [name for name in read_contexts().contexts if name.startswith(begun)]
+    return []
+
+
+NODE_FILE = click.Path(path_type=Path, dir_okay=False)
+
+json_option = _option(
+    "--json", "as_json", variable="RAFT_JSON", text="Use JSON, for programs.", is_flag=True
+)
+tls_options = _together(
+    _file("--certificate", "Connect with TLS, and show this certificate."),
+    _file("--key", "The certificate's key, if it has a file of its own."),
+    _file(
+        "--authorities", "The roots that sign nodes; else authorities.pem beside the certificate."
+    ),
+    _file("--token-file", "Show the token in this file in place of a certificate."),
+)
+_config_option = _option(
+    *("-c", "--config"),
+    variable="RAFT_CONFIG",
+    text="A node's file, to take addresses and certificates from.",
+    type=NODE_FILE,
+)
+_context_option = _option(
+    "--context",
+    variable="RAFT_CONTEXT",
+    text="Use this context in place of the current one.",
+    metavar="NAME",
+    shell_complete=context_names,
+)
+
+
+def wait_option(seconds: float, text: str) -> Decorator:
+    """Return the option that bounds long work."""
+    kind = Seconds(86_400)
+    return click.option(
+        "--wait", "wait_seconds", type=kind, default=seconds, show_default=True, help=text
+    )
+
+
+def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorator:
+    """Return the options that a context can stand in for; `aliases` are those of --endpoint."""
+    return _together(
+        _option(
+            *("-e", "--endpoint", *aliases, "endpoints"),
+            variable=ENDPOINTS_VARIABLE,
+            text="A node's address for clients; may be repeated.",
+            metavar="ADDRESS",
+            multiple=True,
+        ),
+        config,
+        _option(
+            *("-t", "--timeout", "timeout_seconds"),
+            variable="RAFT_TIMEOUT",
+            text=f"Give up after this many seconds; {TIMEOUT_SECONDS:g} by default.",
+            type=Seconds(),
+        ),
+        _option(
+            "--allow-plaintext",
+            variable="RAFT_ALLOW_PLAINTEXT",
+            text="Talk to other computers without encryption.",
+            is_flag=True,
+        ),
+        tls_options,
+    )
+
+
+def cluster_options_with(*aliases: str, config: Decorator = _config_option) -> Decorator:
+    """Return `cluster_options` with more names for --endpoint, or another meaning of --config."""
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(function)
+        def called(**given: Any) -> Any:
+            return function(cluster=_chosen(given), **given)
+
+        own = called.__dict__.pop("__click_params__", [])
+        _together(reach_options(*aliases, config=config), _context_option, json_option)(called)
+        # Help lists a command's own options first.
+        called.__dict__["__click_params__"] += own
+        return called
+
+    return decorate
+
+
+cluster_options = cluster_options_with()
+"""Adds the common options; the command gets the arguments `cluster` and `as_json`."""
+
+
+def _chosen(given: dict[str, Any]) -> Cluster:
+    """Take the common options out of `given`."""
+    names = ["endpoints", "config", "timeout_seconds", "allow_plaintext", "context"]
+    names += [f"tls_{each}" for each in PATHS]
+    taken = {name: given.pop(name, None) for name in names}
+    source = click.get_current_context().get_parameter_source
+    typed = {name for name in taken if source(name) is ParameterSource.COMMANDLINE}
+    if {"context", "config"} <= typed:
+        raise click.UsageError("--context and --config both name a cluster; give one")
+    if "context" in typed:
+        # A forgotten variable must not lead to another cluster than the one that is named.
+        taken = {name: value if name in typed else None for name, value in taken.items()}
+    return Cluster.chosen(**taken | {"endpoints": taken["endpoints"] or ()})
 
 
 def run(cluster: Cluster, work: Work) -> int:
@@ -120,19 +304,9 @@ def run(cluster: Cluster, work: Work) -> int:
 
     Raises:
         RaftError: whatever `work` raises.
-        click.ClickException: `work` failed at something that nobody foresaw.
         click.Abort: it was interrupted.
     """
-
-    async def main(reactor: Any) -> int:
-        try:
-            return await with_client(cluster, work, reactor)
-        except (RaftError, click.ClickException, OSError):
-            raise
-        except Exception as error:
-            raise click.ClickException(f"unexpected: {type(error).__name__}: {error}") from error
-
-    return perform(main)
+    return perform(lambda reactor: with_client(cluster, work, reactor))
 
 
 def reason(error: BaseException) -> str:

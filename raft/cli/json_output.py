@@ -8,6 +8,14 @@ import math
 from datetime import UTC, datetime
 from typing import Any, NoReturn
 
+import click
+
+
+def tell(as_json: bool, line: str, /, **facts: object) -> None:
+    """Print what was done: `line` for people, unless it is empty, or `facts` for programs."""
+    if as_json or line:
+        click.echo(to_json(facts, indent=2) if as_json else line)
+
 
 def to_json(value: Any, indent: int | None = None) -> str:
     """Write a plain value as JSON; bytes as text if they are UTF-8, else in base64."""

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import wraps
 from typing import Any
 
 import click
-from attrs import evolve
 
-from raft.cli.cluster_options import Cluster, Work, cluster_options, reason, run
+from raft.blocking import BlockingClient
+from raft.cli.cluster_options import Cluster, cluster_options, reason
 from raft.cli.json_output import from_json, to_json
-from raft.client import RaftClient
 from raft.errors import Timeout
 from raft.interfaces import CONSISTENCIES
 
 NOT_THERE = 1
 PAGE = 1000
-
-Operation = Callable[[RaftClient], Awaitable[Any]]
 
 
 class Context:
@@ -53,10 +51,12 @@ class Context:
             return value.decode("utf-8", "backslashreplace")
         return to_json(value)
 
-    def run(self, work: Work) -> int:
-        """Run `work`; a time-out says what it means for the caller."""
+    @contextmanager
+    def connect(self) -> Iterator[BlockingClient]:
+        """Yield a client; a time-out says what it means for the caller."""
         try:
-            return run(self.cluster, work)
+            with self.cluster.connect() as client:
+                yield client
         except Timeout as error:
             if error.appended:
                 hint = "it may be applied, or be applied later: read before you write again"
@@ -67,23 +67,11 @@ class Context:
 def _command(function: Callable[..., int]) -> click.Command:
     """Make a subcommand whose first argument is the `Context`."""
 
-    def called(
-        endpoints: Sequence[str],
-        config: Path | None,
-        timeout_seconds: float,
-        allow_plaintext: bool,
-        as_json: bool,
-        **arguments: Any,
-    ) -> int:
-        cluster = Cluster.chosen(endpoints, config, timeout_seconds, allow_plaintext)
+    @wraps(function)
+    def called(cluster: Cluster, as_json: bool, **arguments: Any) -> int:
         return function(Context(cluster, as_json), **arguments)
 
-    called.__doc__ = function.__doc__
-    called.__click_params__ = getattr(function, "__click_params__", [])  # type: ignore[attr-defined]
-    with_json = click.option(
-        "--json", "as_json", is_flag=True, help="Values are JSON, in and out."
-    )(called)
-    return click.command(function.__name__.rstrip("_"))(cluster_options(with_json))
+    return click.command(function.__name__.rstrip("_"))(cluster_options(called))
 
 
 @click.group()
@@ -105,19 +93,13 @@ def kv() -> None:
 )
 def get(context: Context, key: str, consistency: str | None, max_age: float | None) -> int:
     """Print the value of KEY; exit with 1 if there is none."""
-
-    async def work(client: RaftClient) -> int:
-        value = await client.read(["get", key], consistency=consistency or "", max_age=max_age)
+    with context.connect() as client:
+        value = client.read(["get", key], consistency=consistency or "", max_age=max_age)
         if value is None:
             click.echo(f"raft: there is no key {key!r}", err=True)
             return NOT_THERE
         click.echo(context.text(value))
         return 0
-
-    if consistency and consistency != "lease":
-        # Any node may answer that, the very one that the user names.
-        context.cluster = evolve(context.cluster, spread_reads=True)
-    return context.run(work)
 
 
 @click.argument("key")
@@ -125,25 +107,19 @@ def get(context: Context, key: str, consistency: str | None, max_age: float | No
 def set_(context: Context, key: str, value: str) -> int:
     """Store VALUE under KEY."""
     stored = context.value(value, "VALUE")
-
-    async def work(client: RaftClient) -> int:
-        await client.write(["set", key, stored])
+    with context.connect() as client:
+        client.write(["set", key, stored])
         return 0
-
-    return context.run(work)
 
 
 @click.argument("key")
 def delete(context: Context, key: str) -> int:
     """Remove KEY; exit with 1 if it was not there."""
-
-    async def work(client: RaftClient) -> int:
-        if await client.write(["delete", key]):
+    with context.connect() as client:
+        if client.write(["delete", key]):
             return 0
         click.echo(f"raft: there is no key {key!r}", err=True)
         return NOT_THERE
-
-    return context.run(work)
 
 
 @click.argument("key")
@@ -155,14 +131,11 @@ def cas(context: Context, key: str, values: tuple[str, ...], absent: bool) -> in
         raise click.UsageError("give KEY EXPECTED NEW, or --absent KEY NEW")
     new = context.value(values[-1], "NEW")
     expected = None if absent else context.value(values[0], "EXPECTED")
-
-    async def work(client: RaftClient) -> int:
-        if await client.write(["cas", key, expected, new]):
+    with context.connect() as client:
+        if client.write(["cas", key, expected, new]):
             return 0
         click.echo(f"raft: {key!r} holds another value; nothing was changed", err=True)
         return NOT_THERE
-
-    return context.run(work)
 
 
 @click.argument("prefix", default="")
@@ -173,13 +146,12 @@ def scan(context: Context, prefix: str, limit: int | None, after: str | None) ->
 
     Long lists are read in pages. Each page shows one moment, but the whole list does not.
     """
-
-    async def work(client: RaftClient) -> int:
+    with context.connect() as client:
         left, last = limit, after
         while left is None or left > 0:
             page = PAGE if left is None else min(left, PAGE)
             query = ["scan", prefix, page] if last is None else ["scan", prefix, page, last]
-            pairs: Any = await client.read(query)
+            pairs: Any = client.read(query)
             if not pairs:
                 break
             for key, value in pairs:
@@ -187,8 +159,6 @@ def scan(context: Context, prefix: str, limit: int | None, after: str | None) ->
             last = pairs[-1][0]
             left = None if left is None else left - len(pairs)
         return 0
-
-    return context.run(work)
 
 
 def _line(context: Context, key: Any, value: Any) -> str:
@@ -199,12 +169,9 @@ def _line(context: Context, key: Any, value: Any) -> str:
 
 def count(context: Context) -> int:
     """Print the number of keys."""
-
-    async def work(client: RaftClient) -> int:
-        click.echo(context.text(await client.read(["count"])))
+    with context.connect() as client:
+        click.echo(context.text(client.read(["count"])))
         return 0
-
-    return context.run(work)
 
 
 for _each in (get, set_, delete, cas, scan, count):

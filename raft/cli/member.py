@@ -2,34 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+from attrs import evolve
 
-from raft.cli.cluster_options import Cluster, cluster_options, reason, run
-from raft.cli.json_output import to_json
-from raft.client import RaftClient
+from raft.cli import consent
+from raft.cli.cluster_options import (
+    DEFAULT_ENDPOINTS,
+    NODE_FILE,
+    Cluster,
+    cluster_options,
+    cluster_options_with,
+    reason,
+    run,
+    wait_option,
+)
+from raft.cli.json_output import tell, to_json
+from raft.cli.progress import progress
+from raft.cli.tables import print_table
 from raft.config import NodeConfig, read_config
 from raft.config.addresses import refuse_everywhere
 from raft.errors import BadConfiguration, NotFound, Timeout
 from raft.transport.endpoints import parse_dial, readable
 
+if TYPE_CHECKING:
+    from raft.client import RaftClient
+
 WAIT_SECONDS = 60.0
 
-Change = Callable[[RaftClient, float], Awaitable[None]]
+Change = Callable[["RaftClient", float], Awaitable[None]]
 
-_wait = click.option(
-    "--wait",
-    "wait_seconds",
-    type=click.FloatRange(min=0, min_open=True, max=3600),
-    default=WAIT_SECONDS,
-    show_default=True,
-    help="How many seconds the change may take; a new server has to catch up first.",
+_wait = wait_option(
+    WAIT_SECONDS, "How many seconds the change may take; a new server has to catch up first."
 )
 
 
@@ -38,16 +45,16 @@ def member() -> None:
     """Show and change the members of a running cluster."""
 
 
-def changed(cluster: Cluster, change: Change, wait_seconds: float, told: str) -> int:
-    """Carry out one change and print what was done; say what a time-out means."""
+def changed(cluster: Cluster, change: Change, wait_seconds: float) -> None:
+    """Carry out one change; say what a time-out means."""
 
     async def work(client: RaftClient) -> int:
         await change(client, wait_seconds)
-        click.echo(told)
         return 0
 
     try:
-        return run(cluster, work)
+        with progress("Changing the members"):
+            run(cluster, work)
     except Timeout as error:
         hint = "; it may be under way and go on: see raft member list" if error.appended else ""
         raise click.ClickException(f"not done in time: {reason(error)}{hint}") from error
@@ -67,23 +74,20 @@ def fields(id: str, peers: str, clients: str) -> dict[str, object]:
     return {"id": id, "peer_address": peers, "client_address": clients}
 
 
-def _change(name: str, *parameters: str, told: str) -> Callable[[Any], click.Command]:
-    """Make a subcommand of `raft member` that carries out one change."""
+def _change(
+    name: str, *parameters: str, told: str, asks: str = ""
+) -> Callable[[Any], click.Command]:
+    """Make a subcommand of `raft member` that carries out one change, after it `asks`."""
 
     def made(function: Callable[..., Change]) -> click.Command:
-        def called(
-            endpoints: Sequence[str],
-            config: Path | None,
-            timeout_seconds: float,
-            allow_plaintext: bool,
-            wait_seconds: float,
-            **given: str,
-        ) -> int:
-            cluster = Cluster.chosen(endpoints, config, timeout_seconds, allow_plaintext)
-            return changed(cluster, function(**given), wait_seconds, told.format(**given))
+        def called(cluster: Cluster, as_json: bool, wait_seconds: float, **given: Any) -> None:
+            if asks:
+                consent.ask(cluster, given.pop("yes"), given.pop("name"), asks.format(**given))
+            changed(cluster, function(**given), wait_seconds)
+            tell(as_json, told.format(**given), change=name, id=given["id"])
 
         called.__doc__ = function.__doc__
-        command: Any = cluster_options(_wait(called))
+        command: Any = cluster_options(_wait(consent.consent_options(called) if asks else called))
         for parameter in reversed(parameters):
             command = click.argument(parameter)(command)
         subcommand = click.command(name)(command)
@@ -114,7 +118,12 @@ def promote(id: str) -> Change:
     return lambda client, seconds: client.promote(id, seconds)
 
 
-@_change("remove", "id", told="{id} is removed from the cluster; stop it if it runs.")
+@_change(
+    "remove",
+    "id",
+    told="{id} is removed from the cluster; stop it if it runs.",
+    asks="remove {id}?",
+)
 def remove(id: str) -> Change:
     """Remove the server ID, dead or alive."""
     return lambda client, seconds: client.remove(id, seconds)
@@ -127,6 +136,7 @@ def remove(id: str) -> Change:
     "peers",
     "clients",
     told="{id} has taken the place of {old}; stop {old}.",
+    asks="remove {old} for {id}?",
 )
 def replace(old: str, id: str, peers: str, clients: str) -> Change:
     """Let the running server ID join, and remove OLD in the same step."""
@@ -160,69 +170,54 @@ def move(id: str, peers: str, clients: str) -> Change:
 
 @member.command("list")
 @cluster_options
-@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def list_(
-    endpoints: Sequence[str],
-    config: Path | None,
-    timeout_seconds: float,
-    allow_plaintext: bool,
-    as_json: bool,
-) -> int:
+def list_(cluster: Cluster, as_json: bool) -> None:
     """List the members as the leader knows them."""
-    cluster = Cluster.chosen(endpoints, config, timeout_seconds, allow_plaintext)
-
-    async def work(client: RaftClient) -> int:
-        told = await client.leader_status()
-        keys = ("configuration_index", "joint", "target", "members")
-        shown = {key: told.get(key) for key in ("leader", *keys)}
-        if as_json:
-            click.echo(to_json(shown, indent=2))
-        else:
-            console = Console(width=None if Console().is_terminal else 200, highlight=False)
-            console.print(table(shown))
-        return 0
-
-    return run(cluster, work)
-
-
-def table(told: dict[str, Any]) -> Table:
-    """Return the members as a table."""
-    shown = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("member", "role", "connected", "peers", "clients"):
-        shown.add_column(heading, no_wrap=True)
-    for row in told["members"] or ():
-        role = f"{row['role']}, leads" if row["id"] == told["leader"] else row["role"]
-        connected = "yes" if row["connected"] else "no"
-        # Text, not str: rich would take a "[::1]" for markup.
-        addresses = (readable(row["peer_address"]), readable(row["client_address"]))
-        cells = (row["id"], role, connected, *addresses)
-        shown.add_row(*map(Text, cells))
-    return shown
+    with cluster.connect() as client:
+        told: dict[str, Any] = client.leader_status()
+    if as_json:
+        keys = ("leader", "configuration_index", "joint", "target", "members")
+        click.echo(to_json({key: told.get(key) for key in keys}, indent=2))
+        return
+    listed = told.get("members") or ()
+    rows = [
+        (
+            row["id"],
+            f"{row['role']}, leads" if row["id"] == told["leader"] else row["role"],
+            "yes" if row["connected"] else "no",
+            *(readable(row["peer_address"]), readable(row["client_address"])),
+        )
+        for row in listed
+    ]
+    colours = [None if row["connected"] else "red" for row in listed]
+    print_table(("member", "role", "connected", "peers", "clients"), rows, colours)
 
 
-@click.command()
-@click.option(
-    "-c",
-    "--config",
-    type=click.Path(path_type=Path, dir_okay=False),
+members = click.Command("members", params=list_.params, callback=list_.callback, help=list_.help)
+
+_own_file = click.option(
+    *("-c", "--config", "path"),
+    type=NODE_FILE,
     required=True,
     help="The new node's file, without [[members]].",
 )
-@click.option(
-    "--to", "endpoints", multiple=True, required=True, help="A member's address for clients."
-)
+
+
+@click.command()
+@cluster_options_with("--to", config=_own_file)
 @click.option("--learner", is_flag=True, help="Never let it vote.")
 @click.option("--replace", "old", metavar="ID", help="Remove this member in the same step.")
-@click.option("--allow-plaintext", is_flag=True, help="Talk to other computers without encryption.")
+@consent.consent_options
 @_wait
 def join(
-    config: Path,
-    endpoints: Sequence[str],
+    cluster: Cluster,
+    as_json: bool,
+    path: Path,
     learner: bool,
     old: str | None,
-    allow_plaintext: bool,
+    yes: bool,
+    name: str | None,
     wait_seconds: float,
-) -> int:
+) -> None:
     """Let the node of CONFIG join a running cluster, through any of its members.
 
     Start it first, with `twistd raft --config CONFIG`: it waits to be added. Its id and
@@ -230,10 +225,16 @@ def join(
     """
     if learner and old:
         raise click.UsageError("--learner and --replace exclude each other")
-    node = read_config(config)
+    if cluster.endpoints is DEFAULT_ENDPOINTS:
+        raise click.UsageError("name a member of the cluster: give --endpoint, or use a context")
+    node = read_config(path)
     newcomer = newcomer_of(node)
-    allow_plaintext = allow_plaintext or node.listen.allow_plaintext
-    cluster = Cluster.chosen(endpoints, None, 3.0, allow_plaintext)
+    if node.listen.allow_plaintext:
+        cluster = evolve(cluster, allow_plaintext=True)
+    if old:
+        consent.ask(cluster, yes, name, f"remove {old} for {node.node.id}?")
+    elif name is not None:
+        consent.check_name(cluster, True, name)
 
     async def change(client: RaftClient, seconds: float) -> None:
         if learner:
@@ -245,7 +246,8 @@ def join(
 
     role = "a learner" if learner else "a voter"
     told = f"{node.node.id} is {role} of the cluster."
-    return changed(cluster, change, wait_seconds, told)
+    changed(cluster, change, wait_seconds)
+    tell(as_json, told, change="join", id=node.node.id)
 
 
 def newcomer_of(node: NodeConfig) -> dict[str, object]:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Sequence
-from pathlib import Path
 from typing import Any, Final
 
 import click
 from attrs import frozen
 
+from raft.cli.all_nodes import Row, gather
 from raft.cli.cluster_options import Cluster, cluster_options, run
-from raft.cli.json_output import to_json
-from raft.cli.status import Row, gather
+from raft.cli.consent import check_name, consent_options
+from raft.cli.json_output import tell, to_json
 from raft.client import RaftClient
 from raft.errors import BadConfiguration, NotFound, Refused
 
@@ -46,7 +45,7 @@ class Looked:
 
 @click.command()
 @click.option("--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@consent_options
 @click.option("--force", is_flag=True, help="Even if a server has applied it.")
 @click.argument("index", metavar="INDEX", type=click.IntRange(min=1))
 @cluster_options
@@ -55,29 +54,31 @@ def skip(
     dry_run: bool,
     yes: bool,
     force: bool,
-    endpoints: Sequence[str],
-    config: Path | None,
-    timeout_seconds: float,
-    allow_plaintext: bool,
+    name: str | None,
+    cluster: Cluster,
+    as_json: bool,
 ) -> int:
     """Skip the command of entry INDEX, at which all servers stop.
 
     At least a majority of the nodes must run with `twistd raft --config FILE --hold`. Start them as
     usual afterwards. This loses the command, so look first for a release that can apply it.
     """
-    cluster = Cluster.chosen(endpoints, config, timeout_seconds, allow_plaintext)
+    timeout_seconds = cluster.timeout_seconds
+    if not dry_run:
+        check_name(cluster, yes, name)
 
     async def work(client: RaftClient) -> int:
         entry = await entry_at(client, index, timeout_seconds)
-        looked = Looked(entry, tuple(await gather(client, cluster.endpoints)))
+        looked = Looked(entry, tuple(gather(cluster)))
         for line in told(looked):
-            click.echo(line)
+            click.echo(line, err=as_json)
         check(looked, force)
         if dry_run or not (yes or confirmed()):
-            click.echo("Nothing is done.")
+            tell(as_json, "Nothing is done.", entry=entry, skipped_by=None)
             return 0 if dry_run else FAILED
         at = await client.skip(index, timeout_seconds)
-        click.echo(f"Entry {at} says that entry {index} is skipped. Start the nodes as usual.")
+        said = f"Entry {at} says that entry {index} is skipped. Start the nodes as usual."
+        tell(as_json, said, entry=entry, skipped_by=at)
         return 0
 
     return run(cluster, work)
@@ -112,7 +113,7 @@ def confirmed() -> bool:
     if not sys.stdin.isatty():
         raise BadConfiguration("nobody can be asked here: look at --dry-run, then give --yes")
     try:
-        return click.confirm("Skip it?")
+        return click.confirm("Skip it?", err=True)
     except click.Abort:
         # Ctrl-C, or the end of the input: the reactor would take it for an unforeseen error.
         return False

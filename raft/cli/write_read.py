@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
-from pathlib import Path
 
 import click
 
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.kv import Context
-from raft.client import RaftClient
-from raft.config.text_files import decode_text
 from raft.interfaces import CONSISTENCIES
 
 LIMIT_BYTES = 64 << 20
@@ -21,28 +17,18 @@ LIMIT_BYTES = 64 << 20
 @click.command()
 @click.argument("command")
 @cluster_options
-def write(
-    endpoints: Sequence[str],
-    config: Path | None,
-    timeout_seconds: float,
-    allow_plaintext: bool,
-    command: str,
-) -> int:
+def write(cluster: Cluster, command: str, **_: bool) -> int:
     """Let the state machine apply COMMAND, any JSON, and print its result as JSON.
 
     A COMMAND of - is read from standard input. Commands depend on the state machine: ["set", "a",
     1] is for the key-value store, ["execute", "DELETE FROM t"] for the SQLite database. A refusal
     is one line on standard error, and the exit code 1.
     """
-    cluster = Cluster.chosen(endpoints, config, timeout_seconds, allow_plaintext)
     context = Context(cluster, as_json=True)
     value = context.value(_text(command), "COMMAND")
-
-    async def work(client: RaftClient) -> int:
-        click.echo(context.text(await client.write(value)))
+    with context.connect() as client:
+        click.echo(context.text(client.write(value)))
         return 0
-
-    return context.run(work)
 
 
 @click.command()
@@ -57,34 +43,26 @@ def write(
 )
 @cluster_options
 def read(
-    endpoints: Sequence[str],
-    config: Path | None,
-    timeout_seconds: float,
-    allow_plaintext: bool,
-    query: str,
-    consistency: str | None,
-    max_age: float | None,
+    cluster: Cluster, query: str, consistency: str | None, max_age: float | None, **_: bool
 ) -> int:
     """Ask the state machine QUERY, any JSON, and print its answer as JSON.
 
     A QUERY of - is read from standard input. It changes nothing.
     """
-    cluster = Cluster.chosen(endpoints, config, timeout_seconds, allow_plaintext)
     context = Context(cluster, as_json=True)
     value = context.value(_text(query), "QUERY")
-
-    async def work(client: RaftClient) -> int:
-        answer = await client.read(value, consistency=consistency or "", max_age=max_age)
+    with context.connect() as client:
+        answer = client.read(value, consistency=consistency or "", max_age=max_age)
         click.echo(context.text(answer))
         return 0
-
-    return context.run(work)
 
 
 def _text(argument: str) -> str:
     """Return the argument, or what standard input holds in its place."""
     if argument != "-":
         return argument
+    from raft.config.text_files import decode_text
+
     content = sys.stdin.buffer.read(LIMIT_BYTES + 1)
     if len(content) > LIMIT_BYTES:
         raise click.UsageError(f"standard input holds more than {LIMIT_BYTES} bytes")

@@ -33,6 +33,11 @@ SKIP_SECONDS: Final = 10.0
 """The longest time to skip an entry, if the caller gives none."""
 
 Start = Callable[..., Deferred[Any]]
+Progress = Callable[[int], object]
+
+
+def _untold(_: int) -> None:
+    """Tell nobody."""
 
 
 class RescueRequests:
@@ -44,7 +49,9 @@ class RescueRequests:
     _search: NodeSearch
     _start: Start
 
-    def backup(self, path: str, timeout: float = BEGIN_SECONDS) -> Deferred[Backup]:
+    def backup(
+        self, path: str, timeout: float = BEGIN_SECONDS, *, progress: Progress = _untold
+    ) -> Deferred[Backup]:
         """Save the cluster's state to the new file `path`; fire once it is whole and durable.
 
         Every write that was answered before this call is in it. One node is asked: the leader
@@ -54,6 +61,7 @@ class RescueRequests:
             path: of the file; there must be none.
             timeout: seconds until a node has begun to give it. Then every piece has half a
                 minute.
+            progress: called after each piece, with the bytes so far.
 
         Raises:
             BadConfiguration: the file exists already.
@@ -65,9 +73,9 @@ class RescueRequests:
             checked_timeout(timeout)
         except RaftError as error:
             return fail(error)
-        return Deferred.fromCoroutine(self._backed_up(path, timeout))
+        return Deferred.fromCoroutine(self._backed_up(path, timeout, progress))
 
-    async def _backed_up(self, path: str, timeout: float) -> Backup:
+    async def _backed_up(self, path: str, timeout: float, progress: Progress) -> Backup:
         link, name, meta_bytes = await self._start(
             timeout, lambda remaining: self._search.ask(self._begun, remaining)
         )
@@ -79,6 +87,7 @@ class RescueRequests:
             while piece := await self._piece(link.address, name, number):
                 await self._in_thread(opened.write, piece)
                 number += 1
+                progress(opened.size_bytes)
             await self._in_thread(opened.commit)
         except BaseException:
             if writer is not None:
@@ -129,7 +138,12 @@ class RescueRequests:
         self._start(1.0, ask).addErrback(lambda _: None)
 
     def restore(
-        self, path: str, timeout: float = RESTORE_SECONDS, *, replace: bool = False
+        self,
+        path: str,
+        timeout: float = RESTORE_SECONDS,
+        *,
+        replace: bool = False,
+        progress: Progress = _untold,
     ) -> Deferred[int]:
         """Replace the cluster's state by the backup `path`; fire with the entry's index.
 
@@ -141,6 +155,7 @@ class RescueRequests:
             path: of a file that `backup` made, of this cluster or of another one.
             timeout: seconds for all of it; it begins again with a new leader.
             replace: allow it even if commands have changed the state before.
+            progress: called after each piece, with the bytes so far.
 
         Raises:
             BadBackup: the file is damaged, or of a machine that this cluster does not run.
@@ -151,7 +166,7 @@ class RescueRequests:
         """
         return self._start(
             timeout,
-            lambda remaining: self._restored(path, replace, remaining),
+            lambda remaining: self._restored(path, replace, remaining, progress),
             commands.EndRestore.changes,
         )
 
@@ -176,7 +191,9 @@ class RescueRequests:
             timeout, lambda remaining: self._search.order(step, remaining), commands.Skip.changes
         )
 
-    async def _restored(self, path: str, replace: bool, remaining: Callable[[], float]) -> int:
+    async def _restored(
+        self, path: str, replace: bool, remaining: Callable[[], float], progress: Progress
+    ) -> int:
         found: Backup = await self._in_thread(verify, path)
         id = secrets.token_bytes(ID_BYTES)
 
@@ -184,7 +201,7 @@ class RescueRequests:
             with BackupReader.open(path) as reader:
                 begin = {"id": id, "meta": reader.meta_bytes, "replace": replace}
                 await self._harmless(link, commands.BeginRestore, seconds, **begin)
-                await self._send_pieces(link, id, reader)
+                await self._send_pieces(link, id, reader, progress)
             end = {"id": id, "size_bytes": found.size_bytes, "digest": found.digest}
             seconds = max(remaining(), 0.001)
             end["timeout_ms"] = max(1, int(seconds * 1000))
@@ -193,13 +210,16 @@ class RescueRequests:
 
         return await self._search.order(step, remaining)
 
-    async def _send_pieces(self, link: NodeLink, id: bytes, reader: BackupReader) -> None:
+    async def _send_pieces(
+        self, link: NodeLink, id: bytes, reader: BackupReader, progress: Progress
+    ) -> None:
         content, offset = pieces(reader, RESTORE_PIECE_BYTES), 0
         while piece := await self._in_thread(next, content, b""):
             given = {"id": id, "offset": offset, "piece": piece}
             given["timeout_ms"] = int(PIECE_SECONDS * 1000)
             await self._harmless(link, commands.RestorePiece, PIECE_SECONDS, **given)
             offset += len(piece)
+            progress(offset)
 
     async def _harmless(
         self, link: NodeLink, command: type[commands.Question], seconds: float, **arguments: Any

@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from raft.errors import BadConfiguration, PeerRefused
+from raft.errors import BadConfiguration, NotFound, PeerRefused
 
 HOPS: Final = 8
 """The most hints that are followed in one round; then the next endpoint is asked."""
@@ -139,3 +139,18 @@ class FoundCluster:
                 f"the node was left behind in {theirs}, when the cluster was recovered as {found}"
             )
         return ""
+
+
+def client_address(server: str, status: dict[str, object]) -> str:
+    """Return the client address of the member `server` in a node's status.
+
+    Raises:
+        NotFound: there is no such member, or none with an address.
+    """
+    members = status.get("members")
+    known = [each for each in members if isinstance(each, dict)] if members else []  # type: ignore[attr-defined]
+    for member in known:
+        if member.get("id") == server and member.get("client_address"):
+            return str(member["client_address"])
+    names = ", ".join(str(member.get("id")) for member in known) or "none"
+    raise NotFound(f"no member {server!r} with a client address; members are {names}")

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from raft.client.connections import NodeLink, NodeLinks
-from raft.client.route import RetryPauses, Route
+from raft.client.route import RetryPauses, Route, client_address
 from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
@@ -19,7 +19,6 @@ from raft.errors import (
     NodeFailed,
     NotAppended,
     NotApplied,
-    NotFound,
     NotLeader,
     OutcomeUnknown,
     Overloaded,
@@ -205,21 +204,6 @@ def as_mapping(packed: bytes) -> dict[str, object]:
     if not isinstance(value, dict):
         raise NotAppended("the answer makes no sense: it is no map")
     return value
-
-
-def client_address(server: str, status: dict[str, object]) -> str:
-    """Return the client address of the member `server` in a node's status.
-
-    Raises:
-        NotFound: there is no such member, or none with an address.
-    """
-    members = status.get("members")
-    known = [each for each in members if isinstance(each, dict)] if members else []  # type: ignore[attr-defined]
-    for member in known:
-        if member.get("id") == server and member.get("client_address"):
-            return str(member["client_address"])
-    names = ", ".join(str(member.get("id")) for member in known) or "none"
-    raise NotFound(f"no member {server!r} with a client address; members are {names}")
 
 
 def _reason(last: RaftError | None) -> str:

@@ -149,7 +149,9 @@ def test_join_waits_as_long_as_it_is_told_and_trusts_the_network_that_its_node_d
     assert asked.allow_plaintext
 
 
-def test_the_list_is_the_leader_s(asked: Asked, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_list_is_the_leader_s(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     """It tells who leads, and whom the leader reaches; a follower may know neither."""
     rows = [
         {
@@ -162,9 +164,8 @@ def test_the_list_is_the_leader_s(asked: Asked, capsys: pytest.CaptureFixture[st
         for id, role, port in (("b", "voter", 1), ("c", "voter", 2), ("d", "learner", 3))
     ]
     status = {"leader": "b", "members": rows, "configuration_index": 7, "joint": False}
-    asked.answers["leader_status"] = status
+    monkeypatch.setattr("raft.blocking.BlockingClient.leader_status", lambda _: status)
     assert main.run(("member", "list")) == 0
-    assert asked.calls == [("leader_status",)]
     printed = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert printed == [
         ["member", "role", "connected", "peers", "clients"],

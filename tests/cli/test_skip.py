@@ -35,11 +35,11 @@ class Asked:
         assert timeout > 0
         return succeed(self.entry) if index == 57 else fail(NotFound(f"entry {index} is not"))
 
-    def status(self, address: str) -> Deferred[dict[str, Any]]:
+    def status(self, address: str = A) -> dict[str, Any]:
         if address in self.silent:
-            return fail(Timeout())
+            raise Timeout()
         id = {A: "a", B: "b", C: "c"}[address]
-        return succeed({"id": id, "last_applied": self.applied[address], "members": []})
+        return {"id": id, "last_applied": self.applied[address], "members": []}
 
     def skip(self, index: int, timeout: float) -> Deferred[int]:
         self.skipped.append(index)
@@ -59,6 +59,7 @@ class Asked:
 def asked(monkeypatch: pytest.MonkeyPatch) -> Asked:
     made = Asked()
     monkeypatch.setattr(skip, "run", made.run)
+    monkeypatch.setattr("raft.blocking.BlockingClient.status", made.status)
     return made
 
 
@@ -88,17 +89,17 @@ def test_without_yes_it_asks_and_where_nobody_can_answer_it_refuses(
     assert typed("57") == 1
     assert "--dry-run, then give --yes" in capsys.readouterr().err
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
-    monkeypatch.setattr("click.confirm", lambda question: False)
+    monkeypatch.setattr("click.confirm", lambda question, err: False)
     assert typed("57") == 1
     assert capsys.readouterr().out.endswith("Nothing is done.\n")
 
-    def interrupted(question: str) -> bool:
+    def interrupted(question: str, err: bool) -> bool:
         raise click.Abort
 
     monkeypatch.setattr("click.confirm", interrupted)
     assert typed("57") == 1
     assert asked.skipped == []
-    monkeypatch.setattr("click.confirm", lambda question: True)
+    monkeypatch.setattr("click.confirm", lambda question, err: True)
     assert typed("57") == 0
     assert asked.skipped == [57]
 

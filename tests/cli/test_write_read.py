@@ -1,6 +1,6 @@
 """raft status and raft kv against scripted nodes.
 
-Most tests parse the command line in this process and await its work in this reactor; the
+Most tests run the command line in a thread of this process; the
 last ones run the real command.
 """
 
@@ -15,13 +15,16 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 import pytest_twisted
 from twisted.internet import utils
+from twisted.internet.threads import deferToThread
 from zope.interface import implementer
 
 from raft import errors
-from raft.cli import cluster_options, kv, main, status
+from raft.blocking import BlockingClient
+from raft.cli import cluster_options, kv, main
 from raft.cli.cluster_options import (
     DEFAULT_ENDPOINTS,
     ENDPOINTS_VARIABLE,
@@ -122,17 +125,7 @@ def raft(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) ->
     """Run a command line here: fires with its exit code, output and errors."""
 
     async def command(*arguments: str) -> tuple[int, str, str]:
-        asked: list[Any] = []
-
-        def run(cluster: Cluster, work: cluster_options.Work) -> int:
-            asked.append((cluster, work))
-            return 0
-
-        for module in (kv, status):
-            monkeypatch.setattr(module, "run", run)
-        code = main.run(arguments)
-        if asked:
-            code = await with_client(*asked[0])
+        code = await deferToThread(main.run, arguments)
         out, err = capsys.readouterr()
         return code, out, err
 
@@ -179,8 +172,9 @@ async def test_what_is_no_json_is_refused_in_one_line(raft: Any, node: Node, tex
 
 @pytest.mark.parametrize("text", ['["\\ud800"]', "9" * 30, '["nonsense"]'])
 async def test_what_the_machine_cannot_take_is_refused(raft: Any, node: Node, text: str) -> None:
-    with pytest.raises(errors.RaftError):
-        await raft("write", text, "-e", node.address)
+    code, _, err = await raft("write", text, "-e", node.address)
+    assert code == 1
+    assert "unexpected" not in err
 
 
 # -- raft kv --------------------------------------------------------------------------------------
@@ -193,8 +187,7 @@ async def test_values_are_text(raft: Any, node: Node) -> None:
     bounded = ("--consistency", "bounded")
     got = await raft("kv", "get", "k", *bounded, "--max-age", "1", *at)
     assert got == (0, "a value\n", "")
-    with pytest.raises(errors.BadCommand, match="give both or neither"):
-        await raft("kv", "get", "k", *bounded, *at)
+    assert "give both or neither" in (await raft("kv", "get", "k", *bounded, *at))[2]
     assert node.store.query(["get", "k"]) == "a value"
 
 
@@ -275,7 +268,7 @@ def test_a_time_out_says_what_it_means(
         def fail(*_: Any, error: errors.Timeout = error) -> int:
             raise error
 
-        monkeypatch.setattr(kv, "run", fail)
+        monkeypatch.setattr(BlockingClient, "write", fail)
         assert main.run(["kv", "set", "k", "v"]) == 1
         assert word in capsys.readouterr().err
 
@@ -294,10 +287,8 @@ def test_json_has_a_place_for_every_plain_value() -> None:
 
 
 def chosen(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    found: list[Cluster] = []
-    monkeypatch.setattr(kv, "run", lambda cluster, work: found.append(cluster) or 0)
-    assert main.run(["kv", "count", *arguments]) == 0
-    return found[0]
+    command = click.command("x")(cluster_options.cluster_options(lambda cluster, as_json: cluster))
+    return command.main(arguments, standalone_mode=False)
 
 
 def test_endpoints_come_from_options_then_variable_then_file_then_default(
@@ -475,7 +466,11 @@ async def test_no_error_of_the_command_itself_is_a_traceback(node: Node) -> None
     assert (code, out) == (1, "")
     assert err.startswith("raft: no answer in time; it may be applied")
     assert err.count("\n") == 1
-    for arguments in (("-e", "nonsense"), ("-c", "/nowhere/node.toml"), ("-e", "192.0.2.1:1")):
+    for arguments in (
+        ("-e", "nonsense"),
+        ("-c", "/nowhere/node.toml"),
+        ("-e", node.address.replace("127.0.0.1", "0.0.0.0")),
+    ):
         code, out, err = await process("kv", "get", "k", *arguments)
         assert (code, out) == (1, "")
         assert err.startswith("raft: ")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import pytest_twisted
 
-from raft.cli.status import show
+from raft.cli import main
 from raft.testing.processes import ProcessCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(60)]
@@ -98,7 +98,7 @@ async def test_the_server_with_another_order_of_hashes_is_set_aside(
         again = await cluster.restart("node3")
         assert again["role"] == "diverged"
         assert f"has diverged from entry {first} on" in cluster.node("node3").log
-        assert await show(client, cluster.addresses, False) == 0
+        assert main.run(["status", "-e", ",".join(cluster.addresses)]) == 0
         assert f"The state of node3 has diverged at entry {first}" in capsys.readouterr().out
     finally:
         await client.close()

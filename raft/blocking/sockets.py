@@ -1,0 +1,84 @@
+"""Connecting to an address, with TLS if there are credentials."""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING
+
+from raft.errors import BadConfiguration, NotAppended, PeerRefused, RaftError
+from raft.transport.endpoints import parse_dial, require_private
+
+if TYPE_CHECKING:
+    from raft.security.credentials import Credentials
+
+
+class Sockets:
+    """Makes the connections of one client."""
+
+    def __init__(self, tls: Credentials | None, allow_plaintext: bool) -> None:
+        """Read the files of `tls`; raise `BadConfiguration` if they are wrong."""
+        self._allow_plaintext = allow_plaintext
+        self._tls = None
+        if tls is not None:
+            # Only who needs TLS waits for its import.
+            from raft.blocking.tls import NodeTLS
+
+            self._tls = NodeTLS(tls)
+
+    def check(self, address: str) -> None:
+        """Raise `BadConfiguration` if this client cannot dial `address`, or must not."""
+        require_private(address, self._allow_plaintext or self._tls is not None)
+        if parse_dial(address).kind not in ("tcp", "tcp6", "unix", "tls", "ssl"):
+            raise BadConfiguration(
+                f"{address!r} is no usable address; write host:port or unix:PATH"
+            )
+
+    def connect(self, address: str, seconds: float) -> socket.socket:
+        """Return a socket to the node at `address`.
+
+        Raises:
+            NotAppended: it cannot be reached in time.
+            PeerRefused: one side does not accept the other's certificate.
+            BadConfiguration: see `check`.
+        """
+        self.check(address)
+        parsed = parse_dial(address)
+        try:
+            if parsed.kind == "unix":
+                return _unix(parsed.path, seconds)
+            if parsed.is_encrypted:
+                from raft.blocking.tls import described
+
+                context, host, port = described(parsed.text)
+                return context.wrap_socket(_tcp(host, port, seconds), server_hostname=host)
+            plain = _tcp(parsed.host, parsed.port, seconds)
+            return plain if self._tls is None else self._tls.wrap(plain, address)
+        except (OSError, UnicodeError) as error:
+            raise unreachable(address, error) from error
+
+
+def unreachable(address: str, error: Exception) -> RaftError:
+    """Return the error for a connection that failed before a question was sent."""
+    if said := getattr(error, "verify_message", ""):
+        return PeerRefused(f"the certificate of {address} is not accepted: {said}")
+    if alert := str(getattr(error, "reason", "")).partition("ALERT_")[2]:
+        words = alert.lower().replace("_", " ")
+        return PeerRefused(f"{address} does not accept this client's certificate: {words}")
+    return NotAppended(f"{address} cannot be reached: {getattr(error, 'strerror', '') or error}")
+
+
+def _tcp(host: str, port: int, seconds: float) -> socket.socket:
+    made = socket.create_connection((host, port), seconds)
+    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return made
+
+
+def _unix(path: str, seconds: float) -> socket.socket:
+    made = socket.socket(socket.AF_UNIX)
+    try:
+        made.settimeout(seconds)
+        made.connect(path)
+    except BaseException:
+        made.close()
+        raise
+    return made

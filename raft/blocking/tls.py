@@ -1,0 +1,91 @@
+"""TLS by the standard library, with the checks that `RaftClient` makes."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from pathlib import Path
+from typing import Any
+
+from raft.errors import BadConfiguration, NotAppended, PeerRefused
+from raft.security.certificates import read_certificates
+from raft.security.credentials import Credentials
+from raft.security.names import node_objection, principal_in
+from raft.security.private_files import change_marks, read_guarded
+from raft.transport.endpoints import words_of
+
+
+class NodeTLS:
+    """Accepts only nodes of one cluster: that of the own certificate, or the first one found."""
+
+    def __init__(self, credentials: Credentials) -> None:
+        """Read the files; raise `BadConfiguration` if they are wrong."""
+        self._files = credentials.certificate, credentials.key_file, credentials.authorities_file
+        self._cluster = ""
+        self._read()
+
+    def _read(self) -> None:
+        marks = change_marks(*self._files)
+        certificate, key, authorities = self._files
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        # The name of a node is a URI, and `wrap` checks it.
+        context.check_hostname = False
+        read_certificates(authorities)
+        context.load_verify_locations(authorities)
+        if certificate:
+            own = read_certificates(certificate)[0].principal
+            read_guarded(key, secret=True)
+            try:
+                context.load_cert_chain(certificate, key, password="")
+            except OSError as error:
+                raise BadConfiguration(
+                    f"{key}: holds no key of {certificate}; give that key, without a passphrase"
+                ) from error
+            self._cluster = own.cluster if own else self._cluster
+        self._context, self._marks = context, marks
+
+    def wrap(self, plain: socket.socket, address: str) -> socket.socket:
+        """Shake hands, and check the node's name before anything is sent."""
+        if change_marks(*self._files) != self._marks:
+            # In the middle of a renewal the old pair still serves.
+            with contextlib.suppress(BadConfiguration, OSError):
+                self._read()
+        try:
+            secured = self._context.wrap_socket(plain)
+        except (ssl.SSLEOFError, ConnectionError) as error:
+            raise NotAppended(
+                f"{address} hung up during the handshake: does that port speak TLS?"
+            ) from error
+        shown: Any = secured.getpeercert()
+        found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
+        objection = node_objection(found, self._cluster)
+        if objection or found is None:
+            secured.close()
+            raise PeerRefused(f"{address}: {objection}")
+        self._cluster = found.cluster
+        return secured
+
+
+def described(address: str) -> tuple[ssl.SSLContext, str, int]:
+    """Return context, host and port of one of Twisted's `tls:` and `ssl:` endpoint strings."""
+    (_, *words), named = words_of(address)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        host = named.get("host") or words.pop(0)
+        port = int(named.get("port") or words.pop(0))
+        if roots := named.get("trustRoots") or named.get("caCertsDir"):
+            for path in Path(roots).glob("*.pem"):
+                with contextlib.suppress(OSError):
+                    context.load_verify_locations(path)
+        else:
+            context.load_default_certs()
+        if certificate := named.get("certificate") or named.get("certKey"):
+            context.load_cert_chain(certificate, named.get("privateKey"), password="")
+    except (IndexError, ValueError, OSError) as error:
+        raise BadConfiguration(
+            f"{address!r} is no usable address ({error}); write "
+            "tls:HOST:PORT:certificate=FILE:privateKey=FILE:trustRoots=DIRECTORY"
+        ) from error
+    return context, host, port

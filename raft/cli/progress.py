@@ -1,0 +1,28 @@
+"""A bar for long work, on standard error and only on a terminal."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def progress(what: str, total_bytes: int | None = None) -> Iterator[Callable[[int], object]]:
+    """Show that `what` goes on; yield the function that takes the bytes done so far."""
+    if not sys.stderr.isatty():
+        yield lambda _: None
+        return
+    from rich.console import Console
+    from rich.filesize import decimal
+    from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
+
+    with Progress(
+        TextColumn("{task.description}", markup=False),
+        *(BarColumn(), TextColumn("{task.fields[done]}"), TimeElapsedColumn()),
+        console=Console(stderr=True),
+        transient=True,
+        redirect_stdout=False,
+    ) as bar:
+        task = bar.add_task(what, total=total_bytes, done="")
+        yield lambda done: bar.update(task, completed=done, done=decimal(done))

@@ -1,0 +1,38 @@
+"""Tables and colour for people. Importing a library for it would take a quarter of a command."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+import click
+
+
+def harmless(text: object) -> str:
+    """Return text of a node or a file so that it cannot command a terminal."""
+    return "".join(each if each.isprintable() else "?" for each in str(text))
+
+
+def say(text: str, colour: str | None = None, bold: bool | None = None) -> None:
+    """Print a line; in colour on a terminal, unless NO_COLOR is set."""
+    plain = harmless(text)
+    click.echo(plain if os.environ.get("NO_COLOR") else click.style(plain, fg=colour, bold=bold))
+
+
+def print_table(
+    heads: Sequence[str], rows: Sequence[Sequence[object]], colours: Sequence[str | None] = ()
+) -> None:
+    """Print columns, with numbers to the right; `colours` has one for each row, or none."""
+    columns = list(zip(heads, *rows, strict=True))
+    forms = [
+        (">" if any(isinstance(cell, int) for cell in column) else "<")
+        + str(max(len(str(cell)) for cell in column))
+        for column in columns
+    ]
+
+    def line(cells: Sequence[object]) -> str:
+        return "  ".join(map(format, map(str, cells), forms)).rstrip()
+
+    say(line(heads), bold=True)
+    for at, row in enumerate(rows):
+        say(line(row), colours[at] if colours else None)
