@@ -171,7 +171,7 @@ def option_row(option: click.Option) -> tuple[str, str]:
     return names, (option.help or "") + (f" Default: `{shown}`." if shown is not None else "")
 
 
-COMMON = [option_row(each) for each in cluster_options(click.command()(lambda: None)).params[::-1]]
+COMMON = [option_row(each) for each in click.command()(cluster_options(lambda: None)).params]
 """Options by which commands find the cluster."""
 
 

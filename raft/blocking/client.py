@@ -82,7 +82,7 @@ class BlockingClient:
             raise BadConfiguration("session: it goes with sessions=True")
         if token and tls is None:
             raise BadConfiguration("token: it travels only with TLS; give the authorities too")
-        sockets = Sockets(tls, allow_plaintext)
+        sockets = Sockets(tls, allow_plaintext, bool(token))
         addresses = checked_addresses(endpoints, True)
         for address in addresses:
             sockets.check(address)

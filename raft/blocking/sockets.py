@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from functools import partial
 from typing import TYPE_CHECKING
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused, RaftError
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 class Sockets:
     """Makes the connections of one client."""
 
-    def __init__(self, tls: Credentials | None, allow_plaintext: bool) -> None:
+    def __init__(self, tls: Credentials | None, allow_plaintext: bool, has_token: bool) -> None:
         """Read the files of `tls`; raise `BadConfiguration` if they are wrong."""
         self._allow_plaintext = allow_plaintext
         self._tls = None
@@ -23,7 +24,7 @@ class Sockets:
             # Only who needs TLS waits for its import.
             from raft.blocking.tls import NodeTLS
 
-            self._tls = NodeTLS(tls)
+            self._tls = NodeTLS(tls, falls_back=allow_plaintext and not has_token)
 
     def check(self, address: str) -> None:
         """Raise `BadConfiguration` if this client cannot dial `address`, or must not."""
@@ -51,8 +52,8 @@ class Sockets:
 
                 context, host, port = described(parsed.text)
                 return context.wrap_socket(_tcp(host, port, seconds), server_hostname=host)
-            plain = _tcp(parsed.host, parsed.port, seconds)
-            return plain if self._tls is None else self._tls.wrap(plain, address)
+            dial = partial(_tcp, parsed.host, parsed.port, seconds)
+            return dial() if self._tls is None else self._tls.wrap(dial, address)
         except (OSError, UnicodeError) as error:
             raise unreachable(address, error) from error
 

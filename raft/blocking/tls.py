@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,16 +14,21 @@ from raft.security.certificates import read_certificates
 from raft.security.credentials import Credentials
 from raft.security.names import node_objection, principal_in
 from raft.security.private_files import change_marks, read_guarded
-from raft.transport.endpoints import words_of
+from raft.transport.endpoints import parse_dial, words_of
 
 
 class NodeTLS:
     """Accepts only nodes of one cluster: that of the own certificate, or the first one found."""
 
-    def __init__(self, credentials: Credentials) -> None:
-        """Read the files; raise `BadConfiguration` if they are wrong."""
+    def __init__(self, credentials: Credentials, falls_back: bool) -> None:
+        """Read the files; raise `BadConfiguration` if they are wrong.
+
+        If it `falls_back`, a node that speaks no TLS yet is dialled again in plaintext.
+        """
+        self._falls_back = falls_back
         self._files = credentials.certificate, credentials.key_file, credentials.authorities_file
         self._cluster = ""
+        self._by_host = False
         self._read()
 
     def _read(self) -> None:
@@ -31,7 +37,7 @@ class NodeTLS:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # The name of a node is a URI, and `wrap` checks it.
-        context.check_hostname = False
+        context.check_hostname = self._by_host
         read_certificates(authorities)
         context.load_verify_locations(authorities)
         if certificate:
@@ -46,20 +52,30 @@ class NodeTLS:
             self._cluster = own.cluster if own else self._cluster
         self._context, self._marks = context, marks
 
-    def wrap(self, plain: socket.socket, address: str) -> socket.socket:
+    def wrap(self, dial: Callable[[], socket.socket], address: str) -> socket.socket:
         """Shake hands, and check the node's name before anything is sent."""
         if change_marks(*self._files) != self._marks:
             # In the middle of a renewal the old pair still serves.
             with contextlib.suppress(BadConfiguration, OSError):
                 self._read()
+        plain = dial()
         try:
-            secured = self._context.wrap_socket(plain)
+            secured = self._context.wrap_socket(plain, server_hostname=parse_dial(address).host)
         except (ssl.SSLEOFError, ConnectionError) as error:
+            if self._falls_back:
+                return dial()
             raise NotAppended(
                 f"{address} hung up during the handshake: does that port speak TLS?"
             ) from error
         shown: Any = secured.getpeercert()
         found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
+        if found is None and not self._cluster:
+            # An authority that writes no such names vouches for the host; OpenSSL checks that.
+            if self._by_host:
+                return secured
+            secured.close()
+            self._by_host = self._context.check_hostname = True
+            return self.wrap(dial, address)
         objection = node_objection(found, self._cluster)
         if objection or found is None:
             secured.close()

@@ -127,7 +127,7 @@ def _of_node(config: Path) -> Reach:
 
     node = read_config(config)
     found = [node.advertise.clients, *(member.clients for member in node.members)]
-    tls = getattr(node, "credentials", None)
+    tls = node.credentials
     files = (tls.certificate, tls.key, tls.authorities) if tls else ()
     return Reach(tuple(dict.fromkeys(found)), None, node.listen.allow_plaintext, *files)
 

@@ -13,21 +13,31 @@ import sys
 from collections.abc import Mapping, Sequence
 
 import click
+from click.shell_completion import CompletionItem
 
+from raft.cli.examples import add_examples
+from raft.cli.tables import harmless
 from raft.errors import InvariantViolated, RaftError
+from raft.release import VERSION
 
 DONE, FAILED, INTERRUPTED = 0, 1, 130
 
 COMMANDS: Mapping[str, tuple[str, str]] = {
     "init": ("raft.cli.init:init", "Write the configuration files of a new cluster."),
     "certs": ("raft.cli.certs:certs", "Make, renew and explain certificates and tokens."),
+    "context": ("raft.cli.context:context", "Keep the options of each cluster under a name."),
     "status": ("raft.cli.status:status", "Show the leader, and how far each node has come."),
     "member": ("raft.cli.member:member", "Show and change the members of the cluster."),
+    "members": ("raft.cli.member:members", "List the members, as `member list` does."),
     "join": ("raft.cli.member:join", "Let a new node join a running cluster."),
+    "transfer": ("raft.cli.nodes:transfer", "Hand the leadership to another node."),
+    "snapshot": ("raft.cli.nodes:snapshot", "Let nodes take a snapshot."),
+    "version": ("raft.cli.nodes:version", "Show the release of each node."),
     "backup": ("raft.cli.backup:backup", "Save the state of a running cluster to a file."),
     "restore": ("raft.cli.backup:restore", "Replace the state of a running cluster by a backup."),
     "recover": ("raft.cli.recover:recover", "Let one survivor go on after a lost majority."),
     "skip": ("raft.cli.skip:skip", "Skip a command at which all servers stop."),
+    "log": ("raft.cli.log:log", "Look into the data directory of a stopped node."),
     "kv": ("raft.cli.kv:kv", "Read and write the built-in key-value store."),
     "write": ("raft.cli.write_read:write", "Send any state machine a command, as JSON."),
     "read": ("raft.cli.write_read:read", "Send any state machine a query, as JSON."),
@@ -35,6 +45,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "check": ("raft.cli.check:check_", "Judge whether a history is linearizable."),
     "chaos": ("raft.cli.chaos:chaos", "Test a new cluster under faults."),
     "bench": ("raft.cli.bench:bench", "Measure a cluster's writes and reads."),
+    "completion": ("raft.cli.completion:completion", "Let bash, zsh or fish complete commands."),
 }
 """Each subcommand: where it is, and its line in `raft --help`.
 
@@ -58,7 +69,14 @@ class LazyGroup(click.Group):
         command = getattr(importlib.import_module(module), name)
         if not isinstance(command, click.Command):
             raise InvariantViolated(f"{module}:{name} is no command")
+        add_examples(command, f"raft {cmd_name}")
         return command
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Offer the subcommands without importing them."""
+        names = [name for name in COMMANDS if name.startswith(incomplete)]
+        offered = [CompletionItem(name, help=COMMANDS[name][1]) for name in names]
+        return offered + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of subcommands without importing them."""
@@ -66,13 +84,12 @@ class LazyGroup(click.Group):
             formatter.write_dl([(name, line) for name, (_, line) in COMMANDS.items()])
 
 
-@click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(
-    # Reading the distribution's metadata takes a while, so only --version does it.
-    None,
-    package_name="txraft",
-    prog_name="raft",
+@click.group(
+    cls=LazyGroup,
+    epilog="\b\nExamples:\n  raft demo\n  raft init orders\n  raft status --help",
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
+@click.version_option(VERSION, prog_name="raft")
 def raft() -> None:
     """A replicated state machine: write files, look at a cluster, use it.
 
@@ -94,6 +111,10 @@ def run(arguments: Sequence[str] | None = None) -> int:
     try:
         code = raft.main(args=arguments, prog_name="raft", standalone_mode=False)
     except click.UsageError as error:
+        if error.format_message().startswith("Usage:"):
+            # A group without a subcommand answers with its help.
+            click.echo(error.format_message(), err=True)
+            return error.exit_code
         where = error.ctx.command_path if error.ctx else "raft"
         return _told(f"{_usage_text(error)} (see {where} --help)", error.exit_code)
     except click.ClickException as error:
@@ -107,6 +128,10 @@ def run(arguments: Sequence[str] | None = None) -> int:
         return _told(str(error), FAILED)
     except (click.Abort, KeyboardInterrupt):
         return _told("interrupted", INTERRUPTED)
+    except Exception as error:
+        if os.environ.get("RAFT_TRACEBACK"):
+            raise
+        return _told(f"unexpected: {error!r}; RAFT_TRACEBACK=1 shows where", FAILED)
     return code if isinstance(code, int) else DONE
 
 
@@ -121,5 +146,5 @@ def _usage_text(error: click.UsageError) -> str:
 
 
 def _told(message: str, code: int) -> int:
-    click.echo(f"raft: {' '.join(message.split())}", err=True)
+    click.echo(f"raft: {harmless(' '.join(message.split()))}", err=True)
     return code

@@ -7,11 +7,10 @@ import sys
 from collections.abc import Sequence
 
 import click
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
-from raft.cli.json_output import moment, to_json
+from raft.cli.cluster_options import json_option
+from raft.cli.json_output import moment, tell, to_json
+from raft.cli.tables import print_table
 from raft.errors import BadConfiguration, RaftError
 from raft.storage.survey import RecoveryPlan, Survey, Wreck, look, plan, survey
 from raft.storage.survey import recover as carry_out
@@ -24,11 +23,12 @@ Found = Survey | Wreck | RaftError
 
 @click.command()
 @click.option("--survey", "only_survey", is_flag=True, help="Only show the content of each DIR.")
-@click.option("--json", "as_json", is_flag=True, help="With --survey: print one JSON object.")
+@json_option
 @click.option("--peers", default="", metavar="ADDRESS", help="Where other servers will dial it.")
 @click.option("--clients", default="", metavar="ADDRESS", help="Where clients will dial it.")
 @click.option("--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--cluster", "cluster_id", metavar="ID", help="Refuse unless DIR is of this cluster.")
 @click.option("--force", is_flag=True, help="Even if the survivors are a majority.")
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True)
 def recover(
@@ -38,6 +38,7 @@ def recover(
     clients: str,
     dry_run: bool,
     yes: bool,
+    cluster_id: str | None,
     force: bool,
     directories: Sequence[str],
 ) -> int:
@@ -50,6 +51,8 @@ def recover(
     if only_survey:
         return show(directories, as_json)
     chosen, *others = (survey(directory) for directory in directories)
+    if cluster_id not in (None, theirs := chosen.identity.cluster_id):
+        raise BadConfiguration(f"{chosen.path} belongs to the cluster {theirs}, not {cluster_id}")
     intended = plan(
         chosen,
         others,
@@ -59,19 +62,20 @@ def recover(
         force=force,
     )
     for line in told(intended, others):
-        click.echo(line)
+        click.echo(line, err=as_json)
     if dry_run:
-        click.echo("Nothing is done.")
+        tell(as_json, "Nothing is done.", survivor=as_mapping(chosen), cluster_id=None)
         return 0
     if not yes:
         if not sys.stdin.isatty():
             raise BadConfiguration("nobody can be asked here: look at --dry-run, then give --yes")
-        click.confirm("Recover it?", abort=True)
+        click.confirm("Recover it?", abort=True, err=as_json)
     carry_out(intended)
-    click.echo(
+    said = (
         f"{chosen.identity.server_id} is cluster {intended.note.cluster_id} by itself. Start it; "
         "then wipe the others, and let them join (raft join)."
     )
+    tell(as_json, said, survivor=as_mapping(chosen), cluster_id=intended.note.cluster_id)
     return 0
 
 
@@ -110,19 +114,16 @@ def show(directories: Sequence[str], as_json: bool) -> int:
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))
     else:
-        console = Console(width=None if Console().is_terminal else 200, highlight=False)
-        console.print(table(found))
+        _print_surveys(found)
         for line in remarks(found):
             click.echo(line)
     return 0 if all(isinstance(each, Survey) for _, each in found) else FAILED
 
 
-def table(found: Sequence[tuple[str, Found]]) -> Table:
-    """Return what is in each directory as a table."""
-    shown = Table(box=None, pad_edge=False, header_style="bold")
+def _print_surveys(found: Sequence[tuple[str, Found]]) -> None:
+    """Print what is in each directory as a table."""
+    rows = []
     headings = ("server", "incarnation", "term", "last entry", "of term", "committed", "members")
-    for heading in headings:
-        shown.add_column(heading, no_wrap=True)
     for _, each in found:
         if isinstance(each, Survey):
             members = (
@@ -138,8 +139,8 @@ def table(found: Sequence[tuple[str, Found]]) -> Table:
                 f"{each.committed} or more",
                 " ".join(members),
             )
-            shown.add_row(*(Text(str(cell)) for cell in cells))
-    return shown
+            rows.append(cells)
+    print_table(headings, rows)
 
 
 def remarks(found: Sequence[tuple[str, Found]]) -> list[str]:

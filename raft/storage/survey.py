@@ -140,12 +140,13 @@ def survey(path: str) -> Survey:
         BadConfiguration: it is none, another user's, its server runs, or a repair was begun there.
         StorageDamaged: what is in it cannot be read.
     """
-    with _claimed(path) as directory:
+    with claimed(path) as directory:
         return surveyed(directory.path, directory.identity, RealFiles())
 
 
 @contextmanager
-def _claimed(path: str) -> Iterator[DataDirectory]:
+def claimed(path: str) -> Iterator[DataDirectory]:
+    """Lock the data directory `path` for a while."""
     directory = DataDirectory.claim(path)
     try:
         yield directory
@@ -342,7 +343,7 @@ def recover(intended: RecoveryPlan) -> None:
         BadConfiguration: the directory has changed since it was surveyed, or its server runs.
         StorageDamaged, StorageFailed, StorageFull: the disk refused.
     """
-    with _claimed(intended.survey.path) as directory:
+    with claimed(intended.survey.path) as directory:
         carry_out(intended, directory.path, directory.identity, RealFiles())
 
 
@@ -385,7 +386,7 @@ def wreck(path: str, error: StorageDamaged) -> Wreck:
     Raises what `survey` raises, if not even that can be told.
     """
     files = RealFiles()
-    with _claimed(path) as directory:
+    with claimed(path) as directory:
         identity = directory.identity
         salvaged = salvage(ReadOnlyFiles(files), directory.path, int(identity.incarnation, 16))
         helpless = ""

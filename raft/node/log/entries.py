@@ -10,6 +10,7 @@ from raft.errors import BadCommand, NotFound
 from raft.formats.records import (
     SESSION_HEADER_BYTES,
     Kind,
+    Record,
     decode_recovery,
     decode_skip,
     decode_version,
@@ -48,6 +49,11 @@ def entry_at(context: NodeContext, log: NodeLog, codec: Codec, index: int) -> di
         record = log.record(index)
     except KeyError:
         raise NotFound(f"entry {index} is compacted into a snapshot") from None
+    return entry_of(record, codec)
+
+
+def entry_of(record: Record, codec: Codec) -> dict[str, object]:
+    """Return a record under the names in `KEYS`; raise `BadCommand` if it cannot be decoded."""
     command: Value = None
     if record.kind == Kind.RECOVERY:
         command = decode_recovery(record.payload).command
@@ -60,7 +66,7 @@ def entry_at(context: NodeContext, log: NodeLog, codec: Codec, index: int) -> di
         try:
             command = codec.decode_trusted(record.payload[begin:])
         except (*DECODE_ERRORS, RecursionError) as error:
-            raise BadCommand(f"the command of entry {index} cannot be decoded") from error
+            raise BadCommand(f"the command of entry {record.index} cannot be decoded") from error
     return {
         "index": record.index,
         "term": record.term,

@@ -1,0 +1,69 @@
+"""The examples at the end of each command's help; a test parses all of them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+EXAMPLES: Final = """\
+raft init demo
+raft init demo --join 4
+raft context set prod --config node1.toml
+raft context use prod
+raft context list
+raft context delete prod
+raft status
+raft status --endpoint 127.0.0.1:8001 --json
+raft members --context prod
+raft member list
+raft member add node4 10.0.0.4:7001 10.0.0.4:8001
+raft member add-learner node4 10.0.0.4:7001 10.0.0.4:8001
+raft member promote node4
+raft member remove node2 --yes --cluster orders
+raft member replace node2 node4 10.0.0.4:7001 10.0.0.4:8001
+raft member move node2 10.0.1.2:7001 10.0.1.2:8001
+raft join --config node4.toml --endpoint 127.0.0.1:8001
+raft join --config node4.toml --context prod --replace node2
+raft transfer
+raft transfer node2
+raft snapshot
+raft snapshot node2
+raft version
+raft backup monday.backup
+raft backup --verify monday.backup
+raft restore monday.backup
+raft restore monday.backup --replace --yes --cluster orders
+raft recover --survey node1-data node2-data
+raft recover --dry-run node1-data
+raft skip 57 --dry-run
+raft log stat node1-data
+raft log show --config node1.toml --from 57 --limit 1
+raft log verify node1-data
+raft kv set greeting hello
+raft kv set user/1 '{"name": "Ada"}' --json
+raft kv get greeting
+raft kv cas greeting hello goodbye
+raft kv scan user/ --limit 10
+raft kv count
+raft kv delete greeting
+raft write '["set", "a", 1]'
+raft read '["get", "a"]' --consistency local
+raft demo
+raft check history.jsonl
+raft chaos --minutes 1
+raft bench W1 --runs 1
+raft completion bash > ~/.local/share/bash-completion/completions/raft
+raft completion zsh > ~/.zfunc/_raft
+raft completion fish > ~/.config/fish/completions/raft.fish
+""".splitlines()
+
+
+def add_examples(command: click.Command, path: str) -> None:
+    """End the help of `command`, and that of its subcommands, with their examples."""
+    if lines := [f"  {line}" for line in EXAMPLES if f"{line} ".startswith(f"{path} ")]:
+        # The first character tells click to keep the lines as they are.
+        command.epilog = "\n".join(["\b", "Examples:", *lines])
+    if isinstance(command, click.Group):
+        for name, each in command.commands.items():
+            add_examples(each, f"{path} {name}")

@@ -1,0 +1,131 @@
+"""raft log: look into the data directory of a stopped node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import wraps
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from attrs import asdict
+
+from raft.cli.cluster_options import NODE_FILE, json_option
+from raft.cli.json_output import tell, to_json
+from raft.cli.progress import progress
+from raft.cli.tables import print_table, say
+from raft.codec import PLAIN
+from raft.config import read_config
+from raft.errors import NotFound
+from raft.formats.records import Kind, Record, decode_configuration
+from raft.node.log.entries import entry_of
+from raft.storage.inspection import damages, stopped_log
+
+SHOWN: Final = 100
+"""How many characters of a command a table shows."""
+
+
+@click.group()
+def log() -> None:
+    """Look into the data directory DIR of a stopped node. Nothing in it changes."""
+
+
+def _command(function: Callable[..., None]) -> click.Command:
+    """Make a subcommand whose first argument is the data directory."""
+
+    @log.command()
+    @click.argument("directory", metavar="[DIR]", required=False, type=click.Path(file_okay=False))
+    @click.option(
+        "-c",
+        "--config",
+        type=NODE_FILE,
+        envvar="RAFT_CONFIG",
+        help="The node's file, in place of DIR.",
+    )
+    @json_option
+    @wraps(function)
+    def called(directory: str | None, config: Path | None, **given: Any) -> None:
+        if directory is None:
+            if config is None:
+                raise click.UsageError("give the node's data directory, or its file with --config")
+            directory = str(read_config(config).node.data_directory)
+        function(directory, **given)
+
+    return called
+
+
+@_command
+@click.option("--from", "start", type=click.IntRange(min=1), help="Begin at this entry.")
+@click.option(
+    "--limit",
+    type=click.IntRange(min=1),
+    default=20,
+    show_default=True,
+    help="Print at most this many entries.",
+)
+def show(directory: str, as_json: bool, start: int | None, limit: int) -> None:
+    """Print entries; the last ones by default, which may not be committed.
+
+    With --json each entry is one line, with its whole command.
+    """
+    with stopped_log(directory) as found:
+        first, end = found.survey.first_index, found.survey.last_index + 1
+        if start is not None and not first <= start < end:
+            raise NotFound(f"the log has the entries {first} to {end - 1}, and not {start}")
+        start = start or max(first, end - limit)
+        entries = map(_entry, found.records(start, min(end, start + limit)))
+        if as_json:
+            for entry in entries:
+                click.echo(to_json(entry))
+        else:
+            print_table(("index", "term", "kind", "bytes", "command"), [*map(_cells, entries)])
+
+
+def _entry(record: Record) -> dict[str, object]:
+    entry = entry_of(record, PLAIN)
+    if record.kind == Kind.CONFIGURATION:
+        entry["command"] = [each.id for each in decode_configuration(record.payload).members]
+    return entry
+
+
+def _cells(entry: dict[str, object]) -> list[object]:
+    text = "" if entry["command"] is None else to_json(entry["command"])
+    cells = [entry[key] for key in ("index", "term", "kind", "size_bytes")]
+    return [*cells, text if len(text) <= SHOWN else f"{text[:SHOWN]}..."]
+
+
+@_command
+def stat(directory: str, as_json: bool) -> None:
+    """Print whose log it is, how far it reaches, and what takes the room."""
+    with progress("Reading"), stopped_log(directory) as found:
+        survey = found.survey
+        kinds = Counter(
+            each.kind for each in found.records(survey.first_index, survey.last_index + 1)
+        )
+    facts = {
+        "server_id": survey.identity.server_id,
+        "cluster_id": survey.identity.cluster_id,
+        "members": sorted(survey.configuration.ids),
+        "term": survey.hard_state.current_term,
+        "first_index": survey.first_index,
+        "last_index": survey.last_index,
+        "snapshot_index": survey.snapshot_index,
+        "entries": {Kind(kind).name.lower(): count for kind, count in kinds.most_common()},
+        "log_file_bytes": sum(each.stat().st_size for each in Path(directory).glob("*.wal")),
+        "snapshot_file_bytes": sum(each.stat().st_size for each in Path(directory).glob("*.snap")),
+    }
+    tell(as_json, "", **facts)
+    for key, value in () if as_json else facts.items():
+        say(f"{key.replace('_', ' '):21}" + to_json(value).strip("[]{}").replace('"', ""))
+
+
+@_command
+def verify(directory: str, as_json: bool) -> None:
+    """Check every segment and snapshot against its checksums; exit with 1 if one is damaged."""
+    with progress("Checking"):
+        found = damages(directory)
+    said = "\n".join(map(str, found)) or f"{directory} is whole."
+    tell(as_json, said, whole=not found, damages=[asdict(each) for each in found])
+    if found:
+        raise click.ClickException(f"{directory} is damaged; see docs/howto/refused-node.md")

@@ -1,0 +1,86 @@
+"""raft transfer, snapshot and version: small orders to running nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from raft.cli.all_nodes import gather
+from raft.cli.cluster_options import Cluster, cluster_options, reason, wait_option
+from raft.cli.json_output import tell, to_json
+from raft.cli.progress import progress
+from raft.cli.tables import harmless, print_table
+from raft.errors import NotFound, RaftError
+from raft.release import VERSION
+from raft.transport.endpoints import readable
+
+
+@click.command()
+@click.argument("id", default="")
+@cluster_options
+def transfer(cluster: Cluster, as_json: bool, id: str) -> None:
+    """Hand the leadership to the voter ID, or to the one with the longest log."""
+    with cluster.connect() as client:
+        before, _ = client.leader()
+        leader = before if before == id else client.transfer_leadership(id)
+    if id and leader != id:
+        raise click.ClickException(f"{leader} won the election, not {id}; try again")
+    said = "leads already" if leader == before else f"leads in place of {before}"
+    tell(as_json, harmless(f"{leader} {said}."), leader=leader, previous=before)
+
+
+@click.command()
+@click.argument("ids", nargs=-1, metavar="[ID]...")
+@wait_option(600.0, "How many seconds each node may take.")
+@cluster_options
+def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: float) -> None:
+    """Let the nodes ID, or all of them, take a snapshot, one after the other.
+
+    A snapshot shortens a node's log and its next start. For a copy to keep, use `raft backup`.
+    """
+    rows = {row.id or row.address: row for row in gather(cluster)}
+    if unknown := set(ids) - set(rows):
+        raise NotFound(f"no node is called {min(unknown)!r}; found were {', '.join(rows)}")
+    nodes = []
+    for id in ids or rows:
+        index, error = None, rows[id].error
+        try:
+            with cluster.connect() as client, progress(f"Snapshot of {harmless(id)}"):
+                index = None if error else client.take_snapshot(rows[id].address, wait_seconds)
+        except RaftError as failure:
+            error = reason(failure)
+        nodes.append({"id": id, "snapshot_index": index, "error": error})
+        if not error and not as_json:
+            click.echo(harmless(f"{id} has a snapshot up to entry {index}."))
+    tell(as_json, "", nodes=nodes)
+    if failed := [f"{each['id']}: {each['error']}" for each in nodes if each["error"]]:
+        raise click.ClickException(f"no snapshot of {'; '.join(failed)}")
+
+
+@click.command()
+@cluster_options
+def version(cluster: Cluster, as_json: bool) -> None:
+    """Show the release of this command and of each node, and the state machine's versions."""
+    keys = ("version", "machine_version", "machine_versions")
+    nodes = [
+        {"id": row.id or None, "address": row.address, "error": row.error}
+        | {key: (row.status or {}).get(key) for key in keys}
+        for row in gather(cluster)
+    ]
+    if as_json:
+        click.echo(to_json({"version": VERSION, "nodes": nodes}, indent=2))
+    else:
+        rows = [
+            (
+                each["id"] or readable(str(each["address"])),
+                "unreachable" if each["error"] else each["version"] or "not told",
+                each["machine_version"] or "",
+                " to ".join(map(str, each["machine_versions"] or ())),
+            )
+            for each in nodes
+        ]
+        own = ("(this command)", VERSION, "", "")
+        print_table(("node", "release", "machine", "supports"), [*rows, own])
+    if all(each["error"] for each in nodes):
+        raise click.ClickException(f"no node answered: {nodes[0]['error']}")

@@ -1,0 +1,93 @@
+"""Where the process of a node logs to, and what it leaves out."""
+
+from __future__ import annotations
+
+import math
+import os
+import resource
+import sys
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.logger import (
+    ILogObserver,
+    LegacyLogObserverWrapper,
+    LogEvent,
+    Logger,
+    textFileLogObserver,
+)
+from zope.interface import implementer
+
+from raft.errors import BadConfiguration
+from raft.ops.log_file import LogFile
+
+_log = Logger()
+
+QUIET_SECONDS: Final = 600.0
+"""The lack of files is told at most once in this time."""
+MORE_FILES: Final = "raise it with `ulimit -n` or systemd's LimitNOFILE"
+
+
+@implementer(ILogObserver)
+class ProcessLog:
+    """Stands in for twistd's own observer.
+
+    Attributes:
+        file: the log's file, or None.
+    """
+
+    def __init__(self, path: str, syslog_prefix: str | None = None) -> None:
+        """Log to syslog, or to the file `path`, or to standard output if that is `-`."""
+        self.file: LogFile | None = None
+        self._quiet_until = -math.inf
+        self._write: Callable[[LogEvent], None]
+        if syslog_prefix is not None:
+            from twisted.python.syslog import SyslogObserver
+
+            emit: Any = SyslogObserver(syslog_prefix).emit
+            self._write = LegacyLogObserverWrapper(emit)
+            return
+        try:
+            self.file = None if path == "-" else LogFile(path)
+        except OSError as error:
+            raise BadConfiguration(
+                f"{path}: cannot be written: {error.strerror}; give another --logfile"
+            ) from error
+        target: Any = self.file or sys.stdout
+        self._write = textFileLogObserver(target)
+
+    def __call__(self, event: LogEvent) -> None:
+        """Write a line. Twisted has several for each connection that it has no file for."""
+        is_twisted = str(event.get("log_namespace")).startswith("twisted.")
+        if not is_twisted or "EMFILE" not in f"{event.get('log_format')}{event.get('acceptError')}":
+            self._write(event)
+        elif time.monotonic() >= self._quiet_until:
+            self._quiet_until = time.monotonic() + QUIET_SECONDS
+            _log.warn(
+                "The limit of {limit} open files is reached, and new connections are closed; {remedy}",
+                limit=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+                remedy=MORE_FILES,
+            )
+
+    def check(self) -> None:
+        """Warn if the file will grow for ever; call it after twistd has changed the user."""
+        if self.file is not None and not self.file.can_rotate:
+            _log.warn(
+                "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "
+                "use logrotate with copytruncate",
+                path=self.file.path,
+                uid=os.geteuid(),
+            )
+
+
+def check_open_files(needed: int) -> None:
+    """Warn if the process may open fewer files than its node has use for."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit != resource.RLIM_INFINITY and limit < needed:
+        _log.warn(
+            "The limit of open files is {limit}, and this node may need {needed}; {remedy}",
+            limit=limit,
+            needed=needed,
+            remedy=MORE_FILES,
+        )

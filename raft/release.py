@@ -1,0 +1,5 @@
+"""The number of this release; reading the distribution's metadata would take 50 ms."""
+
+from typing import Final
+
+VERSION: Final = "0.1.0"
