@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from attrs import evolve
 from pytest_twisted import ensureDeferred
-from twisted.internet.task import deferLater
+from twisted.internet.task import Clock, deferLater
 
 from raft.client import RaftClient
 from raft.codec import PLAIN
@@ -19,10 +20,13 @@ from raft.core.messages import AppendEntries, Entries
 from raft.core.outputs import Role
 from raft.node.health.start_report import founders_warning
 from raft.node.members import connections
-from raft.node.members.founding import has_committed, is_ordered
+from raft.node.members.founding import FoundingWatch, has_committed, is_ordered
 from raft.node.service import RaftService
-from raft.transport.greeting import Greeting
+from raft.transport.boxes import BoxParser
+from raft.transport.greeting import Greeting, Identity, encode_greeting, read_greeting
+from tests.core.cluster import newcomer
 from tests.node.running import Nodes, until
+from tests.node.world import a_context
 
 CLUSTER = "0123456789abcdef" * 2
 """As a file's members give it."""
@@ -257,3 +261,22 @@ async def test_emptied_nodes_with_an_edited_line_found_no_cluster_beside_the_dat
     assert all(map(has_no_say, emptied))
     assert {node.identity.cluster_id for node in emptied} == {EDITED}
     await nodes.stop()
+
+
+@pytest.mark.parametrize(("committed", "awaited"), [(True, []), (False, ["c"])])
+def test_a_member_with_data_that_lets_a_late_founder_in_ends_its_wait(
+    committed: bool, awaited: list[str]
+) -> None:
+    """M8: the two are a majority, and the third may be dead for good."""
+    members = tuple(Member(id) for id in "abc")
+    context = a_context(newcomer("a"), Clock(), first_members=members)
+    context.network.identity = evolve(context.identity, cluster_id=CLUSTER)
+    watch = FoundingWatch(context)
+    watch.begin()
+    peer = Identity(CLUSTER, "b", "1", committed=committed)
+    boxes: list[Any] = []
+    BoxParser().feed(encode_greeting(peer, "peer", "a", b"1"), boxes.append)
+    watch.greeted(read_greeting(boxes[0]))
+    assert watch.awaited == ["b", "c"]
+    watch.answered("b")
+    assert watch.awaited == awaited
