@@ -47,18 +47,21 @@ if TYPE_CHECKING:
     from raft.node.settings import NodeSettings
     from raft.numbering import Numbering, OpenedSession, SessionCall
     from raft.ordered import OrderedServices
+    from raft.security.credentials import Credentials, NodeCredentials
 
 __all__ = [
     "CommandError",
     "Configuration",
     "ConfigurationCommitted",
     "Context",
+    "Credentials",
     "IGradualStateMachine",
     "IOnDiskStateMachine",
     "IPreparingStateMachine",
     "IStateMachine",
     "IVersionedStateMachine",
     "Member",
+    "NodeCredentials",
     "NodeSettings",
     "Numbering",
     "OpenedSession",
@@ -98,6 +101,7 @@ _ROOMS = {
     "raft.node.settings": ("NodeSettings",),
     "raft.numbering": ("Numbering", "OpenedSession", "SessionCall"),
     "raft.ordered": ("OrderedServices",),
+    "raft.security.credentials": ("Credentials", "NodeCredentials"),
     "raft.node.service": ("RaftService",),
 }
 _ROOM_OF = {name: room for room, names in _ROOMS.items() for name in names}

@@ -34,7 +34,9 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Value
+from raft.security.credentials import Credentials
 from raft.transport.steady_reactor import steady
+from raft.transport.tls.client_side import client_tls
 
 LIMIT_BYTES: Final = 16 << 20
 """The most bytes without an answer, of writes and of reads each, before `Overloaded`."""
@@ -73,6 +75,8 @@ class RaftClient(Questions, RescueRequests):
         limit_bytes: int = LIMIT_BYTES,
         cluster_id: str = "",
         allow_plaintext: bool = False,
+        tls: Credentials | None = None,
+        token: str = "",
         codec: Codec = PLAIN,
         sessions: bool = True,
         session: SavedSession | None = None,
@@ -93,7 +97,10 @@ class RaftClient(Questions, RescueRequests):
                 the small questions with which the leader is found.
             limit_bytes: the most bytes without an answer, of writes and of reads each.
             cluster_id: refuse nodes of any other cluster; empty for the one that is found first.
-            allow_plaintext: connect without encryption to other machines than this one.
+            allow_plaintext: connect without encryption to other machines than this one. With
+                `tls`: do so if a node speaks no TLS, which anybody on the way can pretend.
+            tls: the files with which to connect by TLS.
+            token: names the client in place of a certificate; it needs `tls` for the authorities.
             codec: the application's types; the cluster's machine uses the same.
             sessions: write within sessions; False for a client that writes once and is gone.
             session: go on with this one, which the application saved before its restart: a
@@ -112,7 +119,9 @@ class RaftClient(Questions, RescueRequests):
                 a number is not positive; or `session` is given without `sessions`.
             OSError: the file of `record` cannot be opened.
         """
-        addresses = checked_addresses(endpoints, allow_plaintext)
+        secured = client_tls(tls, token, allow_plaintext)
+        anywhere = allow_plaintext or secured is not None
+        addresses = checked_addresses(endpoints, anywhere)
         if reactor is None:
             from twisted.internet import reactor
         self._reactor = reactor = steady(reactor)
@@ -121,15 +130,12 @@ class RaftClient(Questions, RescueRequests):
         self._connect_seconds = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
         self._encode = (ANY_SIZE if codec is PLAIN else codec).encode
         self._chance = chance or random.Random()
-        dial = dial or OneCluster(reactor, cluster_id, self._moved_to)
-        self._links = NodeLinks(
-            reactor, dial, allow_plaintext, self._timeout_seconds, self._link_lost
-        )
+        dial = dial or OneCluster(reactor, cluster_id, self._moved_to, secured)
+        self._links = NodeLinks(reactor, dial, anywhere, self._timeout_seconds, self._link_lost)
         self._search = NodeSearch(
             reactor, self._seconds, self._links, addresses, self._chance, self._connect_seconds
         )
         self._pauses = self._search.pauses
-        self._numbers = count()
         self._deadlines = BatchDeadlines(
             reactor, self._seconds, lambda batch: batch.queue.expire(batch)
         )
@@ -144,6 +150,7 @@ class RaftClient(Questions, RescueRequests):
         self._recording = None if record is None else Recording(record)
 
     def _make_queues(self, limit_bytes: int, sessions: bool, session: SavedSession | None) -> None:
+        self._numbers = count()
         self._probes = Probes(self._reactor, self._seconds, self._watched, self._connect_seconds)
         hooks = self._hooks()
         self._reads = ReadQueue(limit_bytes, hooks)

@@ -77,6 +77,7 @@ from raft.transport.greeting import Identity
 from raft.transport.peers import PeerNetwork
 from raft.transport.ports import address_of, at_once
 from raft.transport.steady_reactor import steady
+from raft.transport.tls.node_side import NodeTls
 from raft.transport.wire import SnapshotChunk
 
 if TYPE_CHECKING:
@@ -110,6 +111,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         replica: the machine and how far it is.
         context: what all its parts share, the core among it; from the start on.
         turn: moves the core; from the start on.
+        tls: its certificates, from the start on; None without TLS.
         usage: returns what the process has used, for the status; a process that is a node and
             nothing else sets it, and an application's own would tell of the application.
         ended: fires with None after a stop, or with the exception that stopped the node. A node
@@ -156,6 +158,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.serving = Serving(self.turns, settings.timeout_seconds)
         self.waiters = Waiters(self.reactor)
         self.ops: OpsDoor | None = None
+        self.tls: NodeTls | None = None
         self._make_storage = make_storage
         self._open_directory = open_directory
         self._directory: DataDirectory | None = None
@@ -179,6 +182,10 @@ class RaftService(Service, RequestCalls, NodeCalls):
         if self._closing is not None:
             raise NodeStopped("a node runs once; make a new RaftService")
         settings = self.settings
+        if settings.tls is not None:
+            self.tls = NodeTls(
+                self.reactor, settings.tls, settings.id, settings.allow_plaintext, self._is_member
+            )
         self._directory = self._open_directory(
             settings.data_directory, settings.id, settings.cluster_id
         )
@@ -201,6 +208,9 @@ class RaftService(Service, RequestCalls, NodeCalls):
         recovered = self._recover(directory, identity.incarnation)
         chance = random.Random(secrets.randbits(128))
         self.network = self._peer_network(identity, chance)
+        if self.tls is not None:
+            self.network.secure(self.tls)
+            self.tls.watch()
         self.context = NodeContext.recovered(
             *(self.settings, self.reactor, self.clock, recovered, chance),
             *(self.storage, self.replica, self.network, self.turns),
@@ -244,7 +254,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
             limits=peer_limits(),
             chance=chance,
             term=lambda: durable_term(self.context.server),
-            is_member=lambda id: self.context.server.configuration.member(id) is not None,
+            is_member=self._is_member,
             compare=lambda sender, digest: self.divergence.heard(sender, digest),
             committed=lambda: has_committed(self.context.server),
             outlived=lambda greeting: self.members.is_wrong_directory(greeting),
@@ -253,6 +263,9 @@ class RaftService(Service, RequestCalls, NodeCalls):
             stranger=lambda greeting: self.founding.met_stranger(greeting),
             is_new=lambda: self.founding.is_open,
         )
+
+    def _is_member(self, id: str) -> bool:
+        return self.context.server.configuration.member(id) is not None
 
     def _follow_members(self, noted: PeerLives) -> None:
         """Make the parts that know the other servers."""
@@ -280,7 +293,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         context, serving, pending, log = self.context, self.serving, self.pending, self.turn.log
         self.writes = LocalWrites(context, pending, self.codec)
         self.reads = LocalReads(self.codec)
-        self.forwarder = Forwarder(context, self.connections.client_address)
+        self.forwarder = Forwarder(context, self.connections.client_address, self.tls)
         self.session_entries = SessionEntries(context, pending, self.forwarder, log.encoding.now_us)
         self._once = WriteOnce(
             *(context, serving, self.forwarder, self.session_entries), self.write_anywhere
@@ -300,6 +313,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
             self.client_service,
             client_limits(self.settings, self.codec.limit_bytes),
             self._told_to_clients,
+            self.tls,
         )
 
     def _told_to_clients(self, identity: Identity) -> Identity:
@@ -383,7 +397,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
 
     def _abandon(self) -> None:
         """Undo a start that failed."""
-        for name in ("log_repair", "founding", "turn", "network", "listener"):
+        for name in ("log_repair", "founding", "turn", "network", "listener", "tls"):
             part = getattr(self, name, None)
             if part is not None:
                 part.stop()
@@ -493,6 +507,8 @@ class RaftService(Service, RequestCalls, NodeCalls):
         return isinstance(self.failure, Diverged)
 
     def _end(self, error: BaseException | None) -> None:
+        if self.tls is not None:
+            self.tls.stop()
         if not self.ended.called:
             self.ended.callback(error)
 

@@ -83,8 +83,8 @@ def check_settings(settings: NodeSettings) -> None:
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)
-    if settings.tls is not None:
-        raise BadConfiguration("tls: this version of a node cannot use it")
+    if not isinstance(settings.tls, NodeCredentials | None):
+        raise BadConfiguration("tls: give raft.NodeCredentials(FILE)")
     if settings.first_members:
         ids = [member.id for member in settings.first_members]
         if settings.id not in ids:

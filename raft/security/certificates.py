@@ -45,18 +45,18 @@ class CertificateFacts:
     @classmethod
     def of(cls, parsed: x509.Certificate) -> CertificateFacts:
         """Read a certificate; names that cannot be parsed count as none."""
+        dates = parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
         try:
             given = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         except _UNREADABLE:
-            given = x509.SubjectAlternativeName([])
+            return cls(parsed, None, (), *dates)
         uris = given.get_values_for_type(x509.UniformResourceIdentifier)
         names = (
             *(f"uri:{each}" for each in uris),
             *(f"dns:{each}" for each in given.get_values_for_type(x509.DNSName)),
             *(f"ip:{each}" for each in given.get_values_for_type(x509.IPAddress)),
         )
-        begins, ends = parsed.not_valid_before_utc, parsed.not_valid_after_utc
-        return cls(parsed, principal_in(uris), names, begins.timestamp(), ends.timestamp())
+        return cls(parsed, principal_in(uris), names, *dates)
 
     @property
     def hosts(self) -> list[str]:

@@ -117,6 +117,8 @@ class ClientConnection(BoxConnection):
     """
 
     rests = True
+    caller_pair = b""
+    """Names the caller in each box, on a connection that passes questions on."""
     gathers = False
     """Set while questions are asked and `flush` follows at once."""
 
@@ -312,7 +314,7 @@ class ClientConnection(BoxConnection):
         )
         if deadline < self._timer_at:
             self._arm(deadline, now)
-        self.post(b"\0\4_ask\0%c%b" % (len(tag), tag))
+        self.post(b"\0\4_ask\0%c%b%b" % (len(tag), tag, self.caller_pair))
         self._queue += body
         self.queued_bytes += size_bytes
         if self._flush_call is None and not self.gathers:

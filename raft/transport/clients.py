@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
@@ -20,6 +21,9 @@ from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import server_endpoint
 from raft.transport.greeting import Identity
 from raft.transport.questions import ClientLimits, ClientServer
+from raft.transport.roles import GuardedServer
+from raft.transport.strangers import surplus_stranger
+from raft.transport.tls.node_side import NodeTls
 from raft.transport.turns import NodeTurns, ReadingTurns
 
 __all__ = ["ClientLimits", "ClientListener"]
@@ -44,6 +48,7 @@ class ClientListener:
         service: Any,
         limits: ClientLimits | None = None,
         told: Callable[[Identity], Identity] = lambda identity: identity,
+        tls: NodeTls | None = None,
     ) -> None:
         """Serve `service`, an `IClientService`; clients are greeted with `told(identity)`."""
         self.identity = identity
@@ -61,6 +66,10 @@ class ClientListener:
         self.reading = ReadingTurns(reactor)
         self._tick_seconds = min(1.0, self.limits.first_seconds / 4, self.limits.stall_seconds / 4)
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
+        self._tls = tls
+        self._strangers: dict[ClientServer, str] = {}
+        if tls is not None:
+            tls.reviews.append(self._review)
 
     def follow(self, turns: NodeTurns) -> None:
         """Let questions reach `turns` at once; each of them ends with `flush`."""
@@ -72,8 +81,8 @@ class ClientListener:
         Raises:
             BadConfiguration: `address` is none. The Deferred fails if the port is taken.
         """
-        factory = _ClientFactory(self)
-        return server_endpoint(self._reactor, address).listen(factory).addCallback(self._listening)
+        endpoint = server_endpoint(self._reactor, address, private=self._tls is not None)
+        return endpoint.listen(_ClientFactory(self)).addCallback(self._listening)
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
         self._ports.append(port)
@@ -87,6 +96,8 @@ class ClientListener:
     def admit(self, host: str) -> ClientServer | None:
         """Return the protocol for one more connection from `host`, or None to close it."""
         limits = self.limits
+        if len(self._strangers) >= limits.strangers:
+            self._bound_strangers()
         if len(self._connections) >= limits.connections:
             self._make_room()
         if (
@@ -96,7 +107,8 @@ class ClientListener:
         ):
             self.counters.refused += 1
             return None
-        connection = ClientServer(
+        make = ClientServer if self._tls is None else partial(GuardedServer, self._tls)
+        connection = make(
             *(
                 self.service,
                 lambda: self._told(self.identity),
@@ -107,11 +119,26 @@ class ClientListener:
             turns=self.reading,
         )
         self._connections[connection] = host
+        if self._tls is not None:
+            self._strangers[connection] = host
         self._addresses[host] += 1
         self.counters.accepted += 1
         connection.closed.addCallback(self._lost, connection)
         self._sweep.wake()
         return connection
+
+    def _bound_strangers(self) -> None:
+        for known in [each for each in self._strangers if each.is_greeted]:
+            del self._strangers[known]
+        surplus = surplus_stranger(self._strangers, self.limits.strangers)
+        if surplus is not None:
+            self.counters.refused += 1
+            surplus.abandon("too many connections without a handshake")
+            self._forget(surplus)
+
+    def _review(self) -> None:
+        for connection in list(self._connections):
+            connection.review()
 
     def _make_room(self) -> None:
         # Clients that have not asked anything yet must not keep others out.
@@ -126,6 +153,7 @@ class ClientListener:
         return text
 
     def _forget(self, connection: ClientServer) -> None:
+        self._strangers.pop(connection, None)
         host = self._connections.pop(connection, None)
         if host is not None:
             self._addresses[host] -= 1

@@ -27,6 +27,8 @@ from raft.transport.greeting import (
     read_greeting,
 )
 from raft.transport.lone_boxes import lone_message
+from raft.transport.tls.causes import PLAINTEXT
+from raft.transport.tls.node_side import NodeTls
 
 LARGEST_CHUNK_BYTES: Final = 1 << 20
 """The largest chunk of a snapshot: it must fit into one box."""
@@ -109,7 +111,9 @@ class Incoming(BoxConnection):
         greeting: the peer's, once it was let in.
     """
 
-    def __init__(self, hooks: IncomingHooks, counters: Counters) -> None:
+    def __init__(
+        self, hooks: IncomingHooks, counters: Counters, tls: NodeTls | None = None
+    ) -> None:
         """Wait for the greeting."""
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.greeting: Greeting | None = None
@@ -117,6 +121,9 @@ class Incoming(BoxConnection):
         self._receive = hooks.receive
         self._receive_alone = hooks.receive_alone or hooks.receive
         self._assembly = Assembly()
+        self._node_tls = tls
+        if tls is not None:
+            self.expect_tls(tls.peer_session, tls.turns)
 
     def dataReceived(self, data: bytes) -> None:
         """Hand a lone ordinary message on at once; parse everything else."""
@@ -151,22 +158,17 @@ class Incoming(BoxConnection):
         if box.get(b"_command") != b"Hello" or not ask:
             raise wire.BadMessage("something else than a greeting came first")
         greeting = read_greeting(box)
+        # First of all: the hooks act on what a greeting says, even if they refuse it.
+        if (unproven := self._unproven(greeting)) is not None:
+            self._refuse(ask, greeting, unproven, False)
+            return
         objected = objection(self._hooks.identity(), greeting, "peer")
         if objected is not None:
             self._hooks.stranger(greeting)
         reason = objected or self._hooks.judge(greeting)
         if reason is not None:
             # Tell it also if another cluster's id came from a line that was edited in its file.
-            is_outlived = self._hooks.outlived(greeting)
-            self.counters.refused += 1
-            self.post(encode_refusal(reason, ask, is_outlived))
-            self.counters.log.warn(
-                "Refused {peer}, which calls itself {server}: {reason}",
-                peer=self.peer_text(),
-                server=greeting.server_id,
-                reason=reason,
-            )
-            self.finish(f"refused: {reason}")
+            self._refuse(ask, greeting, reason, self._hooks.outlived(greeting))
             return
         self.is_greeted = True
         self.speaker, self.greeting = greeting.server_id, greeting
@@ -176,3 +178,23 @@ class Incoming(BoxConnection):
         self.post(encode_answer(self._hooks.identity(), ask, excluded_index))
         self.flush()
         self._hooks.greeted(self)
+
+    def _unproven(self, greeting: Greeting) -> str | None:
+        """Return why the speaker may be another than it says, or None [SECURITY 5]."""
+        node_tls = self._node_tls
+        if node_tls is None:
+            return None
+        if self.tls is not None:
+            return node_tls.peer_objection(self.tls.certificate, greeting.server_id)
+        return PLAINTEXT if self.is_plaintext and not node_tls.allow_plaintext else None
+
+    def _refuse(self, ask: bytes, greeting: Greeting, reason: str, is_outlived: bool) -> None:
+        self.counters.refused += 1
+        self.post(encode_refusal(reason, ask, is_outlived))
+        self.counters.log.warn(
+            "Refused {peer}, which calls itself {server}: {reason}",
+            peer=self.peer_text(),
+            server=greeting.server_id,
+            reason=reason,
+        )
+        self.finish(f"refused: {reason}")

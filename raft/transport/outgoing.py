@@ -25,7 +25,7 @@ from raft.errors import BadConfiguration
 from raft.transport import wire
 from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, Box, BoxParser
 from raft.transport.connection import BoxConnection, Counters
-from raft.transport.endpoints import client_endpoint
+from raft.transport.endpoints import client_endpoint, parse_dial
 from raft.transport.greeting import (
     Greeting,
     Identity,
@@ -35,6 +35,7 @@ from raft.transport.greeting import (
     tells_outlived,
 )
 from raft.transport.rate_limited_log import RateLimitedLog
+from raft.transport.tls.node_side import NodeTls
 
 FRAGMENT_BYTES: Final = 256 << 10
 """The size of a fragment of large records: a heartbeat may have to wait for one."""
@@ -239,6 +240,7 @@ class PeerLink:
         connect_seconds: float,
         pauses: RedialPauses,
         log: RateLimitedLog,
+        tls: NodeTls | None = None,
     ) -> None:
         """Dial nothing before `start`; `open_connection` makes the protocol of each dial."""
         self.peer = peer
@@ -249,6 +251,8 @@ class PeerLink:
         self._connect_seconds = connect_seconds
         self._pauses = pauses
         self._log = log
+        self._tls = tls
+        self._was_hung_up = False
         self._attempt: Deferred[Any] | None = None
         self._retry: Any = None
         self._stopped = False
@@ -271,6 +275,7 @@ class PeerLink:
         connection.closed.addCallback(self._lost, connection)
         try:
             endpoint = client_endpoint(self._reactor, self.address, self._connect_seconds)
+            self._secure(connection)
         except BadConfiguration as wrong:
             self._later(str(wrong))
             return
@@ -281,6 +286,16 @@ class PeerLink:
         # The endpoint's own time limit does not cover the resolution of the name.
         attempt.addTimeout(self._connect_seconds, self._reactor)
         attempt.addCallbacks(self._connected, self._failed)
+
+    def _secure(self, connection: Outgoing) -> None:
+        """Dial with TLS; on the way to it, try plaintext once after the peer has hung up."""
+        was_hung_up, self._was_hung_up = self._was_hung_up, False
+        tls, address = self._tls, parse_dial(self.address)
+        if tls is None or address.kind == "unix" or (was_hung_up and tls.allow_plaintext):
+            return
+        if address.kind not in ("tcp", "tcp6"):
+            raise BadConfiguration("with [tls], an address is HOST:PORT or unix:PATH")
+        connection.tls = tls.session_to(address.host, self.peer)
 
     def greeted(self) -> None:
         """Note that the handshake is done: the next failure counts as the first."""
@@ -309,6 +324,7 @@ class PeerLink:
     def _lost(self, text: str, connection: Outgoing) -> str:
         if self.connection is connection:
             self.connection = None
+            self._was_hung_up = connection.tls is not None and connection.tls.was_hung_up
             self._later(text)
         return text
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 import random
-from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -25,6 +24,8 @@ from raft.transport.endpoints import parse_dial, server_endpoint
 from raft.transport.greeting import Greeting, Identity, objection
 from raft.transport.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks, Receive
 from raft.transport.outgoing import Outgoing, PeerLink, RedialPauses
+from raft.transport.strangers import surplus_stranger
+from raft.transport.tls.node_side import NodeTls
 from raft.transport.wire import SnapshotChunk, StateDigest
 
 __all__ = ["Greeting", "Identity", "PeerLimits", "PeerNetwork", "SnapshotChunk"]
@@ -76,6 +77,8 @@ class PeerNetwork:
         identity: this server's identity; replace it when the cluster id becomes known.
         counters: the events so far.
     """
+
+    _tls: NodeTls | None = None
 
     def __init__(
         self,
@@ -160,6 +163,11 @@ class PeerNetwork:
         self._tick_seconds = self.limits.tick_seconds
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
 
+    def secure(self, tls: NodeTls) -> None:
+        """Listen and dial with `tls`; call it before either."""
+        self._tls = tls
+        tls.reviews.append(lambda: tls.review_peers([*self._incoming, *self._outgoing]))
+
     def take_lone_messages(self, receive: Receive) -> None:
         """Call this `receive` if one read held one ordinary message; call it before `listen`."""
         self._hooks = evolve(self._hooks, receive_alone=receive)
@@ -201,6 +209,7 @@ class PeerNetwork:
                     self.limits.connect_seconds,
                     RedialPauses(self._chance, most_seconds=self.limits.redial_seconds),
                     self.counters.log,
+                    self._tls,
                 )
                 link.start()
 
@@ -343,8 +352,8 @@ class PeerNetwork:
         Raises:
             BadConfiguration: `address` is none. The Deferred fails if the port is taken.
         """
-        factory = _IncomingFactory(self)
-        return server_endpoint(self._reactor, address).listen(factory).addCallback(self._listening)
+        endpoint = server_endpoint(self._reactor, address, private=self._tls is not None)
+        return endpoint.listen(_IncomingFactory(self)).addCallback(self._listening)
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
         self._ports.append(port)
@@ -356,7 +365,7 @@ class PeerNetwork:
         if self._stopped or len(self._incoming) >= self.limits.connections:
             self.counters.refused += 1
             return None
-        connection = Incoming(self._hooks, self.counters)
+        connection = Incoming(self._hooks, self.counters, self._tls)
         self._incoming[connection] = host
         self.counters.accepted += 1
         connection.closed.addCallback(self._incoming_lost, connection)
@@ -369,14 +378,11 @@ class PeerNetwork:
         Members must not be kept out: not by silent connections, of which the oldest one of the
         host with the most goes, and not by servers that are no members.
         """
-        strangers = [each for each in self._incoming if not each.is_greeted and each.is_open]
-        if len(strangers) >= self.limits.strangers:
-            ((busiest, _),) = Counter(self._incoming[each] for each in strangers).most_common(1)
-            oldest = next(each for each in strangers if self._incoming[each] == busiest)
+        if (oldest := surplus_stranger(self._incoming, self.limits.strangers)) is not None:
             self._send_away(oldest, "too many connections without a handshake")
         elif len(self._incoming) >= self.limits.connections:
             for each in self._incoming:
-                if each.is_greeted and not self._is_member(each.speaker):
+                if (each.is_greeted or each.is_proven) and not self._is_member(each.speaker):
                     self._send_away(each, "too many connections, and it is no member")
                     return
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from attrs import frozen
@@ -17,6 +17,7 @@ from raft.security.certificates import CertificateFacts, moment, read_certificat
 from raft.security.credentials import NodeCredentials
 from raft.security.names import Principal, node_objection
 from raft.security.private_files import change_marks
+from raft.transport.connection import BoxConnection
 from raft.transport.rate_limited_log import RateLimitedLog
 from raft.transport.tls.causes import NO_CERTIFICATE
 from raft.transport.tls.contexts import LoadedCredentials
@@ -189,6 +190,14 @@ class NodeTls:
             return NO_CERTIFICATE
         found = self._contexts.access.holder(certificate)
         return node_objection(found, self.principal.cluster, id) or self.denial(found)
+
+    def review_peers(self, connections: Iterable[BoxConnection]) -> None:
+        """Close the connections with nodes that the access file has shut out since."""
+        for each in connections:
+            is_known = each.is_open and each.is_greeted
+            certificate = each.tls.certificate if each.tls and is_known else None
+            if certificate and (reason := self.peer_objection(certificate, each.speaker)):
+                each.abandon(reason)
 
     def identify(self, session: TlsSession | None, token_hash: str = "") -> Principal:
         """Return the name of a client: that of its token if it gave one, else its certificate's.

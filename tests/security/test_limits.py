@@ -1,0 +1,110 @@
+"""What a connection may cost before it has proved a name, and one that never reads."""
+
+from __future__ import annotations
+
+import pytest
+from twisted.internet.defer import gatherResults
+from twisted.internet.task import Clock, LoopingCall
+
+from raft.codec import PLAIN
+from raft.errors import NotAppended
+from raft.transport.questions import ClientLimits
+from raft.transport.tls.handshakes import HandshakeTurns
+from tests.node.running import until
+from tests.security.secured import ask, client_hello
+from tests.security.test_roles import TOKENS
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
+
+
+def test_handshakes_take_short_slices_half_of_the_time_and_the_newest_first():
+    """sc-N20."""
+    clock, done, slices = Clock(), [], []
+    turns = HandshakeTurns(clock)
+
+    def shake(number):
+        clock.rightNow += 0.0011
+        done.append(number)
+
+    for number in range(1000):
+        turns.take(number, lambda number=number: shake(number))
+    turns.forget(0)
+    while clock.calls:
+        before = len(done)
+        clock.advance(clock.calls[0].getTime() - clock.seconds())
+        slices.append(len(done) - before)
+    assert done == [*range(999, 0, -1)]
+    assert max(slices) == 2
+    assert 2.1 < clock.seconds() < 2.4
+
+
+async def test_the_time_for_a_greeting_covers_the_handshake(nodes):
+    node = await nodes.alone(client_limits=ClientLimits(first_seconds=1.0))
+    lost = []
+    for port in (node.peer_port, node.client_port):
+        silent, slow = await nodes.connect(port, None), await nodes.connect(port, None)
+        crumbs = (bytes([each]) for each in client_hello())
+        drip = LoopingCall(lambda to, rest: to.transport.write(next(rest)), slow, crumbs)
+        drip.start(0.1)
+        slow.lost.addCallback(lambda _, drip=drip: drip.stop())
+        lost += [silent.lost, slow.lost, (await nodes.connect(port, nodes.issue("peer/a"))).lost]
+    await gatherResults(lost)
+    assert node.network.counters.stalled == node.listener.counters.stalled == 3
+
+
+async def test_a_goodbye_waits_for_no_answer(nodes):
+    node = await nodes.alone()
+    connection = await nodes.dial(node, "reader/x")
+    connection.transport.pauseProducing()
+    next(iter(node.listener._connections)).finish("goodbye")
+    await until(lambda: not node.listener.connection_count)
+    connection.transport.resumeProducing()
+
+
+@pytest.mark.parametrize("pairs", [{"a": "x" * 5000}, {f"k{n}": "" for n in range(70)}])
+async def test_strangers_send_small_boxes_only(nodes, pairs):
+    nodes.set_access(TOKENS)
+    node = await nodes.alone()
+    for port, who in (
+        *((node.client_port, None), (node.client_port, nodes.nameless)),
+        *((node.peer_port, None), (node.peer_port, nodes.issue("admin/x"))),
+    ):
+        assert isinstance(await ask(await nodes.connect(port, who), "Hello", **pairs), NotAppended)
+    assert node.network.counters.malformed == node.listener.counters.malformed == 2
+    known = await nodes.connect(node.client_port, nodes.issue("reader/x"))
+    assert b"status" in await ask(known, "Status", **pairs)
+
+
+async def test_a_handshake_has_few_bytes(nodes, logged_texts):
+    connection = await nodes.connect((await nodes.alone()).client_port, None)
+    # A ClientHello that announces 128,000 bytes, in records of 16,000.
+    body = b"\1\1\xf4\0" + bytes(112_000 - 4)
+    for at in range(0, len(body), 16_000):
+        connection.transport.write(b"\x16\3\1\x3e\x80" + body[at : at + 16_000])
+    await until(lambda: any("handshake has more than" in text for text in logged_texts))
+
+
+async def test_strangers_make_room_and_a_verified_certificate_stays(nodes):
+    node = await nodes.alone(client_limits=ClientLimits(strangers=4, first_seconds=60))
+    proven = await nodes.connect(node.client_port, nodes.issue("reader/x"))
+    await until(lambda: any(each.is_proven for each in node.listener._connections))
+    strangers = [await nodes.connect(node.client_port, None) for _ in range(10)]
+    await until(lambda: [each.is_open for each in strangers] == [False] * 6 + [True] * 4)
+    assert b"status" in await ask(proven, "Status")
+    await nodes.dial(node, "reader/y")
+
+
+@pytest.mark.parametrize("who", ["reader/x", None])
+async def test_answers_wait_for_a_client_that_does_not_read(nodes, who):
+    node = await nodes.alone(allow_plaintext=True)
+    await node.write(["set", "k", bytes(200_000)])
+    connection, query = await nodes.dial(node, who), PLAIN.encode(["get", "k"])
+    (served,) = node.listener._connections
+    connection.transport.pauseProducing()
+    asked = [connection.read_batch([query], 50_000) for _ in range(400)]
+    await until(lambda: served.is_paused and not node.pending.reads.waiting_bytes)
+    assert served.queued_bytes < 20 << 20
+    assert b"status" in await ask(await nodes.dial(node, who), "Status")
+    connection.transport.resumeProducing()
+    sizes = await gatherResults([each.addCallback(lambda got: len(got[0])) for each in asked])
+    assert set(sizes) == {200_000}
