@@ -160,6 +160,12 @@ class ResultDropped(OutcomeUnknown):
     code = "RESULT_DROPPED"
 
 
+class LeaseInDoubt(OutcomeUnknown):
+    """The lease was not renewed in time; another process may hold its locks."""
+
+    code = "LEASE_IN_DOUBT"
+
+
 class Timeout(RaftError):
     """The deadline passed; `appended` says whether the outcome is unknown."""
 
@@ -276,6 +282,42 @@ class SessionExpired(Refused):
     """The session is gone; the command was not executed."""
 
     code = "SESSION_EXPIRED"
+
+
+class LeaseLost(Refused):
+    """The lease has ended, and with it its locks, keys and items."""
+
+    code = "LEASE_LOST"
+
+
+class AlreadyHeld(Refused):
+    """This lock object holds or waits already; make one for each user."""
+
+    code = "ALREADY_HELD"
+
+
+class LimitReached(Refused):
+    """The coordination machine is at a limit; free something, or raise the limit."""
+
+    code = "LIMIT_REACHED"
+    facts = ("limit",)
+
+    def __init__(self, limit: str) -> None:
+        """Name the limit."""
+        self.limit = limit
+        super().__init__(limit)
+
+
+class HistoryGone(Refused):
+    """The watch has missed changes that are no longer kept; read the keys again."""
+
+    code = "HISTORY_GONE"
+    facts = ("oldest",)
+
+    def __init__(self, oldest: int) -> None:
+        """Carry the oldest revision after which a watch can begin."""
+        self.oldest = oldest
+        super().__init__(f"the history begins after revision {oldest}")
 
 
 class NodeFailed(RaftError):
@@ -415,6 +457,10 @@ def _with_facts(kind: type[RaftError], named: dict[str, object], message: str) -
         return StorageDamaged(_text(named["path"]) or "?", _number(named["offset"]), message)
     if kind is Diverged:
         return Diverged(_number(named["index"]), bool(named["is_exact"]), message)
+    if kind is LimitReached:
+        return LimitReached(_text(named["limit"]) or "?")
+    if kind is HistoryGone:
+        return HistoryGone(_number(named["oldest"]))
     if kind is LogLost:
         return LogLost(_number(named["last_applied"]), _number(named["last_index"]))
     raise InvariantViolated(f"{kind.__name__} has facts but no way back from the wire")

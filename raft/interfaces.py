@@ -1,6 +1,7 @@
 """The contracts that an application, or a part of the library, may provide.
 
-Everything here is called in the reactor's thread unless it says otherwise.
+Everything here is called in the reactor's thread unless it says otherwise. The module is long
+because all contracts stand in one place.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import math
 import random
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from attrs import field, frozen
@@ -118,6 +119,58 @@ class IPreparingStateMachine(IStateMachine):
         Asked before each query. If it says no, it is asked again in a later turn, between
         other calls, and so on until the query's time is over. It must not change the answers of
         queries. Without `may_work` it only tells: this turn had enough to do.
+        """
+
+
+class ITimedStateMachine(IStateMachine):
+    """A machine in which things fall due: the leader appends commands for it, called ticks.
+
+    Both methods are called on the leader alone, and must change no replicated state. One tick is
+    under way at a time. None is appended in the first second after an election or a stall.
+    """
+
+    def wants_tick(time: float, date: float) -> bool:
+        """Tell whether a tick is needed; asked after each apply and heartbeat, so be quick.
+
+        `time` is the cluster's, as `Context.time`. `date` is the leader's `time.time()`.
+        """
+
+    def tick(date: float) -> Value:
+        """Return the command to append. `apply` gets it like any other, perhaps twice."""
+
+
+LONGEST_WAIT_SECONDS = 60.0
+"""A node holds a waiting query for no longer."""
+
+
+class IWaitingStateMachine(IStateMachine):
+    """A machine whose queries can wait for a change, with `wait` of a client or node.
+
+    A topic is any text that names a part of the state. Both methods must change no replicated
+    state. After a snapshot or backup has replaced the state, all queries are looked at again.
+    """
+
+    def awaits(query: Value) -> Collection[str]:
+        """Return the topics of which one must change before `query` has an answer; none if it has.
+
+        When its time is over, the query is answered all the same.
+        """
+
+    def changed() -> Collection[str] | None:
+        """Return the topics that changed since the last call; None for all.
+
+        Called after commands were applied. An exception stops this node.
+        """
+
+
+class IRevivedStateMachine(IStateMachine):
+    """A machine that must know when history was lost, for example because indexes repeat then."""
+
+    def revived(context: Context) -> None:
+        """Go on after a backup was restored, or a survivor went on alone.
+
+        Called at the same entry on every server; it must be as deterministic as `apply`. Any
+        exception stops this node.
         """
 
 
@@ -429,6 +482,15 @@ class IRescueService(Interface):
 
     def skip(index: int, timeout_seconds: float) -> object:
         """Let no server execute the entry; return a Deferred of the index that says so."""
+
+
+class IWaitService(Interface):
+    """A node's answers to queries that wait; a provider of `IClientService` may provide it."""
+
+    def wait_for(
+        query: bytes, timeout_seconds: float, min_index: int, answer: StatedAnswer
+    ) -> None:
+        """Answer an encoded query when the machine has an answer, or when its time is over."""
 
 
 class IClientService(Interface):

@@ -55,20 +55,23 @@ node.snapshots      codec core errors formats interfaces node.bounds node.contex
 node.snapshots      node.requests replica transport
 node.turn           core errors formats interfaces node.bounds node.context node.log
 node.turn           node.requests node.snapshots replica transport
+node.ticks          core errors interfaces node.context node.requests node.turn
+node.parked_queries errors interfaces node.context node.requests node.turn
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
 node.rescue         node.snapshots replica
 node.callers        codec core errors formats interfaces node.context node.requests numbering
-node.callers        transport security
+node.callers        node.parked_queries transport security
 node.members        core errors formats node.context node.requests storage transport
 node.health         core errors formats interfaces node.context storage transport
 node.client_service core interfaces node.callers node.members node.requests node.rescue
-node.client_service numbering security transport
+node.client_service errors numbering security transport
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport
 node.service        clock codec core errors interfaces node.callers node.context node.health
 node.service        node.client_service node.log node.members node.requests node.rescue
 node.service        node.settings node.status node.turn ops
 node.service        replica storage transport security
+node.service        node.parked_queries node.ticks
 service             node.service
 config              codec core errors interfaces transport security
 tap                 clock codec config core errors formats node.bounds node.service
@@ -77,6 +80,8 @@ machines            codec errors interfaces
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security
+coordination        client errors interfaces machines transport
+testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
 testing             node.turn numbering replica storage transport security

@@ -138,8 +138,8 @@ class NodeLinks:
         self.kept: NodeLink | None = None
         self.held: set[NodeLink] = set()
         self._reactor = reactor
-        self._dial = dial
-        self._allow_plaintext = allow_plaintext
+        self.dial = dial
+        self.allow_plaintext = allow_plaintext
         self._silence_seconds = silence_seconds
         self._lost = lost
         self._links: dict[str, NodeLink] = {}
@@ -157,8 +157,8 @@ class NodeLinks:
         link = self._links.get(key)
         if link is not None and link.usable:
             return link
-        require_private(address, self._allow_plaintext)
-        connection = await self._dial(address, timeout_seconds)
+        require_private(address, self.allow_plaintext)
+        connection = await self.dial(address, timeout_seconds)
         if not connection.connected:
             raise NotAppended(f"{address} closed the connection at once")
         link = NodeLink(address, connection, self._silence_seconds, self._idle)

@@ -60,7 +60,7 @@ class NodeSearch:
         self._reactor = reactor
         self._seconds = seconds
         self._links = links
-        self._addresses = list(addresses)
+        self.addresses = list(addresses)
         self._chance = chance
         self._connect_seconds = connect_seconds
         self.route = self._new_route()
@@ -115,6 +115,23 @@ class NodeSearch:
         return await self._walk(
             step, remaining, self._fresh_route(), RetryPauses(self._chance), goes_on
         )
+
+    async def anywhere(self, remaining: Callable[[], float]) -> NodeLink:
+        """Return a link to a node that knows a leader: one of the client's, drawn at random."""
+
+        async def step(link: NodeLink, seconds: float) -> NodeLink:
+            if not (await self.small(link, commands.Leader, seconds))["leader"]:
+                raise ElectionInProgress()
+            return link
+
+        def goes_on(error: RaftError) -> bool:
+            return isinstance(error, _UNANSWERED)
+
+        addresses = self._chance.sample(self.addresses, len(self.addresses))
+        if self._links.kept is not None:
+            addresses.append(self._links.kept.address)
+        route = Route(addresses, self._links.canonical)
+        return await self._walk(step, remaining, route, RetryPauses(self._chance), goes_on)
 
     async def status(self, server: str | None, remaining: Callable[[], float]) -> dict[str, object]:
         """Return the status of `server`, an id or an address, or of any node that answers."""
@@ -182,7 +199,7 @@ class NodeSearch:
                     route.hint(error.address)
 
     def _new_route(self) -> Route:
-        return Route(self._addresses, self._links.canonical)
+        return Route(self.addresses, self._links.canonical)
 
     def _fresh_route(self) -> Route:
         route = self._new_route()

@@ -70,6 +70,7 @@ SLOWEST_RATE = 65_536
 
 MACHINES: Mapping[str, str] = {
     "kv": "raft.machines.kv:KeyValueStore",
+    "coordination": "raft.machines.coordination:CoordinationMachine",
     "echo": "raft.machines.echo:Echo",
     "sqlite": "raft.machines.sqlite:SQLiteDatabase",
     "stack": "raft.machines.stack:Stack",

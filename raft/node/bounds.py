@@ -22,6 +22,7 @@ class Bounds:
         early_batches: the same of one session, as a number of boxes.
         session_batches: boxes of one session without an answer.
         opening_sessions: sessions that are being opened.
+        waiting_queries: queries that wait for a change, such as watches.
         backups: backups that are being read.
         cache_bytes: entries kept in memory after they are applied and saved.
         snapshot_factor: a snapshot is taken if the log since the last one is this many times as
@@ -48,3 +49,4 @@ class Bounds:
     session_batches: int = 4096
     opening_sessions: int = 256
     backups: int = 4
+    waiting_queries: int = 65_536

@@ -10,11 +10,22 @@ from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from raft.core.configuration import Member
-from raft.interfaces import IClientService, IRescueService, ReadTerms, StatedAnswer
+from raft.errors import RaftError
+from raft.interfaces import (
+    PLAIN_TERMS,
+    IClientService,
+    IRescueService,
+    IWaitService,
+    ReadTerms,
+    Stated,
+    StatedAnswer,
+)
 from raft.node.callers.client_requests import ClientRequests
 from raft.node.callers.named_callers import NamedCaller
 from raft.node.callers.session_entries import SessionCalls
 from raft.node.members.api import MemberCalls
+from raft.node.requests.answers import TOO_LARGE, Outcome, pack_outcome
+from raft.node.requests.reads import ReadBatch
 from raft.node.requests.refusals import elsewhere
 from raft.node.rescue.api import RescueCalls
 from raft.numbering import OpenedSession, SessionCall
@@ -24,6 +35,10 @@ from raft.transport.tls.node_side import NodeTls
 
 class NodeCalls(SessionCalls, MemberCalls, RescueCalls):
     """What a node does for its clients besides writes and reads."""
+
+    @abstractmethod
+    def park(self, batch: ReadBatch) -> None:
+        """Take a query that waits."""
 
     @abstractmethod
     def leader(self) -> str | None:
@@ -46,7 +61,7 @@ class NodeCalls(SessionCalls, MemberCalls, RescueCalls):
         """Hand the leadership on; fires with the new leader's id."""
 
 
-@implementer(IClientService, IRescueService)
+@implementer(IClientService, IRescueService, IWaitService)
 @define(eq=False)
 class ClientService:
     """Stands between the client listener and one node."""
@@ -76,6 +91,22 @@ class ClientService:
     ) -> None:
         """Answer queries."""
         self.requests.read_batch(queries, timeout_seconds, terms, answer)
+
+    def wait_for(
+        self, query: bytes, timeout_seconds: float, min_index: int, answer: StatedAnswer
+    ) -> None:
+        """Answer a query when the machine has an answer."""
+
+        def tell(result: list[Outcome] | RaftError) -> None:
+            if isinstance(result, RaftError):
+                answer(result)
+            else:
+                answer(Stated(pack_outcome(result[0], TOO_LARGE), batch.index, batch.age_seconds))
+
+        deadline = self.requests.context.clock() + timeout_seconds
+        terms = ReadTerms("local", min_index) if min_index else PLAIN_TERMS
+        batch = ReadBatch([query], deadline, tell, terms)
+        self.node.park(batch)
 
     def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
         """Open a session."""

@@ -373,6 +373,8 @@ class ApplyingReplica(RestorableReplica):
                 f"entry {index} is of kind {kind}, which this release does not know; it is never"
                 " skipped: run the release that the rest of the cluster runs"
             )
+        if index == self.revived_index:
+            self._revive(index, term, now_us)
         if results is not None:
             results.append(outcome)
         self._advance(index + 1, term, now_us)
@@ -388,5 +390,6 @@ class ApplyingReplica(RestorableReplica):
                 self.versions.switch(decode_version(payload), index)
             else:
                 self.recovery = decode_recovery(payload)
+                self.revived_index = index
         except BadRecord as error:
             raise InvariantViolated(f"entry {index}: {error}") from error

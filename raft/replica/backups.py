@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from raft.errors import BadBackup, StateMachineFailed
 from raft.formats.backup_file import BackupMeta
-from raft.replica.outcomes import LOCAL_ERRORS
+from raft.interfaces import IRevivedStateMachine
+from raft.replica.outcomes import LOCAL_ERRORS, where
 from raft.replica.snapshots import SnapshottingReplica
 
 
@@ -39,6 +40,21 @@ class RestorableReplica(SnapshottingReplica):
                 close()
         self.sessions.load(())
         self.last_time_us = max(self.last_time_us, meta.time_us)
+        self.revived_index = self.last_applied + 1
+
+    def _revive(self, index: int, term: int, time_us: int) -> None:
+        """Tell a machine that wants to know: history was cut at this entry."""
+        if not IRevivedStateMachine.providedBy(self.machine):
+            return
+        context = self._context
+        context.index, context.term, context.time_us = index, term, time_us
+        try:
+            IRevivedStateMachine(self.machine).revived(context)
+        except Exception as error:
+            raise StateMachineFailed(
+                f"the machine failed in revived() at entry {index}: "
+                f"{type(error).__name__}, {where(error)}"
+            ) from error
 
     def _view_before(self) -> Iterator[bytes] | None:
         """Return the machine's present state, if a machine in memory can give it."""

@@ -22,8 +22,11 @@ from raft.interfaces import (
     IGradualStateMachine,
     IOnDiskStateMachine,
     IPreparingStateMachine,
+    IRevivedStateMachine,
     IStateMachine,
+    ITimedStateMachine,
     IVersionedStateMachine,
+    IWaitingStateMachine,
 )
 
 _KINDS: Final = (
@@ -31,6 +34,9 @@ _KINDS: Final = (
     IPreparingStateMachine,
     IOnDiskStateMachine,
     IVersionedStateMachine,
+    IRevivedStateMachine,
+    ITimedStateMachine,
+    IWaitingStateMachine,
 )
 _ATTRIBUTES: Final = frozenset({"version", "active_version"})
 

@@ -41,6 +41,7 @@ class ReplicaState:
         configuration_index: the index of that configuration's entry.
         recovery: the log's entry on a survivor of this cluster that went on alone, or None.
         copied_index: of the last snapshot of another server that replaced the state, or 0.
+        revived_index: of the last entry applied here at which history was cut, or 0.
         is_diverged: whether the state is known to differ from the cluster's: until the
             node stops, nothing is applied or answered.
     """
@@ -77,6 +78,7 @@ class ReplicaState:
         self.configuration_index = 0
         self.recovery: RecoveryNote | None = None
         self.copied_index = 0
+        self.revived_index = 0
         self.is_diverged = False
         self._clock = clock
         self._slice_seconds = slice_seconds

@@ -524,6 +524,27 @@ class Read(Question):
 
 
 @_question
+class Wait(Question):
+    """Answer one encoded `query` when the state machine has an answer, or after `timeout_ms`.
+
+    Any node answers from its own state, once that has the entry `min_index`. It holds the question
+    for a minute at most, and reads further questions meanwhile. The response is that of `Read`.
+    A node without news from a leader for three election timeouts answers `ELECTION_IN_PROGRESS`.
+    If the state machine has no queries that wait, the answer is `REFUSED`.
+    """
+
+    arguments: ClassVar = [
+        (b"query", _LARGE_BYTES),
+        (b"timeout_ms", _OPTIONAL_INTEGER),
+        (b"min_index", _OPTIONAL_INTEGER),
+    ]
+    response: ClassVar = Read.response
+    method: ClassVar = "wait_for"
+    role: ClassVar = "reader"
+    raises: ClassVar = (*Read.raises, errors.Refused)
+
+
+@_question
 class Status(Question):
     """Tell what the node knows of itself and its cluster: `status` is a MessagePack map."""
 
@@ -769,6 +790,7 @@ QUESTIONS: Final[tuple[type[Question], ...]] = (
     KeepSessions,
     CloseSessions,
     Read,
+    Wait,
     Status,
     Leader,
     SetConfiguration,

@@ -18,8 +18,8 @@ from twisted.internet.defer import maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from raft.errors import BadCommand, RaftError
-from raft.interfaces import PLAIN_TERMS, ReadTerms, Stated
+from raft.errors import BadCommand, RaftError, Refused
+from raft.interfaces import PLAIN_TERMS, IWaitService, ReadTerms, Stated
 from raft.numbering import SessionCall
 from raft.transport import commands
 from raft.transport.arguments import BadValue, describe_error, unpack_commands
@@ -135,6 +135,8 @@ class ClientServer(PatientConnection):
                 self._hold(box)
             else:
                 self._batch(ask, box, b"queries")
+        elif command == b"Wait":
+            self._wait(ask, box)
         elif command == b"Hello":
             self._greet(ask, box)
         else:
@@ -174,6 +176,27 @@ class ClientServer(PatientConnection):
         except Exception:
             self._log_failure(box)
             answer(None)
+
+    def _wait(self, ask: bytes, box: Box) -> None:
+        """Hand on a query that waits. It is not in flight: it must not stop the reading."""
+
+        def answer(outcome: bytes | Stated | RaftError) -> None:
+            if isinstance(outcome, Stated):
+                head = pair(b"_answer", ask) + _statement(outcome)
+                self._answer(close_box(head, b"results", outcome.results))
+            else:
+                self._answer_error(ask, outcome)
+
+        try:
+            if not IWaitService.providedBy(self._service):
+                raise Refused("this node holds no queries")
+            query, min_index = gather(box, b"query"), box.get(b"min_index", b"0")
+            seconds = self._timeout_seconds(box)
+            self._service.wait_for(bytes(query), seconds, _whole(b"min_index", min_index), answer)
+        except (KeyError, BadValue) as error:
+            answer(BadCommand(f"Wait: {_text(error)}"))
+        except RaftError as error:
+            answer(error)
 
     def _answerer(
         self, ask: bytes, size_bytes: int, stated: bool, is_read: bool = False

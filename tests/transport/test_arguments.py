@@ -39,6 +39,7 @@ EXAMPLES: dict[type[errors.RaftError], errors.RaftError] = {
     errors.CommandFailed: errors.CommandFailed("KeyError"),
     errors.CommandTooLarge: errors.CommandTooLarge(9, 8),
     errors.Diverged: errors.Diverged(7, False),
+    errors.HistoryGone: errors.HistoryGone(7),
     errors.LogLost: errors.LogLost(7, 5),
     errors.StorageDamaged: errors.StorageDamaged("/x", 7, "restore it"),
 }

@@ -9,15 +9,15 @@ import pytest
 import pytest_twisted
 
 from raft import RaftClient, RaftService, api, errors
-from raft.interfaces import IClientService, IRescueService
+from raft.interfaces import IClientService, IRescueService, IWaitService
 from raft.transport import commands
 from raft.transport.commands import Question
 from raft.transport.dialling import dial
 
 ANSWERED = [question for question in commands.QUESTIONS if question is not commands.Hello]
-BY_HAND = {commands.Write, commands.Read}
+BY_HAND = {commands.Write, commands.Read, commands.Wait}
 ROLES = {
-    "reader": {"Status", "Leader", "Read"},
+    "reader": {"Status", "Leader", "Read", "Wait"},
     "writer": {"Write", "OpenSession", "KeepSessions", "CloseSessions"},
 }
 UNKNOWN = bytes(16)
@@ -33,7 +33,9 @@ def test_each_question_tells_what_a_node_and_its_clients_must_know(
     question: type[Question],
 ) -> None:
     """Its role stands in the table itself, so that no new question gets one by mistake."""
-    interfaces = [each for each in (IClientService, IRescueService) if question.method in each]
+    interfaces = [
+        each for each in (IClientService, IRescueService, IWaitService) if question.method in each
+    ]
     assert len(interfaces) == 1
     assert "role" in vars(question)
     listed = next((role for role, names in ROLES.items() if question.__name__ in names), "admin")

@@ -8,12 +8,13 @@ from typing import Any
 from twisted.internet.defer import Deferred, fail
 
 from raft.core import outputs as out
-from raft.errors import RaftError
+from raft.errors import RaftError, Refused
 from raft.interfaces import Indexed, ReadTerms, Value
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.local_calls import LocalReads, LocalWrites
 from raft.node.callers.write_once import WriteOnce
 from raft.node.context import NodeContext, Serving
+from raft.node.parked_queries import ParkedQueries
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.refusals import refusal
@@ -30,6 +31,7 @@ class RequestCalls:
     writes: LocalWrites
     reads: LocalReads
     forwarder: Forwarder
+    parked: ParkedQueries | None = None
     _once: WriteOnce
 
     @property
@@ -209,6 +211,33 @@ class RequestCalls:
         except RaftError as error:
             return fail(error)
         return self.reads.read(query, deadline, self.read_batch, terms, indexed)
+
+    def wait(self, query: object, timeout: float = 10.0, *, min_index: int = 0) -> Deferred[Value]:
+        """Answer `query` from this node's state, once an `IWaitingStateMachine` has an answer.
+
+        After `timeout` seconds, 60 at most, it fires with the answer as it is then.
+
+        Raises:
+            ElectionInProgress: this node has no news from a leader, and may miss the change.
+            Overloaded: too many queries wait.
+            Timeout: entry `min_index` was not applied in time.
+            Refused: and its leaves; also if the machine has no queries that wait.
+        """
+        try:
+            terms = ReadTerms("local", min_index)
+            deadline = self.clock() + self.serving.seconds_of(timeout)
+        except RaftError as error:
+            return fail(error)
+        return self.reads.read(query, deadline, self.park, terms)
+
+    def park(self, batch: ReadBatch) -> None:
+        """Take an encoded query that waits; the clients' door uses it too."""
+        if not self.serves:
+            batch.finish(self.not_running())
+        elif self.parked is None:
+            batch.finish(Refused("the state machine does not provide IWaitingStateMachine"))
+        else:
+            self.parked.take(batch)
 
     def read_batch(self, batch: ReadBatch) -> None:
         """Take encoded queries; the clients' door uses it too."""

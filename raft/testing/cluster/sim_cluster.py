@@ -27,13 +27,12 @@ from raft.testing.cluster.client import SimClient, serving
 from raft.testing.cluster.node import SWITCH_SECONDS, SimNode
 from raft.testing.cluster.sameness import check_alike
 from raft.testing.cluster.storm import Commands, Storm
-from raft.testing.cluster.whole_node import ELECTED_SECONDS
+from raft.testing.cluster.whole_node import ELECTED_SECONDS, EPOCH
 from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import LeapingWorld, Outcome
 from raft.testing.machine_fault import MachineFault, Words
 from raft.testing.watched import Ledger, States, WallClock, Watched
 
-EPOCH: Final = 1_700_000_000.0
 DAY_SECONDS: Final = 86_400.0
 DELAY_SECONDS: Final = (0.0005, 0.004)
 """How long a message takes, at least and at most."""

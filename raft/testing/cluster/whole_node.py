@@ -22,6 +22,7 @@ from raft.node.callers.local_calls import LocalReads, LocalWrites
 from raft.node.context import NodeContext, TurnQueue
 from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.settings import NodeSettings
+from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.replica import Replica
 from raft.storage.memory import MemoryStorage
@@ -30,6 +31,9 @@ from raft.testing.cluster.world import Outcome, World
 
 if TYPE_CHECKING:
     from raft.testing.cluster.wire import Wire
+
+EPOCH: Final = 1_700_000_000.0
+"""The date at which a simulated world begins."""
 
 ELECTED_SECONDS: Final = 3.0
 """How long an election may take, unless told otherwise."""
@@ -93,11 +97,11 @@ class WholeNode:
             self.context, found, self._changed, self.turned, self.failures.append
         )
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
-        self.writes = LocalWrites(self.context, self.pending, codec)
-        self.reads = LocalReads(codec)
+        self.writes, self.reads = LocalWrites(self.context, self.pending, codec), LocalReads(codec)
         self.divergence = (
             DivergenceWatch(self.context, self.port, self._set_aside) if guarded else None
         )
+        self.ticks = Ticks.of(self.turn, lambda: EPOCH + self.clock())
         wire.nodes[id] = self
         if chance is not None:
             self.turn.log.encoding.seed = lambda: chance.randbytes(16)
@@ -116,6 +120,8 @@ class WholeNode:
     def turned(self) -> None:
         """Count a turn, and compare digests; this is called at the end of each."""
         self.turns += 1
+        if self.ticks is not None and self.context.turns.is_open:
+            self.ticks.follow()
         if self.divergence is not None:
             self.divergence.turned()
 

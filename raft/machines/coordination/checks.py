@@ -1,0 +1,119 @@
+"""Checks of the words of commands and queries. Each refusal names what would be right."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from raft.errors import CommandError
+from raft.machines.coordination.state import Tables
+
+NAME_BYTES: Final = 512
+PLACE_BYTES: Final = 8
+LARGEST: Final = (1 << 63) - 1
+LONGEST_SECONDS: Final = 10 * 365 * 86_400
+LAST_DATE: Final = 9_000_000_000
+"""In microseconds it is below 2**53, so that tokens are exact in JSON."""
+PAGE_ROWS: Final = 10_000
+PAGE_BYTES: Final = 1 << 20
+
+encode: Final = msgspec.msgpack.Encoder().encode
+decode: Final[Callable[[bytes], Any]] = msgspec.msgpack.Decoder().decode
+
+
+class Verbs:
+    """Functions by the first word of a list; they take the state and the other words."""
+
+    def __init__(self, functions: Mapping[str, Callable[..., Any]]) -> None:
+        self.functions = functions
+        self._lengths = {}
+        for verb, function in functions.items():
+            words = inspect.signature(function).parameters.values()
+            needed = sum(word.default is word.empty for word in words)
+            self._lengths[verb] = range(needed, len(words) + 1)
+
+    def shape(self, verb: str) -> str:
+        """Return how a verb is written; a word with a question mark may be left out."""
+        _, *words = inspect.signature(self.functions[verb]).parameters.values()
+        names = [word.name + ("" if word.default is word.empty else "?") for word in words]
+        return "[" + ", ".join([f'"{verb}"', *names]) + "]"
+
+    def call(self, state: Tables, words: Any) -> Any:
+        """Call the function that `words` begin with."""
+        verb = words[0] if type(words) is list and words else None
+        if type(verb) is not str or verb not in self.functions:
+            known = ", ".join(self.functions)
+            raise CommandError("bad-command", f"expected a list that begins with one of: {known}")
+        if len(words) not in self._lengths[verb]:
+            raise CommandError("bad-command", f"expected {self.shape(verb)}")
+        return self.functions[verb](state, *words[1:])
+
+
+def name(word: object, least: int = 1) -> str:
+    """Return the name of a key, lock, queue or timer."""
+    if type(word) is str and least <= len(word.encode()) <= NAME_BYTES:
+        return word
+    raise CommandError("bad-key", f"a name must be a str of {least} to {NAME_BYTES} bytes")
+
+
+def place_key(of: object, place: object) -> str:
+    """Return the key of a place at a lock or queue."""
+    if type(place) is bytes and len(place) == PLACE_BYTES:
+        return place.hex() + name(of)
+    raise CommandError("bad-command", f"a place must be {PLACE_BYTES} bytes")
+
+
+def whole(what: str, word: object, least: int = 0, most: int = LARGEST) -> int:
+    """Return an int within bounds."""
+    if type(word) is int and least <= word <= most:
+        return word
+    raise CommandError("bad-value", f"{what} must be an int from {least} to {most}")
+
+
+def seconds(what: str, word: object, least: float = 0, most: float = LONGEST_SECONDS) -> float:
+    """Return a number of seconds within bounds."""
+    if (type(word) is int or type(word) is float) and least <= word <= most:
+        return float(word)
+    raise CommandError("bad-value", f"{what} must be seconds from {least} to {most}")
+
+
+def options(word: Any, *known: str) -> dict[str, Any]:
+    """Return the options of a command."""
+    if word is None:
+        return {}
+    if type(word) is dict and all(key in known for key in word):
+        return word
+    raise CommandError("bad-command", f"expected a dict with some of the keys {', '.join(known)}")
+
+
+def value(state: Tables, word: object) -> bytes:
+    """Return an application's value as it is stored."""
+    encoded = encode(word)
+    state.bound("value_bytes", len(encoded))
+    return encoded
+
+
+def owner(state: Tables, lease: object, thing: tuple[str, str]) -> int:
+    """Return the id of a lease that may own `thing`."""
+    id = whole("lease", lease)
+    row = state.leases.get(id)
+    if row is None or row.is_revoked:
+        raise CommandError("no-lease", f"lease {id}")
+    owned = state.owned.get(id, ())
+    if thing not in owned:
+        state.bound("owned", len(owned) + 1)
+    return id
+
+
+def page(limit: object, rows: Iterable[list[Any]]) -> list[list[Any]]:
+    """Return the first `limit` rows, or fewer if they have a megabyte."""
+    most, found, size = whole("limit", limit, 1, PAGE_ROWS), [], 0
+    for row in rows:
+        found.append(row)
+        size += len(encode(row))
+        if len(found) == most or size >= PAGE_BYTES:
+            break
+    return found

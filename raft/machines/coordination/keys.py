@@ -1,0 +1,66 @@
+"""Keys with revisions, and counters."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raft.errors import CommandError
+from raft.machines.coordination import checks
+from raft.machines.coordination.rows import KeyRow
+from raft.machines.coordination.state import Tables
+
+
+def store(state: Tables, key: str, value: object, options: object = None) -> int:
+    """Store a value; return the revision. The key ends with the option `lease`, or after `ttl`."""
+    checks.name(key)
+    given, lease, due = checks.options(options, "lease", "ttl"), 0, 0.0
+    if "lease" in given:
+        lease = checks.owner(state, given["lease"], ("key", key))
+    if "ttl" in given:
+        due = state.time + checks.seconds("ttl", given["ttl"], 1)
+    _write(state, key, checks.value(state, value), lease, due)
+    return state.revision
+
+
+def _write(state: Tables, key: str, value: bytes, lease: int, due: float) -> None:
+    old = state.keys.get(key)
+    created = state.revision if old is None else old.created
+    state.keys.put(key, KeyRow(value, state.revision, created, lease, due))
+    state.written.append((key, value))
+
+
+def delete(state: Tables, key: str) -> bool:
+    """Remove a key; return whether it was there."""
+    if state.keys.get(checks.name(key)) is None:
+        return False
+    state.keys.put(key, None)
+    state.written.append((key, None))
+    return True
+
+
+def add(state: Tables, key: str, amount: int) -> int:
+    """Add to the int under a key, or to 0; return the sum."""
+    checks.whole("amount", amount, -checks.LARGEST - 1)
+    old = state.keys.get(checks.name(key)) or KeyRow(checks.encode(0), 0, 0, 0, 0.0)
+    number = checks.decode(old.value)
+    if type(number) is not int:
+        raise CommandError("not-a-number", f"{key} holds something else than an int")
+    if not -checks.LARGEST - 1 <= number + amount <= checks.LARGEST:
+        raise CommandError("overflow", f"{key} would need more than 64 bits")
+    _write(state, key, checks.encode(number + amount), old.lease, old.due)
+    return number + amount
+
+
+def get(state: Tables, key: str) -> list[Any] | None:
+    """Return `[value, revision, created, lease]`, or None."""
+    row = state.keys.get(checks.name(key))
+    if row is None:
+        return None
+    return [checks.decode(row.value), row.revision, row.created, row.lease or None]
+
+
+def scan(state: Tables, prefix: str, limit: int, after: str | None = None) -> list[list[Any]]:
+    """Return a page of `[key, value, revision]`."""
+    last = None if after is None else checks.name(after, 0)
+    rows = state.keys.rows.starting(checks.name(prefix, 0), last)
+    return checks.page(limit, ([key, checks.decode(row.value), row.revision] for key, row in rows))

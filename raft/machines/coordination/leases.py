@@ -1,0 +1,83 @@
+"""Leases: who is alive. To end one late is safe; to end it before its owner knows is not."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from raft.errors import CommandError
+from raft.machines.coordination import checks, keys, queues
+from raft.machines.coordination.rows import LeaseRow
+from raft.machines.coordination.state import Tables
+
+LONGEST_TTL: Final = 86_400
+MOST_RENEWED: Final = 1000
+
+
+def begin(state: Tables, ttl: float, owner: str = "") -> int:
+    """Open a lease of 1 second to 1 day; return its id. `owner` is a text for people."""
+    ttl = checks.seconds("ttl", ttl, 1, LONGEST_TTL)
+    state.leases.put(state.revision, LeaseRow(ttl, state.time + ttl, checks.name(owner, 0)))
+    return state.revision
+
+
+def renew(state: Tables, leases: Any) -> list[bool]:
+    """Let up to 1,000 leases last their ttl from now; return for each whether it does."""
+    if type(leases) is not list or len(leases) > MOST_RENEWED:
+        raise CommandError("bad-command", f"expected a list of at most {MOST_RENEWED} leases")
+    return [_renewed(state, checks.whole("lease", lease)) for lease in leases]
+
+
+def _renewed(state: Tables, lease: int) -> bool:
+    row = state.leases.get(lease)
+    if row is None or row.is_revoked:
+        return False
+    state.leases.put(lease, replace(row, due=state.time + row.ttl))
+    return True
+
+
+def end(state: Tables, lease: int) -> bool:
+    """End your lease with all that it owns; return whether it was there."""
+    if state.leases.get(checks.whole("lease", lease)) is None:
+        return False
+    remove(state, lease, counts=True)
+    return True
+
+
+def revoke(state: Tables, lease: int, now: bool = False) -> bool:
+    """Refuse all renewals of a lease, or end it `now`; return whether it was there."""
+    row = state.leases.get(checks.whole("lease", lease))
+    if row is None or now is True:
+        return end(state, lease)
+    state.leases.put(lease, replace(row, is_revoked=True))
+    return True
+
+
+def remove(state: Tables, lease: int, counts: bool) -> None:
+    """Remove a lease and all that it owns. If it `counts`, its items lose an attempt."""
+    for kind, key in sorted(state.owned.get(lease, ())):
+        if kind == "key":
+            keys.delete(state, key)
+        elif kind == "place":
+            state.places.put(key, None)
+        else:
+            queues.dismiss(state, key, counts)
+    state.leases.put(lease, None)
+
+
+def ids(state: Tables) -> list[int]:
+    """Return the ids of all leases, in order."""
+    return sorted(id for _, id in state.ttls.irange((0.0, 0)))
+
+
+def listed(state: Tables, limit: int, after: int = 0) -> list[list[Any]]:
+    """Return a page of `[lease, owner, ttl, left, owned, revoked]`."""
+
+    def told(id: int) -> list[Any]:
+        row = state.leases[id]
+        left = round(max(0.0, row.due - state.head.time), 3)
+        return [id, row.owner, row.ttl, left, len(state.owned.get(id, ())), row.is_revoked]
+
+    checks.whole("after", after)
+    return checks.page(limit, (told(id) for id in ids(state) if id > after))

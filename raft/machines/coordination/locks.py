@@ -1,0 +1,145 @@
+"""Locks, semaphores, elections and barriers: places that take shares of a name, in their order."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from raft.errors import CommandError
+from raft.machines.coordination import checks
+from raft.machines.coordination.rows import PlaceRow
+from raft.machines.coordination.state import Tables
+from raft.machines.coordination.topics import ANY_REVISION
+
+
+def acquire(
+    state: Tables, lease: int, name: str, place: bytes, share: int, size: int, options: Any = None
+) -> int | None:
+    """Ask for `share` of `size`; return the token, or 0 while the place waits.
+
+    Options: a `value` for all to read; `together` for a barrier; `wait` false to get None in place
+    of 0. A known place changes nothing.
+    """
+    key = checks.place_key(name, place)
+    checks.owner(state, lease, ("place", key))
+    if (known := state.places.get(key)) is not None:
+        return known.token
+    given = checks.options(options, "value", "together", "wait")
+    together, value = bool(given.get("together")), checks.value(state, given.get("value"))
+    checks.whole("size", size, 1)
+    checks.whole("share", share, 1, 1 if together else size)
+    line = state.locks.get(name)
+    if line is not None and (line.size, line.together) != (size, together):
+        kind = "a barrier" if line.together else "a lock"
+        raise CommandError("other-size", f"{name} is in use as {kind} of size {line.size}")
+    token = state.revision if line is None and not together else 0
+    row = PlaceRow(name, lease, share, size, together, value, state.revision, token, token)
+    state.places.put(key, row)
+    return token or _stand_in_line(state, name, key, given.get("wait", True))
+
+
+def _stand_in_line(state: Tables, name: str, key: str, may_wait: bool) -> int | None:
+    grant(state, name)
+    if token := state.places[key].token:
+        return token
+    if not may_wait:
+        state.places.put(key, None)
+        return None
+    state.bound("waiting", len(state.locks[name].waiting))
+    return 0
+
+
+def grant(state: Tables, name: str) -> None:
+    """Let the first in line hold while they fit. Nobody overtakes, so writers do not starve."""
+    line = state.locks.get(name)
+    if line is None or (line.together and (line.holders or len(line.waiting) < line.size)):
+        return
+    while line.waiting:
+        _, key = line.waiting[0]
+        row = state.places[key]
+        if line.shares + row.share > line.size:
+            return
+        state.places.put(key, replace(row, token=state.revision, mark=state.revision))
+
+
+def release(state: Tables, lease: int, name: str, place: bytes) -> bool:
+    """Remove a place; return whether it held."""
+    key = checks.place_key(name, place)
+    row = state.places.get(key)
+    if row is None or row.lease != lease:
+        return False
+    state.places.put(key, None)
+    return bool(row.token)
+
+
+def tell(state: Tables, lease: int, name: str, place: bytes, value: object) -> bool:
+    """Replace the value of a place if it holds; return whether it does."""
+    key = checks.place_key(name, place)
+    row = state.places.get(key)
+    if row is None or row.lease != lease or not row.token:
+        return False
+    state.places.put(key, replace(row, value=checks.value(state, value), mark=state.revision))
+    return True
+
+
+def held(state: Tables, name: str, token: int, place: bytes | None = None) -> bool:
+    """Be true if a place, or the given one, holds `name` with this token."""
+    checks.whole("token", token, 1)
+    if place is not None:
+        # Shares that are granted together have one token.
+        return token_of(state, name, place) == token
+    return any(row.token == token for row in _holding(state, name))
+
+
+def token_of(state: Tables, name: str, place: bytes) -> int | None:
+    """Return the token of a place, 0 or None for an unknown one. Waits while it is 0."""
+    row = state.places.get(checks.place_key(name, place))
+    return None if row is None else row.token
+
+
+def awaited_place(state: Tables, name: str, place: bytes) -> list[str]:
+    """Return the topic of a place that waits: its own, so that a release wakes no herd."""
+    return ["place " + checks.place_key(name, place)] if token_of(state, name, place) == 0 else []
+
+
+def _holding(state: Tables, name: str) -> list[PlaceRow]:
+    line = state.locks.get(checks.name(name))
+    rows = [] if line is None else [state.places[key] for key in line.holders]
+    return sorted(rows, key=lambda row: row.asked)
+
+
+def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[Any]:
+    """Return `[mark, [[token, value], ...], waiting, revision]`.
+
+    `mark` is the revision of the last grant or `tell`, 0 if nobody holds. Waits until it is another
+    one, and the revision is at least `seen`.
+    """
+    checks.whole("mark", mark or 0)
+    checks.whole("seen", seen)
+    rows = _holding(state, name)
+    return [
+        max((row.mark for row in rows), default=0),
+        checks.page(checks.PAGE_ROWS, ([row.token, checks.decode(row.value)] for row in rows)),
+        len(state.locks[name].waiting) if name in state.locks else 0,
+        state.head.revision,
+    ]
+
+
+def awaited_holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[str]:
+    """Return the topic of a caller that knows the holders already, or later ones."""
+    if state.head.revision < seen:
+        return [ANY_REVISION]
+    return ["holders " + name] if holders(state, name)[0] == mark else []
+
+
+def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
+    """Return a page of `[name, size, tokens, leases, waiting]`."""
+
+    def told(name: str) -> list[Any]:
+        line, rows = state.locks[name], _holding(state, name)
+        tokens, leases = [row.token for row in rows], [row.lease for row in rows]
+        return [name, line.size, tokens, leases, len(line.waiting)]
+
+    checks.name(after, 0)
+    return checks.page(limit, map(told, sorted(name for name in state.locks if name > after)))

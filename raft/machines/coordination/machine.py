@@ -1,0 +1,216 @@
+"""The table of commands and queries, and the order within an entry: first it, then grants."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Final
+
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from raft import interfaces
+from raft.errors import CommandError
+from raft.interfaces import Context, Value
+from raft.machines.coordination import (
+    checks,
+    history,
+    keys,
+    leases,
+    locks,
+    queues,
+    ticking,
+    timers,
+    transactions,
+)
+from raft.machines.coordination.snapshots import TablesView, filling
+from raft.machines.coordination.state import LIMITS, Tables
+from raft.machines.overlaid import POUR_KEYS
+
+_log = Logger()
+
+WARN_SECONDS: Final = 60.0
+
+
+def set_limits(state: Tables, limits: object) -> dict[str, int]:
+    """Change the limits that a dict names; return all of them."""
+    given = checks.options(limits, *LIMITS)
+    state.head.limits |= {name: checks.whole(name, most, 1) for name, most in given.items()}
+    history.trim(state)
+    return dict(state.head.limits)
+
+
+def usage(state: Tables) -> dict[str, object]:
+    """Return a dict of the `revision`, the timers' `date`, what is `used`, and the `limits`."""
+    head = state.head
+    kept = {"history": head.end_change - head.first_change, "history_bytes": state.history_bytes}
+    counts = {"used": state.used | kept, "limits": dict(head.limits)}
+    return {"revision": head.revision, "date": head.date, **counts}
+
+
+COMMANDS: Final = checks.Verbs(
+    {
+        "lease": leases.begin,
+        "renew": leases.renew,
+        "end": leases.end,
+        "acquire": locks.acquire,
+        "release": locks.release,
+        "tell": locks.tell,
+        "commit": transactions.commit,
+        **transactions.OPERATIONS.functions,
+        "take": queues.take,
+        "leave": queues.leave,
+        "back": queues.back,
+        "extend": queues.extend,
+        "retry": queues.retry,
+        "drop": queues.drop,
+        "schedule": timers.schedule,
+        "unschedule": timers.unschedule,
+        "revoke": leases.revoke,
+        "limits": set_limits,
+        "tick": ticking.tick,
+    }
+)
+QUERIES: Final = checks.Verbs(
+    {
+        "get": keys.get,
+        "scan": keys.scan,
+        "changes": history.changes,
+        "place": locks.token_of,
+        "holders": locks.holders,
+        "given": queues.delivery,
+        "queue": queues.counted,
+        "failed": queues.failed,
+        "leases": leases.listed,
+        "locks": locks.listed,
+        "queues": queues.listed,
+        "timers": timers.listed,
+        "usage": usage,
+    }
+)
+_AWAITED: Final[dict[str, Callable[..., list[str]]]] = {
+    "changes": history.awaited,
+    "place": locks.awaited_place,
+    "holders": locks.awaited_holders,
+    "given": queues.awaited,
+}
+
+
+def _verb(words: Value) -> str:
+    return words[0] if type(words) is list and words and type(words[0]) is str else ""
+
+
+def _not_ready() -> CommandError:
+    return CommandError("not-ready", "the cluster was just restored; try again in a second")
+
+
+@implementer(
+    interfaces.IGradualStateMachine,
+    interfaces.IPreparingStateMachine,
+    interfaces.IRevivedStateMachine,
+    interfaces.ITimedStateMachine,
+    interfaces.IWaitingStateMachine,
+)
+class CoordinationMachine:
+    """The state machine that `raft.coordination` needs: `machine = "coordination"`."""
+
+    machine_name = "coordination"
+    machine_version = 1
+
+    def __init__(self) -> None:
+        self._state = Tables()
+        self._warned_at = 0.0
+
+    def apply(self, command: Value, context: Context) -> Value:
+        """Carry out one of `COMMANDS`. A refused one leaves no trace."""
+        state, head = self._state, self._state.head
+        if not head.is_ready and _verb(command) != "tick":
+            raise _not_ready()
+        state.revision, state.time = context.index + head.base, context.time
+        result: Value = state.atomically(COMMANDS.call, command)
+        if state.stirred_locks or state.stirred_queues:
+            # After all endings: nothing goes to a lease that ends here, and each token is new.
+            for name in sorted(state.stirred_locks):
+                locks.grant(state, name)
+            for name in sorted(state.stirred_queues):
+                queues.deliver(state, name)
+            state.stirred_locks.clear()
+            state.stirred_queues.clear()
+        if state.written:
+            history.record(state)
+        head.revision, head.time = state.revision, state.time
+        state.undo.clear()
+        return result
+
+    def role_of(self, command: Value) -> str:
+        """Return the role that a client with a certificate needs for `command`."""
+        return "admin" if _verb(command) in ("revoke", "limits", "tick") else "writer"
+
+    def query(self, query: Value) -> Value:
+        """Answer one of `QUERIES`."""
+        if not self._state.head.is_ready:
+            raise _not_ready()
+        answer: Value = QUERIES.call(self._state, query)
+        return answer
+
+    def prepare(self, query: Value, may_work: bool) -> bool:
+        """Put keys in order before a scan."""
+        rows = self._state.keys.rows
+        return _verb(query) != "scan" or bool(rows.prepare(POUR_KEYS if may_work else 0))
+
+    def awaits(self, query: Any) -> Collection[str]:
+        """See `IWaitingStateMachine`."""
+        awaited = _AWAITED.get(_verb(query))
+        return () if awaited is None else awaited(self._state, *query[1:])
+
+    def changed(self) -> Collection[str] | None:
+        """See `IWaitingStateMachine`."""
+        return self._state.topics.taken()
+
+    def wants_tick(self, time: float, date: float) -> bool:
+        """See `ITimedStateMachine`."""
+        return ticking.is_wanted(self._state, time, _possible(date))
+
+    def tick(self, date: float) -> Value:
+        """Return the leader's command; warn if its clock is far from the timers' date."""
+        head = self._state.head
+        is_far = head.dated_at is not None and abs(date - head.date) > 2 * timers.STEP_SECONDS
+        if is_far and abs(date - self._warned_at) > WARN_SECONDS:
+            self._warned_at = date
+            _log.warn(
+                "Timers wait: this node's clock differs from their date by {hours:+.0f} hours. "
+                "Check the clock, unless the cluster was down for that long",
+                hours=(date - head.date) / 3600,
+            )
+        return ["tick", _possible(date)]
+
+    def revived(self, context: Context) -> None:
+        """End all leases and watches: their owners know a history that is lost."""
+        ticking.end_life(self._state)
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state of this moment; one snapshot at a time."""
+        return TablesView(self._state)
+
+    def restore(self, chunks: Iterator[bytes]) -> None:
+        """Replace everything; raise ValueError for bytes that are no whole snapshot."""
+        state = Tables()
+        for _ in filling(state, chunks):
+            pass
+        self._state = state
+
+    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """Do what `restore` does, in small steps; the old rows go first."""
+        state = Tables()
+        steps = filling(state, chunks)
+        next(steps)
+        old, self._state = self._state, Tables()
+        for table in old.all:
+            while table.rows.drain(POUR_KEYS):
+                yield
+        yield from steps
+        self._state = state
+
+
+def _possible(date: float) -> float:
+    """Return a date that a tick may have: leases must end even if the clock is absurd."""
+    return min(max(date, 0.0), checks.LAST_DATE)

@@ -1,0 +1,170 @@
+"""Queues: the oldest ready item goes to the taker that has waited longest."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from raft.machines.coordination import checks
+from raft.machines.coordination.rows import ItemRow, TakerRow
+from raft.machines.coordination.state import QueueLine, Tables
+
+ATTEMPTS: Final = 5
+STAGES: Final = ("ready", "delayed", "given", "failed")
+
+
+def put(state: Tables, queue: str, value: object, options: object = None) -> int:
+    """Add an item; return its id. Options: `delay` in seconds, `attempts` (5)."""
+    given = checks.options(options, "delay", "attempts")
+    attempts = checks.whole("attempts", given.get("attempts", ATTEMPTS), 1)
+    row = ItemRow(
+        checks.name(queue), checks.value(state, value), attempts, state.timer_date, "ready"
+    )
+    # Revisions never repeat, even after a restored backup; and one entry may put several items.
+    id = state.head.last_item = max(state.head.last_item + 1, state.revision)
+    _offer(state, id, row, checks.seconds("delay", given.get("delay", 0)))
+    return id
+
+
+def _offer(state: Tables, id: int, row: ItemRow, delay: float) -> None:
+    if row.attempt >= row.attempts:
+        stage, due = "failed", 0.0
+    else:
+        stage, due = ("delayed", state.time + delay) if delay else ("ready", 0.0)
+    state.items.put(id, replace(row, stage=stage, due=due, token=0, taker=""))
+
+
+def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True) -> None:
+    """End an item's delivery or delay. A delivery that `counts` was one of its attempts."""
+    row = state.items[id]
+    if row.taker:
+        state.takers.put(row.taker, None)
+    _offer(state, id, row if counts else replace(row, attempt=row.attempt - 1), delay)
+
+
+def take(state: Tables, lease: int, queue: str, place: bytes, seconds: float) -> Any:
+    """Ask to have an item for `seconds`; return as the query `given` does."""
+    key = checks.place_key(queue, place)
+    checks.owner(state, lease, ("taker", key))
+    if state.takers.get(key) is None:
+        row = TakerRow(queue, lease, checks.seconds("seconds", seconds, 1), state.revision)
+        state.takers.put(key, row)
+        deliver(state, queue)
+        state.bound("waiting", len(state.queues[queue].waiting))
+    return delivery(state, queue, place)
+
+
+def deliver(state: Tables, queue: str) -> None:
+    """Give ready items to the takers that wait."""
+    while (line := state.queues.get(queue)) is not None and line.ready and line.waiting:
+        id, (_, key) = line.ready[0], line.waiting[0]
+        row, taker = state.items[id], state.takers[key]
+        row = replace(row, stage="given", attempt=row.attempt + 1, token=state.revision)
+        state.items.put(id, replace(row, due=state.time + taker.seconds, taker=key))
+        state.takers.put(key, replace(taker, item=id))
+
+
+def leave(state: Tables, lease: int, queue: str, place: bytes) -> None:
+    """Remove a place. An item that it got meanwhile goes back, and loses no attempt."""
+    key = checks.place_key(queue, place)
+    taker = state.takers.get(key)
+    if taker is not None and taker.lease == lease:
+        dismiss(state, key, counts=False)
+
+
+def dismiss(state: Tables, key: str, counts: bool) -> None:
+    """Remove a taker, and offer its item again."""
+    if item := state.takers[key].item:
+        offer_again(state, item, counts=counts)
+    else:
+        state.takers.put(key, None)
+
+
+def _is_at(state: Tables, queue: str, item: int, stage: str) -> bool:
+    row = state.items.get(checks.whole("item", item))
+    return row is not None and (row.queue, row.stage) == (queue, stage)
+
+
+def is_given(state: Tables, queue: str, item: int, token: int) -> bool:
+    """Be true if the delivery with this token has not ended."""
+    return _is_at(state, queue, item, "given") and state.items[item].token == token
+
+
+def done(state: Tables, queue: str, item: int, token: int) -> bool:
+    """Remove an item; return False if this delivery has ended."""
+    if not is_given(state, queue, item, token):
+        return False
+    state.takers.put(state.items[item].taker, None)
+    state.items.put(item, None)
+    return True
+
+
+def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> bool:
+    """Count a failed attempt, and offer the item again after `delay`; return as `done` does."""
+    if not is_given(state, queue, item, token):
+        return False
+    offer_again(state, item, checks.seconds("delay", delay))
+    return True
+
+
+def extend(state: Tables, queue: str, item: int, token: int, seconds: float) -> bool:
+    """Let a delivery end `seconds` from now; return as `done` does."""
+    if not is_given(state, queue, item, token):
+        return False
+    due = state.time + checks.seconds("seconds", seconds, 1)
+    state.items.put(item, replace(state.items[item], due=due))
+    return True
+
+
+def retry(state: Tables, queue: str, item: int) -> bool:
+    """Give a failed item all its attempts again; return whether it had failed."""
+    if not _is_at(state, queue, item, "failed"):
+        return False
+    _offer(state, item, replace(state.items[item], attempt=0), 0.0)
+    return True
+
+
+def drop(state: Tables, queue: str, item: int) -> bool:
+    """Remove a failed item; return whether it had failed."""
+    if not _is_at(state, queue, item, "failed"):
+        return False
+    state.items.put(item, None)
+    return True
+
+
+def delivery(state: Tables, queue: str, place: bytes) -> Any:
+    """Return `[item, value, token, attempt, due]`, 0 or None for an unknown place.
+
+    Waits while it is 0. `due` is the date of the timer that put the item, or None.
+    """
+    taker = state.takers.get(checks.place_key(queue, place))
+    if taker is None or not taker.item:
+        return None if taker is None else 0
+    row = state.items[taker.item]
+    return [taker.item, checks.decode(row.value), row.token, row.attempt, row.date]
+
+
+def awaited(state: Tables, queue: str, place: bytes) -> list[str]:
+    """Return the topic of a taker that waits."""
+    return ["taker " + checks.place_key(queue, place)] if delivery(state, queue, place) == 0 else []
+
+
+def counted(state: Tables, queue: str) -> dict[str, int]:
+    """Count the items that are `ready`, `delayed`, `given` and `failed`, and places `waiting`."""
+    line = state.queues.get(checks.name(queue)) or QueueLine()
+    return {stage: line.stages[stage] for stage in STAGES} | {"waiting": len(line.waiting)}
+
+
+def failed(state: Tables, queue: str, limit: int, after: int = 0) -> list[list[Any]]:
+    """Return a page of `[item, value]` that have no attempt left."""
+    line = state.queues.get(checks.name(queue)) or QueueLine()
+    ids = line.failed.irange(checks.whole("after", after) + 1)
+    return checks.page(limit, ([id, checks.decode(state.items[id].value)] for id in ids))
+
+
+def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
+    """Return a page of `[name, ready, delayed, given, failed, waiting]`."""
+    checks.name(after, 0)
+    names = sorted(name for name in state.queues if name > after)
+    return checks.page(limit, ([name, *counted(state, name).values()] for name in names))

@@ -1,0 +1,68 @@
+"""Ticks: only they end what is over and start what is due. Other commands pay nothing for that."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft.machines.coordination import checks, keys, leases, queues, timers
+from raft.machines.coordination.state import Tables
+
+MOST_THINGS: Final = 1000
+"""What one tick ends, and what it starts; but always a whole lease."""
+
+SILENCE_SECONDS: Final = 60.0
+
+
+def is_wanted(state: Tables, time: float, date: float) -> bool:
+    """Tell whether a tick would do something."""
+    if not state.head.is_ready:
+        return True
+    if state.agenda:
+        # A new leader goes on from the time of the last entry. If that is old, elections could
+        # keep an abandoned lease alive for ever.
+        silence = min(SILENCE_SECONDS, state.ttls[0][0] / 10) if state.ttls else SILENCE_SECONDS
+        if state.agenda[0][0] < time or time - state.head.time > silence:
+            return True
+    return bool(state.calendar) and timers.want_tick(state, time, date)
+
+
+def tick(state: Tables, date: float) -> int:
+    """End what is over and run timers; return how many things. The leader appends it."""
+    date = checks.seconds("date", date, 0, checks.LAST_DATE)
+    if not state.head.is_ready:
+        _begin_life(state, date)
+    count = 0
+    while state.agenda and state.agenda[0][0] < state.time and count < MOST_THINGS:
+        _, kind, key = state.agenda[0]
+        count += 1
+        if kind == "lease":
+            count += len(state.owned.get(key, ()))
+            leases.remove(state, key, counts=True)
+        elif kind == "key":
+            keys.delete(state, key)
+        else:
+            queues.offer_again(state, key)
+    return count + timers.run_due(state, date, MOST_THINGS)
+
+
+def end_life(state: Tables) -> None:
+    """End all leases after a cut of the history, and refuse commands until the next tick."""
+    for lease in leases.ids(state):
+        leases.remove(state, lease, counts=False)
+    state.written.clear()
+    state.undo.clear()
+    state.head.is_ready, state.head.dated_at = False, None
+
+
+def _begin_life(state: Tables, date: float) -> None:
+    """Let revisions go on from the date in microseconds.
+
+    Indexes repeat after a cut, and a token that is given twice fences nothing. No cluster appends
+    a million entries a second, so this is above all tokens of the lost history.
+    """
+    head = state.head
+    revision = max(int(date * 1_000_000), head.revision + 1, state.revision)
+    head.base += revision - state.revision
+    head.cut = state.revision = revision
+    head.is_ready = True
+    state.topics.forget()

@@ -1,0 +1,68 @@
+"""What one node notes for the queries that wait at it. No replicated state depends on it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Final
+
+from attrs import Factory, define
+
+MOST_TOPICS: Final = 1 << 17
+
+ANY_REVISION: Final = "revision"
+"""The topic that every command changes."""
+
+
+@define(eq=False)
+class ChangedTopics:
+    """The topics that have changed, and the revisions in which watched names have not.
+
+    Other keys may push the whole history out while a watch waits. The note that its name was quiet
+    lets it go on all the same, and spares it the search through those revisions.
+    """
+
+    _changed: set[str] | None = Factory(lambda: {ANY_REVISION})
+    _quiet: OrderedDict[str, tuple[int, int | None]] = Factory(OrderedDict)
+    """A name had no change after the first revision, up to the second one; None is up to now."""
+
+    def touch(self, topic: str) -> None:
+        """Note that `topic` has changed."""
+        if self._changed is not None:
+            self._changed.add(topic)
+            if len(self._changed) > MOST_TOPICS:
+                self._changed = None
+
+    def taken(self) -> set[str] | None:
+        """Return the topics that have changed since the last call; None for all."""
+        changed, self._changed = self._changed, {ANY_REVISION}
+        return changed
+
+    def forget(self) -> None:
+        """Count everything as changed."""
+        self._changed = None
+        self._quiet.clear()
+
+    def watch(self, name: str, after: int) -> str:
+        """Note that `name` has not changed after a revision; return its topic."""
+        since, until = self._quiet.pop(name, (after, None))
+        self._quiet[name] = (min(since, after) if until is None else after), None
+        if len(self._quiet) > MOST_TOPICS:
+            self.touch("key " + self._quiet.popitem(last=False)[0])
+        return "key " + name
+
+    def quiet_until(self, name: str, after: int, newest: int) -> int:
+        """Return the last revision up to which `name` is known to be as it was at `after`."""
+        since, until = self._quiet.get(name, (after, after))
+        return after if after < since else max(after, newest if until is None else until)
+
+    def wrote(self, key: str, revision: int) -> None:
+        """End the quiet of `key` and of its directories."""
+        name = key
+        while self._quiet:
+            since, until = self._quiet.get(name, (0, 0))
+            if until is None:
+                self._quiet[name] = since, revision - 1
+                self.touch("key " + name)
+            if not name:
+                return
+            name = name[: name.rfind("/", 0, -1) + 1]

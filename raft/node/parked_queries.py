@@ -1,0 +1,197 @@
+"""Queries that wait until the machine has an answer (`IWaitingStateMachine`).
+
+They are kept by topic, so a command costs nothing for the queries that it does not concern. Those
+that it wakes are answered a few milliseconds at a time, and writes go on between.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Collection
+from itertools import count
+from typing import Any, Final
+
+from attrs import Factory, define
+
+from raft.errors import ElectionInProgress, MachineHeld, NodeStopped, Overloaded, RaftError, Timeout
+from raft.interfaces import LONGEST_WAIT_SECONDS, IWaitingStateMachine
+from raft.node.context import NodeContext
+from raft.node.requests.answers import Outcome
+from raft.node.requests.reads import ReadBatch
+from raft.node.turn.turn import Turn
+
+SERVE_SECONDS: Final = 0.005
+"""How long queries are answered before the reactor gets a turn."""
+
+LOOK_SECONDS: Final = 0.25
+"""The interval at which deadlines are looked at, while queries wait."""
+
+STALE_TIMEOUTS: Final = 3
+"""After this number of election timeouts without news, a node sends its queries elsewhere."""
+
+_ANY_ENTRY: Final = None
+"""The topic of queries that wait for their `min_index`."""
+
+Topics = Collection[str | None]
+
+
+@define(eq=False)
+class ParkedQueries:
+    """The waiting queries of one node; each is a batch of one."""
+
+    context: NodeContext
+    turn: Turn
+    machine: IWaitingStateMachine
+    _topics: dict[ReadBatch, Topics] = Factory(dict)
+    _by_topic: dict[str | None, dict[ReadBatch, None]] = Factory(dict)
+    _woken: deque[ReadBatch] = Factory(deque)
+    _sizes: dict[ReadBatch, int] = Factory(dict)
+    """All queries, parked or woken."""
+    _size_bytes: int = 0
+    _deadlines: list[tuple[float, int, ReadBatch]] = Factory(list)
+    _numbers: count[int] = Factory(count)
+    _applied: int = 0
+    _replaced: tuple[int, int] = (0, 0)
+    _serving: Any = None
+    _looking: Any = None
+
+    @classmethod
+    def of(cls, turn: Turn) -> ParkedQueries | None:
+        """Return the part of a node whose machine has queries that wait, or None."""
+        machine = turn.context.replica.machine
+        if not IWaitingStateMachine.providedBy(machine):
+            return None
+        return cls(turn.context, turn, IWaitingStateMachine(machine))
+
+    @property
+    def waiting_count(self) -> int:
+        """The number of queries without an answer."""
+        return len(self._sizes)
+
+    def take(self, batch: ReadBatch) -> None:
+        """Answer `batch` when the machine has an answer, or as it is at its deadline."""
+        context, bounds = self.context, self.context.settings.bounds
+        if context.settings.hold:
+            batch.finish(MachineHeld())
+        elif len(self._sizes) >= bounds.waiting_queries or self._size_bytes >= bounds.queued_bytes:
+            batch.finish(Overloaded(f"{len(self._sizes)} queries wait at this node already"))
+        else:
+            batch.deadline = min(batch.deadline, context.clock() + LONGEST_WAIT_SECONDS)
+            self._sizes[batch] = batch.size_bytes
+            self._size_bytes += self._sizes[batch]
+            heapq.heappush(self._deadlines, (batch.deadline, next(self._numbers), batch))
+            self._woken.append(batch)
+            self._plan()
+
+    def follow(self) -> None:
+        """Answer the queries whose topics have changed. Call it after each apply."""
+        replica = self.context.replica
+        if replica.last_applied == self._applied or self.turn.snapshots.installing.is_active:
+            return
+        self._applied, changed = replica.last_applied, self.machine.changed()
+        before, self._replaced = self._replaced, (replica.copied_index, replica.revived_index)
+        if not self._topics:
+            return
+        if changed is None or before != self._replaced:
+            self._wake(list(self._topics))
+        else:
+            for topic in (_ANY_ENTRY, *changed):
+                if topic in self._by_topic:
+                    self._wake(list(self._by_topic[topic]))
+        self._plan()
+
+    def stop(self) -> None:
+        """Refuse all queries."""
+        for call in (self._serving, self._looking):
+            if call is not None:
+                call.cancel()
+        self._serving = self._looking = None
+        self._wake(list(self._topics))
+        while self._woken:
+            self._finish(self._woken.popleft(), NodeStopped())
+
+    def _wake(self, batches: list[ReadBatch]) -> None:
+        for batch in batches:
+            for topic in self._topics.pop(batch):
+                parked = self._by_topic[topic]
+                del parked[batch]
+                if not parked:
+                    del self._by_topic[topic]
+        self._woken += batches
+
+    def _plan(self) -> None:
+        if self._woken and self._serving is None:
+            self._serving = self.context.reactor.callLater(0, self._serve)
+        if self._sizes and self._looking is None:
+            self._looking = self.context.reactor.callLater(LOOK_SECONDS, self._look)
+
+    def _look(self) -> None:
+        self._looking = None
+        now, deadlines = self.context.clock(), self._deadlines
+        while deadlines and (deadlines[0][0] <= now or deadlines[0][2].answered):
+            batch = heapq.heappop(deadlines)[2]
+            if batch in self._topics:
+                self._wake([batch])
+        if self._is_stale(self.turn.applying.age_seconds()):
+            self._wake(list(self._topics))
+        self._plan()
+
+    def _is_stale(self, age_seconds: float) -> bool:
+        return age_seconds > STALE_TIMEOUTS * self.context.server.options.election_timeout_seconds
+
+    def _serve(self) -> None:
+        self._serving = None
+        context, age_seconds = self.context, self.turn.applying.age_seconds()
+        applied, now = context.replica.last_applied, context.clock()
+        is_stale = self._is_stale(age_seconds) or context.replica.is_diverged
+        is_whole = not self.turn.snapshots.installing.is_active
+        # Many callers ask the same, and the machine answers it once.
+        known: dict[bytes, Outcome] = {}
+        for _ in range(len(self._woken)):
+            # A caller that gets its answer may write, or stop the node.
+            if not self._woken or context.replica.last_applied != applied:
+                break
+            batch = self._woken.popleft()
+            batch.index, batch.age_seconds = applied, age_seconds
+            if is_stale or batch.answered:
+                self._finish(batch, ElectionInProgress("this node has no news from a leader"))
+            elif is_whole and batch.terms.min_index <= applied:
+                self._ask(batch, batch.deadline <= now, known)
+            elif batch.deadline <= now:
+                self._finish(batch, Timeout(False, "the state here was not new enough in time"))
+            else:
+                self._park(batch, (_ANY_ENTRY,))
+            if context.clock() - now >= SERVE_SECONDS:
+                break
+        self._plan()
+
+    def _ask(self, batch: ReadBatch, is_due: bool, known: dict[bytes, Outcome]) -> None:
+        (payload,) = batch.queries
+        if payload in known:
+            self._finish(batch, [known[payload]])
+        elif not is_due and (topics := self._awaited(payload)):
+            self._park(batch, topics)
+        elif (outcomes := self.context.replica.answers([payload])) is None:
+            self._woken.append(batch)
+        else:
+            if not is_due:
+                known[payload] = outcomes[0]
+            self._finish(batch, outcomes)
+
+    def _awaited(self, payload: bytes) -> Topics:
+        try:
+            query = self.context.replica.codec.decode(payload)
+            return tuple(dict.fromkeys(self.machine.awaits(query)))
+        except Exception:
+            # The query itself will report the error.
+            return ()
+
+    def _park(self, batch: ReadBatch, topics: Topics) -> None:
+        self._topics[batch] = topics
+        for topic in topics:
+            self._by_topic.setdefault(topic, {})[batch] = None
+
+    def _finish(self, batch: ReadBatch, result: list[Outcome] | RaftError) -> None:
+        self._size_bytes -= self._sizes.pop(batch)
+        batch.finish(result)
