@@ -15,6 +15,7 @@ from raft.client.connections import NodeLink, NodeLinks
 from raft.client.search import NodeSearch
 from raft.errors import BadBackup, NotAppended, OutcomeUnknown, RaftError, Timeout
 from raft.formats.backup_file import Backup, BackupReader, BackupWriter, decode_meta, pieces, verify
+from raft.security.keys import NO_KEYS, Keyring
 from raft.transport import commands
 
 BEGIN_SECONDS: Final = 60.0
@@ -50,7 +51,12 @@ class RescueRequests:
     _start: Start
 
     def backup(
-        self, path: str, timeout: float = BEGIN_SECONDS, *, progress: Progress = _untold
+        self,
+        path: str,
+        timeout: float = BEGIN_SECONDS,
+        *,
+        progress: Progress = _untold,
+        keys: Keyring = NO_KEYS,
     ) -> Deferred[Backup]:
         """Save the cluster's state to the new file `path`; fire once it is whole and durable.
 
@@ -62,6 +68,7 @@ class RescueRequests:
             timeout: seconds until a node has begun to give it. Then every piece has half a
                 minute.
             progress: called after each piece, with the bytes so far.
+            keys: encrypt the file with the first of these.
 
         Raises:
             BadConfiguration: the file exists already.
@@ -73,16 +80,18 @@ class RescueRequests:
             checked_timeout(timeout)
         except RaftError as error:
             return fail(error)
-        return Deferred.fromCoroutine(self._backed_up(path, timeout, progress))
+        return Deferred.fromCoroutine(self._backed_up(path, timeout, progress, keys))
 
-    async def _backed_up(self, path: str, timeout: float, progress: Progress) -> Backup:
+    async def _backed_up(
+        self, path: str, timeout: float, progress: Progress, keys: Keyring
+    ) -> Backup:
         link, name, meta_bytes = await self._start(
             timeout, lambda remaining: self._search.ask(self._begun, remaining)
         )
         meta = decode_meta(meta_bytes)
         writer: BackupWriter | None = None
         try:
-            writer = opened = await self._in_thread(BackupWriter.open, path, meta_bytes)
+            writer = opened = await self._in_thread(BackupWriter.open, path, meta_bytes, keys)
             number = 0
             while piece := await self._piece(link.address, name, number):
                 await self._in_thread(opened.write, piece)
@@ -95,7 +104,7 @@ class RescueRequests:
             raise
         finally:
             self._forget_backup(link.address, name)
-        return Backup(opened.path, meta, opened.size_bytes, opened.digest)
+        return Backup(opened.path, meta, opened.size_bytes, opened.digest, keys.writing_id)
 
     async def _begun(self, link: NodeLink, seconds: float) -> tuple[NodeLink, str, bytes]:
         asked = link.call(
@@ -144,6 +153,7 @@ class RescueRequests:
         *,
         replace: bool = False,
         progress: Progress = _untold,
+        keys: Keyring = NO_KEYS,
     ) -> Deferred[int]:
         """Replace the cluster's state by the backup `path`; fire with the entry's index.
 
@@ -156,6 +166,7 @@ class RescueRequests:
             timeout: seconds for all of it; it begins again with a new leader.
             replace: allow it even if commands have changed the state before.
             progress: called after each piece, with the bytes so far.
+            keys: for an encrypted file.
 
         Raises:
             BadBackup: the file is damaged, or of a machine that this cluster does not run.
@@ -166,7 +177,7 @@ class RescueRequests:
         """
         return self._start(
             timeout,
-            lambda remaining: self._restored(path, replace, remaining, progress),
+            lambda remaining: self._restored(path, replace, remaining, progress, keys),
             commands.EndRestore.changes,
         )
 
@@ -192,13 +203,18 @@ class RescueRequests:
         )
 
     async def _restored(
-        self, path: str, replace: bool, remaining: Callable[[], float], progress: Progress
+        self,
+        path: str,
+        replace: bool,
+        remaining: Callable[[], float],
+        progress: Progress,
+        keys: Keyring,
     ) -> int:
-        found: Backup = await self._in_thread(verify, path)
+        found: Backup = await self._in_thread(verify, path, keys)
         id = secrets.token_bytes(ID_BYTES)
 
         async def step(link: NodeLink, seconds: float) -> int:
-            with BackupReader.open(path) as reader:
+            with BackupReader.open(path, keys) as reader:
                 begin = {"id": id, "meta": reader.meta_bytes, "replace": replace}
                 await self._harmless(link, commands.BeginRestore, seconds, **begin)
                 await self._send_pieces(link, id, reader, progress)

@@ -46,6 +46,8 @@ import msgspec
 from attrs import define, field, frozen
 
 from raft.errors import BadBackup, BadConfiguration
+from raft.formats.encryption import ENCRYPTED, ChunkCipher, NotAuthentic
+from raft.security.keys import NO_KEYS, Keyring
 
 FORMAT_VERSION: Final = 1
 MAGIC: Final = b"RAFTBAK\n"
@@ -111,12 +113,14 @@ class Backup:
         meta: what it says of itself.
         size_bytes: of the content.
         digest: SHA-256 of meta and content.
+        key_id: the name of the key that encrypts it; empty if it is plain.
     """
 
     path: str
     meta: BackupMeta
     size_bytes: int
     digest: bytes
+    key_id: str = ""
 
 
 @define(eq=False)
@@ -137,10 +141,11 @@ class BackupWriter:
     size_bytes: int = 0
     digest: bytes = b""
     _count: int = 0
+    _cipher: ChunkCipher = field(factory=ChunkCipher)
 
     @classmethod
-    def open(cls, path: str, meta_bytes: bytes) -> BackupWriter:
-        """Begin a file beside `path`, readable by its owner alone.
+    def open(cls, path: str, meta_bytes: bytes, keys: Keyring = NO_KEYS) -> BackupWriter:
+        """Begin a file beside `path`, readable by its owner alone, and encrypted if `keys` do so.
 
         Raises:
             BadConfiguration: there is a file of that name already.
@@ -151,10 +156,12 @@ class BackupWriter:
         _remove_abandoned(path)
         temporary = f"{path}.{secrets.token_hex(4)}.partial"
         fd = _make_locked(temporary)
-        versioned = MAGIC + FORMAT_VERSION.to_bytes(4, "little")
-        rest = len(meta_bytes).to_bytes(4, "little") + meta_bytes
+        cipher, stored = ChunkCipher.writing(keys, MAGIC, meta_bytes)
+        versioned = MAGIC + (FORMAT_VERSION | cipher.flag).to_bytes(4, "little")
+        rest = len(stored).to_bytes(4, "little") + stored
         checksum = crc32(rest, crc32(versioned))
         writer = cls(path, temporary, os.fdopen(fd, "wb"), checksum, hashlib.sha256(meta_bytes))
+        writer._cipher = cipher
         # If the program ends before the backup does, nothing else would remove the file.
         atexit.register(writer.abort)
         try:
@@ -167,14 +174,17 @@ class BackupWriter:
     def write(self, content: bytes) -> None:
         """Add content."""
         for start in range(0, len(content), MOST_CHUNK_BYTES):
-            piece = content[start : start + MOST_CHUNK_BYTES]
+            self._put_chunk(content[start : start + MOST_CHUNK_BYTES])
+
+    def _put_chunk(self, plain: bytes) -> None:
+        if piece := self._cipher.encrypt(plain):
             self._checksum = crc32(piece, self._checksum)
             with _naming(self.path):
                 self._file.write(CHUNK.pack(len(piece), self._checksum))
                 self._file.write(piece)
-            self._hash.update(piece)
+            self._hash.update(plain)
             self._count += 1
-            self.size_bytes += len(piece)
+            self.size_bytes += len(plain)
 
     def commit(self) -> None:
         """Make the file durable under its name: sync, rename, sync the directory.
@@ -184,9 +194,10 @@ class BackupWriter:
             OSError: it cannot be written.
         """
         self.digest = self._hash.digest()
-        footer = FOOTER.pack(0, self._checksum, self._count, self.size_bytes, self.digest)
+        self._put_chunk(b"")
+        footer = _footer(self._checksum, self._count, self.size_bytes, self.digest, self._cipher)
         with _naming(self.path):
-            self._file.write(footer + crc32(footer).to_bytes(4, "little"))
+            self._file.write(footer)
             self._file.flush()
             os.fsync(self._file.fileno())
             self._file.close()
@@ -206,6 +217,13 @@ class BackupWriter:
             self._file.close()
         with contextlib.suppress(OSError):
             os.unlink(self._temporary)
+
+
+def _footer(checksum: int, count: int, size_bytes: int, digest: bytes, by: ChunkCipher) -> bytes:
+    # With the digest of encrypted content, a thief could confirm a guess at it.
+    told = b"" if by.cipher else digest
+    footer = FOOTER.pack(0, checksum, count, size_bytes + count * by.added_bytes, told)
+    return footer + crc32(footer).to_bytes(4, "little")
 
 
 def _make_locked(path: str) -> int:
@@ -247,13 +265,15 @@ class BackupReader:
     digest: bytes = b""
     _file: BinaryIO = field(kw_only=True)
     _checksum: int = field(kw_only=True)
+    _cipher: ChunkCipher = field(kw_only=True, factory=ChunkCipher)
 
     @classmethod
-    def open(cls, path: str) -> BackupReader:
+    def open(cls, path: str, keys: Keyring = NO_KEYS) -> BackupReader:
         """Open the file and read what it says of itself.
 
         Raises:
             BadBackup: it is no backup, damaged, or of a later format; names file and offset.
+            BadConfiguration: it is encrypted with a key that is not among `keys`.
             OSError: it cannot be read.
         """
         file = _open_regular(path)
@@ -262,7 +282,7 @@ class BackupReader:
             if len(head) < HEADER.size or head[:8] != MAGIC:
                 raise BadBackup(f"{path} is no backup: it does not begin as one")
             _, version, checksum, length = HEADER.unpack(head)
-            if version > FORMAT_VERSION:
+            if version & ~ENCRYPTED > FORMAT_VERSION:
                 raise BadBackup(
                     f"{path} has backup format {version}, this program knows up to "
                     f"{FORMAT_VERSION}: use the newer version that wrote it"
@@ -270,11 +290,18 @@ class BackupReader:
             meta_bytes = file.read(min(length, MOST_META_BYTES))
             if crc32(meta_bytes, crc32(head[16:], crc32(head[:12]))) != checksum:
                 raise _damaged(path, 0, "its header is damaged")
+            with _authentic(path, 0):
+                cipher, meta_bytes = ChunkCipher.reading(keys, MAGIC, version, meta_bytes, path)
             meta = decode_meta(meta_bytes)
-            return cls(path, meta, meta_bytes, file=file, checksum=checksum)
+            return cls(path, meta, meta_bytes, file=file, checksum=checksum, cipher=cipher)
         except BaseException:
             file.close()
             raise
+
+    @property
+    def key_id(self) -> str:
+        """The name of the key that encrypts it; empty if it is plain."""
+        return self._cipher.cipher.key_id if self._cipher.cipher else ""
 
     def __enter__(self) -> BackupReader:
         return self
@@ -298,18 +325,20 @@ class BackupReader:
             length, expected = CHUNK.unpack(head)
             if not length:
                 break
-            piece = file.read(min(length, MOST_CHUNK_BYTES))
+            piece = file.read(min(length, MOST_CHUNK_BYTES + self._cipher.added_bytes))
             checksum = crc32(piece, checksum)
             if checksum != expected or len(piece) != length:
                 raise _damaged(self.path, offset, "the chunk here is damaged or cut short")
+            with _authentic(self.path, offset):
+                piece = self._cipher.decrypt(piece)
             digest.update(piece)
             count += 1
-            self.size_bytes += length
-            yield piece
+            self.size_bytes += len(piece)
+            if piece:
+                yield piece
         self.digest = digest.digest()
-        footer = FOOTER.pack(0, checksum, count, self.size_bytes, self.digest)
-        whole = footer + crc32(footer).to_bytes(4, "little")
-        if head + file.read(len(whole)) != whole:
+        whole = _footer(checksum, count, self.size_bytes, self.digest, self._cipher)
+        if head + file.read(len(whole)) != whole or not self._cipher.is_whole:
             raise _damaged(self.path, offset, "its end is damaged, or something follows it")
 
 
@@ -320,17 +349,17 @@ def pieces(reader: BackupReader, size_bytes: int) -> Iterator[bytes]:
             yield chunk[start : start + size_bytes]
 
 
-def verify(path: str) -> Backup:
+def verify(path: str, keys: Keyring = NO_KEYS) -> Backup:
     """Read a whole backup file and return what it is.
 
     Raises:
         BadBackup: it is no backup, or damaged; names file and offset.
         OSError: it cannot be read.
     """
-    with BackupReader.open(path) as reader:
+    with BackupReader.open(path, keys) as reader:
         for _ in reader.chunks():
             pass
-        return Backup(path, reader.meta, reader.size_bytes, reader.digest)
+        return Backup(path, reader.meta, reader.size_bytes, reader.digest, reader.key_id)
 
 
 def _refuse_existing(path: str) -> None:
@@ -345,6 +374,14 @@ def _naming(path: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise OSError(error.errno, error.strerror, path) from error
+
+
+@contextlib.contextmanager
+def _authentic(path: str, offset: int) -> Iterator[None]:
+    try:
+        yield
+    except NotAuthentic as error:
+        raise _damaged(path, offset, str(error)) from error
 
 
 def _open_regular(path: str) -> BinaryIO:

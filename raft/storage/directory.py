@@ -36,7 +36,7 @@ from twisted.logger import Logger
 
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.start_history import Lives
-from raft.storage import survivor
+from raft.storage import rewriting, survivor
 from raft.storage.divergence import Divergence, read_divergence, write_divergence
 from raft.storage.files import Files, RealFiles, failure, read_all, replace_file
 from raft.storage.founding import forget_founding, is_derived
@@ -149,6 +149,7 @@ class DataDirectory:
         The lock is closed if this fails; it is None if no other process can reach `files`.
         """
         try:
+            rewriting.finish(files, path)
             if survivor.finish(files, path):
                 _log.warn("{path}: finished a recovery that was begun before", path=path)
             identity = _load(files, path) or _create(files, path, server_id, cluster_id)

@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from raft.errors import StorageFailed, StorageFull
+from raft.security.keys import NO_KEYS, Keyring
 
 FILE_MODE = 0o600
 MOST_BUFFERS = 512
@@ -79,6 +80,12 @@ class Files(Protocol):
 
 class RealFiles:
     """The operating system's files: private to their owner, and never through a link."""
+
+    keyring = NO_KEYS
+
+    def __init__(self, keyring: Keyring = NO_KEYS) -> None:
+        """Carry `keyring` to all that read or write segments and snapshots here."""
+        self.keyring = keyring
 
     def open(self, path: str, create: bool = False) -> int:
         """Open without following a link; a created file is 0600 whatever the umask."""
@@ -155,6 +162,11 @@ class RealFiles:
     def names(self, path: str) -> list[str]:
         """List the directory."""
         return sorted(os.listdir(path))
+
+
+def keys_of(files: Files) -> Keyring:
+    """Return the keys of the segments and snapshots among `files`; most have none."""
+    return getattr(files, "keyring", NO_KEYS)
 
 
 def write_all(files: Files, fd: int, buffers: Sequence[bytes], offset: int) -> int:

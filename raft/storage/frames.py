@@ -22,6 +22,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from zlib import crc32
 
+from raft.formats.encryption import FileCipher
+
 MAGIC = b"\xf5RFr"
 HEADER = struct.Struct("<4sIIIQQ")
 HEADER_BYTES = HEADER.size
@@ -61,6 +63,12 @@ def find(content: memoryview, offset: int, segment: int) -> Frame | None:
     if crc32(content[offset + 8 : end]) != checksum:
         return None
     return Frame(sequence, previous, checksum, body, end)
+
+
+def plain_body(content: bytes, frame: Frame, cipher: FileCipher | None) -> bytes:
+    """Return the records of a frame; raise `NotAuthentic` if encrypted ones were changed."""
+    body = content[frame.body : frame.end]
+    return cipher.decrypt(frame.sequence, body) if cipher and body else body
 
 
 def successor(content: bytes, offset: int, segment: int, sequence: int) -> int | None:

@@ -10,6 +10,7 @@ from attrs import frozen
 
 from raft.errors import StorageDamaged
 from raft.formats.records import Record, decode
+from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.readonly import ReadOnlyFiles
 from raft.storage.salvage import Damage, salvage
 from raft.storage.snapshots import SnapshotFiles
@@ -32,9 +33,9 @@ class StoppedLog:
 
 
 @contextmanager
-def stopped_log(path: str) -> Iterator[StoppedLog]:
+def stopped_log(path: str, keys: Keyring = NO_KEYS) -> Iterator[StoppedLog]:
     """Lock the data directory `path`, and open its log; raises as `survey` does."""
-    with claimed(path) as directory:
+    with claimed(path, keys) as directory:
         found = surveyed(directory.path, directory.identity, directory.files)
         files = ReadOnlyFiles(directory.files)
         log = WriteAheadLog(directory.path, files=files, incarnation=found.identity.incarnation)
@@ -45,9 +46,9 @@ def stopped_log(path: str) -> Iterator[StoppedLog]:
             log.stop()
 
 
-def damages(path: str) -> list[Damage]:
+def damages(path: str, keys: Keyring = NO_KEYS) -> list[Damage]:
     """Read every segment and snapshot in `path`, also those that a start would pass over."""
-    with claimed(path) as directory:
+    with claimed(path, keys) as directory:
         files = ReadOnlyFiles(directory.files)
         owner = int(directory.identity.incarnation, 16)
         found = list(salvage(files, directory.path, owner).damages)

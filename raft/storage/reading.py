@@ -7,10 +7,11 @@ import struct
 from attrs import define, field
 
 from raft.errors import InvariantViolated, StorageDamaged
+from raft.formats.encryption import ADDED_BYTES, NotAuthentic
 from raft.formats.records import HEADER, HEADER_BYTES
 from raft.storage import frames
 from raft.storage.files import Files, read_all
-from raft.storage.ledger import Ledger
+from raft.storage.ledger import Ledger, Span
 from raft.storage.segments import Segment, close_fd, open_fd
 
 WINDOW_BYTES = 65536
@@ -64,6 +65,8 @@ class EntryReader:
     """Where the reads that ended before these indexes stopped: the next ones start there."""
     _open: list[Segment] = field(factory=list)
     """Older segments whose files are open, the one used last at the end."""
+    _decrypted: tuple[Span | None, bytes] = (None, b"")
+    """The encrypted span that was read last, and its plain content."""
 
     def retire(self, segment: Segment) -> None:
         """Keep an older segment's file open until enough others were read."""
@@ -118,6 +121,8 @@ class EntryReader:
         span, span_end = located
         end = min(end, span_end)
         window = _Window(self.files, self._fd(span.segment), span.stop)
+        if span.segment.cipher is not None:
+            window.content, window.start = self._plain(span, window.fd), span.offset
         cursor = self._cursors.pop(index, None)
         # A place remembered in another span may lie before entries that were truncated since. The
         # entries that replace them stand after it in the same segment, or in another one.
@@ -131,6 +136,27 @@ class EntryReader:
             return self._walk(window, cursor, index, end, limit_bytes, pieces, size_bytes)
         except EOFError as error:
             raise self._damaged(span.segment, error.args[0]) from error
+
+    def _plain(self, span: Span, fd: int) -> bytes:
+        """Return a span's frames decrypted. They keep their offsets: zeros precede each body."""
+        segment, size_bytes = span.segment, span.stop - span.offset
+        known = self._decrypted[1] if self._decrypted[0] is span else b""
+        # The last span grows.
+        begin = span.offset + len(known)
+        content = read_all(self.files, fd, size_bytes - len(known), begin)
+        pieces, at = [known], 0
+        while begin + at < span.stop:
+            frame = frames.find(memoryview(content), at, segment.id)
+            if frame is None:
+                raise self._damaged(segment, begin + at)
+            try:
+                body = frames.plain_body(content, frame, segment.cipher)
+            except NotAuthentic as error:
+                raise self._damaged(segment, begin + at) from error
+            pieces += [content[at : frame.body], bytes(ADDED_BYTES if body else 0), body]
+            at = frame.end
+        self._decrypted = span, b"".join(pieces)
+        return self._decrypted[1]
 
     def _fd(self, segment: Segment) -> int:
         was_closed = segment.fd is None
@@ -184,7 +210,7 @@ class EntryReader:
         if magic != frames.MAGIC or owner != segment.id:
             raise self._damaged(segment, offset)
         offset += frames.HEADER_BYTES
-        return offset, offset + length
+        return offset + (ADDED_BYTES if length and segment.cipher else 0), offset + length
 
     def _damaged(self, segment: Segment, offset: int) -> StorageDamaged:
         return StorageDamaged(

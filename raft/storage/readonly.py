@@ -10,7 +10,8 @@ from collections.abc import Sequence
 
 from attrs import define
 
-from raft.storage.files import Files
+from raft.security.keys import Keyring
+from raft.storage.files import Files, keys_of
 
 
 @define(eq=False)
@@ -22,6 +23,11 @@ class ReadOnlyFiles:
     """
 
     _files: Files
+
+    @property
+    def keyring(self) -> Keyring:
+        """The keys of the files below."""
+        return keys_of(self._files)
 
     def open(self, path: str, create: bool = False) -> int:
         """Open what is there."""

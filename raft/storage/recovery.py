@@ -22,6 +22,7 @@ from attrs import define, field
 from raft.core.configuration import Configuration
 from raft.core.messages import Run
 from raft.errors import InvariantViolated, StorageDamaged
+from raft.formats.encryption import NotAuthentic
 from raft.formats.records import (
     HEADER_BYTES,
     RUN_BYTES,
@@ -33,7 +34,7 @@ from raft.formats.records import (
     note_skip,
 )
 from raft.storage import frames, segments
-from raft.storage.files import Files, read_all, sync, write_all
+from raft.storage.files import Files, keys_of, read_all, sync, write_all
 from raft.storage.frames import Frame
 from raft.storage.ledger import Ledger
 from raft.storage.marks import How, decode_hard_state, decode_mark
@@ -113,7 +114,7 @@ class Recovery:
         try:
             self._remove_leftovers()
             self._find_segments()
-            spare = self._replay()
+            spare = self._with_present_key(self._replay())
             writer = LogWriter(
                 self.files,
                 self.directory,
@@ -137,6 +138,14 @@ class Recovery:
                     segments.close_fd(self.files, segment)
             raise
 
+    def _with_present_key(self, spare: Segment | None) -> Segment | None:
+        """Remove a segment that was prepared with another key than new frames must have."""
+        if spare is None or spare.key_id == keys_of(self.files).writing_id:
+            return spare
+        self.files.unlink(spare.path)
+        self.files.sync_directory(self.directory)
+        return None
+
     def _remove_leftovers(self) -> None:
         with contextlib.suppress(FileNotFoundError):
             self.files.unlink(os.path.join(self.directory, segments.TEMPORARY_NAME))
@@ -156,10 +165,11 @@ class Recovery:
             self._found.append(segment)
             fd = segments.open_fd(self.files, segment)
             segment.size_bytes = self.files.size(fd)
-            header = read_all(self.files, fd, segments.HEADER.size, 0)
+            header = read_all(self.files, fd, HEADER_BLOCK_BYTES, 0)
             segment.id = segments.decode_header(
                 header, path, number, self.incarnation, segment.size_bytes
             )
+            segment.cipher = segments.cipher_of(self.files, header, path)
             segments.close_fd(self.files, segment)
 
     def _replay(self) -> Segment | None:
@@ -245,8 +255,12 @@ class Recovery:
     def _replay_body(
         self, segment: Segment, offset: int, frame: Frame, content: bytes, opens: bool
     ) -> None:
-        position = frame.body
+        frame_end = frame.end
         try:
+            if segment.cipher is not None:
+                content = frames.plain_body(content, frame, segment.cipher)
+                frame = frame._replace(body=0, end=len(content))
+            position = frame.body
             while position < frame.end and content[position + HEADER_BYTES - 1] >= 128:
                 length = int.from_bytes(content[position + 4 : position + 8], "little")
                 stop = position + HEADER_BYTES + length
@@ -254,8 +268,15 @@ class Recovery:
                     self._replay_local(record, opens and position == frame.body)
                 position = stop
             if position < frame.end:
-                self._replay_entries(segment, offset, frame, content, position)
-        except (BadRecord, IndexError, InvariantViolated, UnicodeDecodeError) as error:
+                end = self._replay_entries(content, position, frame.end)
+                self.ledger.append(self.ledger.next_index, end, segment, offset, frame_end)
+        except (
+            BadRecord,
+            NotAuthentic,
+            IndexError,
+            InvariantViolated,
+            UnicodeDecodeError,
+        ) as error:
             raise StorageDamaged(
                 segment.path, offset, f"the frame's content cannot be: {error}; {REMEDY}"
             ) from error
@@ -295,12 +316,9 @@ class Recovery:
                 f"log before it with entry {ledger.next_index} after term {term}",
             )
 
-    def _replay_entries(
-        self, segment: Segment, offset: int, frame: Frame, content: bytes, position: int
-    ) -> None:
-        """Take the entries from `position` to the frame's end: the hot loop of a restart."""
-        start = index = self.ledger.next_index
-        end = frame.end
+    def _replay_entries(self, content: bytes, position: int, end: int) -> int:
+        """Take the entries at [position, end); return the next index. A restart's hot loop."""
+        index = self.ledger.next_index
         terms, sizes, times = self.entries.terms, self.entries.sizes, self.entries.times
         last_term = terms[-1] if terms else self.ledger.prev_term
         unpack = _HEADER.unpack_from
@@ -330,4 +348,4 @@ class Recovery:
             raise BadRecord(
                 position, f"an entry of term {last_term} before that term was saved [RULES E1]"
             )
-        self.ledger.append(start, index, segment, offset, end)
+        return index

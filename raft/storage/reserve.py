@@ -14,6 +14,7 @@ from collections.abc import Callable
 from threading import Lock
 from typing import TypeVar
 
+from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.files import NO_DESCRIPTOR, RealFiles
 
 HELD_BACK = 3
@@ -25,8 +26,9 @@ R = TypeVar("R")
 class ReservedFiles(RealFiles):
     """The operating system's files, with descriptors in reserve."""
 
-    def __init__(self, count: int = HELD_BACK) -> None:
+    def __init__(self, count: int = HELD_BACK, keyring: Keyring = NO_KEYS) -> None:
         """Hold `count` descriptors back, or fewer if there are not as many."""
+        super().__init__(keyring)
         self._count = count
         self._held: list[int] = []
         self._lock = Lock()

@@ -18,6 +18,7 @@ from attrs import define, field, frozen
 from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.errors import StorageDamaged
+from raft.formats.encryption import FileCipher, NotAuthentic
 from raft.formats.records import LOCAL_KINDS, BadRecord, Kind, Record, decode, decode_configuration
 from raft.storage import frames, segments
 from raft.storage.files import Files, read_all
@@ -109,6 +110,7 @@ class _Salvage:
     last_term: int = 0
     _broken: bool = False
     """Whether something was lost since the last entry that could be read."""
+    _cipher: FileCipher | None = None
     _sequence: int = 0
     _checksum: int = 0
     _end: tuple[str, int] = ("", 0)
@@ -149,6 +151,7 @@ class _Salvage:
         head = content[: segments.HEADER.size]
         try:
             id = segments.decode_header(head, path, number, self.incarnation, len(content))
+            self._cipher = segments.cipher_of(self.files, content, path)
         except StorageDamaged as error:
             self._damage(path, error.offset, str(error.args[-1]).partition(";")[0])
             return
@@ -199,10 +202,10 @@ class _Salvage:
 
     def _take(self, path: str, offset: int, frame: Frame, content: bytes) -> None:
         try:
-            records = list(decode(content[frame.body : frame.end]))
+            records = list(decode(frames.plain_body(content, frame, self._cipher)))
             for record in records:
                 self._take_record(record)
-        except (BadRecord, UnicodeDecodeError) as error:
+        except (BadRecord, NotAuthentic, UnicodeDecodeError) as error:
             self._damage(path, offset, f"the frame's content cannot be: {error}")
             return
         self._broken = False

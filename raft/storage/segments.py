@@ -31,7 +31,8 @@ from zlib import crc32
 from attrs import define, field
 
 from raft.errors import BadConfiguration, StorageDamaged
-from raft.storage.files import Files, sync, write_all
+from raft.formats.encryption import ENCRYPTED, NOTE_BYTES, FileCipher, NotAuthentic
+from raft.storage.files import Files, keys_of, sync, write_all
 
 FORMAT_VERSION = 1
 MAGIC = b"RAFTLOG\n"
@@ -57,6 +58,12 @@ class Segment:
     fd: int | None
     size_bytes: int
     start: int = field(default=1)
+    cipher: FileCipher | None = None
+
+    @property
+    def key_id(self) -> str:
+        """The name of the key that encrypts it; empty if it is plain."""
+        return self.cipher.key_id if self.cipher else ""
 
 
 def name(number: int) -> str:
@@ -70,11 +77,18 @@ def number_of(filename: str) -> int | None:
     return int(matched[1]) if matched else None
 
 
-def encode_header(segment_id: int, number: int, incarnation: int, size_bytes: int) -> bytes:
+def encode_header(
+    segment_id: int,
+    number: int,
+    incarnation: int,
+    size_bytes: int,
+    cipher: FileCipher | None = None,
+) -> bytes:
     """Return the header block's used part."""
     ids = struct.pack("<QQQQ", segment_id, number, incarnation, size_bytes)
-    versioned = MAGIC + FORMAT_VERSION.to_bytes(4, "little")
-    return versioned + crc32(ids, crc32(versioned)).to_bytes(4, "little") + ids
+    versioned = MAGIC + (FORMAT_VERSION | (ENCRYPTED if cipher else 0)).to_bytes(4, "little")
+    note = cipher.note if cipher else b""
+    return versioned + crc32(ids, crc32(versioned)).to_bytes(4, "little") + ids + note
 
 
 def decode_header(content: bytes, path: str, number: int, incarnation: int, size_bytes: int) -> int:
@@ -90,7 +104,7 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
     magic, version, checksum, segment_id, found_number, owner, least = HEADER.unpack_from(content)
     if magic != MAGIC or crc32(content[16 : HEADER.size], crc32(content[:12])) != checksum:
         raise StorageDamaged(path, 0, f"the segment's header is damaged; {remedy}")
-    if version > FORMAT_VERSION:
+    if version & ~ENCRYPTED > FORMAT_VERSION:
         raise BadConfiguration(
             f"{path} has log format {version}, this program knows up to {FORMAT_VERSION}: "
             "start it with the newer version that wrote it"
@@ -108,6 +122,22 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
             path, size_bytes, f"the segment is cut short: it had {least} bytes; {remedy}"
         )
     return int(segment_id)
+
+
+def cipher_of(files: Files, content: bytes, path: str) -> FileCipher | None:
+    """Return the cipher of a segment whose header is verified, or None if it is plain.
+
+    Raises:
+        StorageDamaged: the note of its key is damaged.
+        BadConfiguration: its key is missing.
+    """
+    if not HEADER.unpack_from(content)[1] & ENCRYPTED:
+        return None
+    note = content[HEADER.size : HEADER.size + NOTE_BYTES]
+    try:
+        return FileCipher.noted(keys_of(files), MAGIC, note, path)
+    except NotAuthentic as error:
+        raise StorageDamaged(path, HEADER.size, f"{error}; restore the file") from error
 
 
 def prepare(
@@ -138,7 +168,8 @@ def prepare(
             write_all(files, fd, [zeros], offset)
             sync(files, fd)
         segment_id = secrets.randbits(64) or 1
-        header = encode_header(segment_id, number, incarnation, size_bytes)
+        cipher = FileCipher.new(keys_of(files), MAGIC)
+        header = encode_header(segment_id, number, incarnation, size_bytes, cipher)
         write_all(files, fd, [header], 0)
         sync(files, fd)
         files.rename(temporary, path)
@@ -148,7 +179,7 @@ def prepare(
         with contextlib.suppress(OSError):
             files.unlink(temporary)
         raise
-    return Segment(number, segment_id, path, fd, size_bytes)
+    return Segment(number, segment_id, path, fd, size_bytes, cipher=cipher)
 
 
 def extend(files: Files, segment: Segment, size_bytes: int) -> None:

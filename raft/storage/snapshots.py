@@ -36,9 +36,10 @@ from zope.interface import implementer
 
 from raft.codec import UNREADABLE
 from raft.errors import BadConfiguration, InvariantViolated, RaftError, StorageDamaged, StorageFull
+from raft.formats.encryption import ENCRYPTED, ChunkCipher, NotAuthentic
 from raft.formats.records import BadRecord, decode_configuration, encode_configuration
 from raft.interfaces import ISnapshotWriter, SnapshotMeta
-from raft.storage.files import NO_DESCRIPTOR, Files, failure, read_all, sync, write_all
+from raft.storage.files import NO_DESCRIPTOR, Files, failure, keys_of, read_all, sync, write_all
 
 FORMAT_VERSION = 1
 MAGIC = b"RAFTSNP\n"
@@ -109,9 +110,12 @@ def name(index: int, term: int) -> str:
 
 
 def encode_header(meta: SnapshotMeta, incarnation: int) -> tuple[bytes, int]:
-    """Return a snapshot file's header and its checksum."""
-    form = encode_meta(meta)
-    versioned = MAGIC + FORMAT_VERSION.to_bytes(4, "little")
+    """Return a plain snapshot file's header and its checksum."""
+    return _header(encode_meta(meta), incarnation, FORMAT_VERSION)
+
+
+def _header(form: bytes, incarnation: int, version: int) -> tuple[bytes, int]:
+    versioned = MAGIC + version.to_bytes(4, "little")
     rest = struct.pack("<QI", incarnation, len(form)) + form
     checksum = crc32(rest, crc32(versioned))
     return versioned + checksum.to_bytes(4, "little") + rest, checksum
@@ -128,6 +132,7 @@ class SnapshotWriter:
     _fd: int
     _offset: int
     _checksum: int
+    _cipher: ChunkCipher
     _count: int = 0
     _size_bytes: int = 0
     _open: bool = True
@@ -135,7 +140,10 @@ class SnapshotWriter:
     def write(self, chunk: bytes) -> None:
         """Add machine bytes; raises StorageFull or StorageFailed, and the file is gone then."""
         for start in range(0, len(chunk), MOST_CHUNK_BYTES):
-            piece = chunk[start : start + MOST_CHUNK_BYTES]
+            self._put_chunk(chunk[start : start + MOST_CHUNK_BYTES])
+
+    def _put_chunk(self, plain: bytes) -> None:
+        if piece := self._cipher.encrypt(plain):
             self._checksum = crc32(piece, self._checksum)
             self._put([CHUNK.pack(len(piece), self._checksum), piece])
             self._count += 1
@@ -143,6 +151,7 @@ class SnapshotWriter:
 
     def commit(self) -> None:
         """Make the file durable under its name: sync, rename, sync the directory."""
+        self._put_chunk(b"")
         footer = FOOTER.pack(0, self._checksum, self._count, self._size_bytes)
         self._put([footer, crc32(footer).to_bytes(4, "little")])
         snapshots, meta = self._snapshots, self._meta
@@ -233,12 +242,13 @@ class SnapshotFiles:
         # Two may be written at once: one of this server's own and one from the leader.
         filename = f"{name(meta.index, meta.term)}.{secrets.token_hex(4)}.tmp"
         path = os.path.join(self.directory, filename)
-        header, checksum = encode_header(meta, self.incarnation)
+        cipher, form = ChunkCipher.writing(keys_of(self.files), MAGIC, encode_meta(meta))
+        header, checksum = _header(form, self.incarnation, FORMAT_VERSION | cipher.flag)
         try:
             fd = self.files.open(path, create=True)
         except OSError as error:
             raise self.failed(path, error) from error
-        writer = SnapshotWriter(self, meta, path, fd, 0, checksum)
+        writer = SnapshotWriter(self, meta, path, fd, 0, checksum, cipher)
         writer._put([header])
         return writer
 
@@ -254,11 +264,11 @@ class SnapshotFiles:
         except FileNotFoundError as error:
             raise KeyError(index) from error
         try:
-            meta, offset, checksum = self._read_header(fd, path)
+            meta, offset, checksum, cipher = self._read_header(fd, path)
         except BaseException:
             self.files.close(fd)
             raise
-        chunks = self._chunks(fd, path, offset, checksum)
+        chunks = self._chunks(fd, path, offset, checksum, cipher)
         # A generator that was never entered would never close the file.
         next(chunks)
         return meta, chunks
@@ -300,7 +310,7 @@ class SnapshotFiles:
             self.poison(told)
         return told
 
-    def _read_header(self, fd: int, path: str) -> tuple[SnapshotMeta, int, int]:
+    def _read_header(self, fd: int, path: str) -> tuple[SnapshotMeta, int, int, ChunkCipher]:
         content = read_all(self.files, fd, HEADER.size, 0)
         if len(content) < HEADER.size:
             raise StorageDamaged(path, 0, f"the snapshot is cut short; {REMEDY}")
@@ -308,7 +318,7 @@ class SnapshotFiles:
         form = read_all(self.files, fd, min(length, MOST_META_BYTES), HEADER.size)
         if magic != MAGIC or crc32(form, crc32(content[16:], crc32(content[:12]))) != checksum:
             raise StorageDamaged(path, 0, f"the snapshot's header is damaged; {REMEDY}")
-        if version > FORMAT_VERSION:
+        if version & ~ENCRYPTED > FORMAT_VERSION:
             raise BadConfiguration(
                 f"{path} has snapshot format {version}, this program knows up to "
                 f"{FORMAT_VERSION}: start it with the newer version that wrote it"
@@ -318,11 +328,15 @@ class SnapshotFiles:
                 path, 16, f"the snapshot belongs to another data directory ({owner:016x}); {REMEDY}"
             )
         try:
-            return decode_meta(form), HEADER.size + length, checksum
-        except BadRecord as error:
+            cipher, form = ChunkCipher.reading(keys_of(self.files), MAGIC, version, form, path)
+            return decode_meta(form), HEADER.size + length, checksum, cipher
+        except (BadRecord, NotAuthentic) as error:
             raise StorageDamaged(path, HEADER.size, f"{error}; {REMEDY}") from error
 
-    def _chunks(self, fd: int, path: str, offset: int, checksum: int) -> Iterator[bytes]:
+    def _chunks(
+        self, fd: int, path: str, offset: int, checksum: int, cipher: ChunkCipher
+    ) -> Iterator[bytes]:
+        most_bytes = MOST_CHUNK_BYTES + cipher.added_bytes
         count = size_bytes = 0
         try:
             yield b""
@@ -333,17 +347,20 @@ class SnapshotFiles:
                 length, expected = CHUNK.unpack(head)
                 if not length:
                     break
-                piece = read_all(self.files, fd, min(length, MOST_CHUNK_BYTES), offset + CHUNK.size)
+                piece = read_all(self.files, fd, min(length, most_bytes), offset + CHUNK.size)
                 checksum = crc32(piece, checksum)
                 if checksum != expected or len(piece) != length:
                     raise StorageDamaged(path, offset, f"the chunk here is damaged; {REMEDY}")
-                yield piece
+                if plain := cipher.decrypt(piece):
+                    yield plain
                 offset += CHUNK.size + length
                 count += 1
                 size_bytes += length
             footer = FOOTER.pack(0, checksum, count, size_bytes)
             whole = footer + crc32(footer).to_bytes(4, "little")
-            if read_all(self.files, fd, _END_BYTES, offset) != whole:
+            if read_all(self.files, fd, _END_BYTES, offset) != whole or not cipher.is_whole:
                 raise StorageDamaged(path, offset, f"the snapshot's end is damaged; {REMEDY}")
+        except NotAuthentic as error:
+            raise StorageDamaged(path, offset, f"{error}; {REMEDY}") from error
         finally:
             self.files.close(fd)

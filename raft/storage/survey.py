@@ -31,7 +31,8 @@ from raft.formats.records import (
     encode_recovery,
 )
 from raft.interfaces import Recovered
-from raft.storage import survivor
+from raft.security.keys import NO_KEYS, Keyring
+from raft.storage import rewriting, survivor
 from raft.storage.directory import DataDirectory, DirectoryIdentity, encode_identity
 from raft.storage.divergence import DIVERGED_NAME, Divergence, read_divergence
 from raft.storage.files import Files, RealFiles, failure
@@ -133,22 +134,24 @@ class RecoveryPlan:
         )
 
 
-def survey(path: str) -> Survey:
+def survey(path: str, keys: Keyring = NO_KEYS) -> Survey:
     """Look at the data directory `path`; change nothing in it but the lock file.
 
     Raises:
         BadConfiguration: it is none, another user's, its server runs, or a repair was begun there.
         StorageDamaged: what is in it cannot be read.
     """
-    with claimed(path) as directory:
-        return surveyed(directory.path, directory.identity, RealFiles())
+    with claimed(path, keys) as directory:
+        return surveyed(directory.path, directory.identity, directory.files)
 
 
 @contextmanager
-def claimed(path: str) -> Iterator[DataDirectory]:
+def claimed(path: str, keys: Keyring = NO_KEYS) -> Iterator[DataDirectory]:
     """Lock the data directory `path` for a while."""
-    directory = DataDirectory.claim(path)
+    directory = DataDirectory.claim(path, RealFiles(keys))
     try:
+        if rewriting.PENDING_NAME in directory.files.names(directory.path):
+            raise BadConfiguration(f"{path}: `raft keys rewrite` was cut short; run it again")
         yield directory
     except OSError as error:
         raise failure(path, error, "reading the data directory") from error
@@ -333,7 +336,7 @@ def _check_other(chosen: Survey, other: Survey) -> None:
         )
 
 
-def recover(intended: RecoveryPlan) -> None:
+def recover(intended: RecoveryPlan, keys: Keyring = NO_KEYS) -> None:
     """Carry out a plan: after it the survivor is a cluster by itself.
 
     A crash leaves the directory in its old or its new state. The next start of the server, or the
@@ -344,7 +347,7 @@ def recover(intended: RecoveryPlan) -> None:
         StorageDamaged, StorageFailed, StorageFull: the disk refused.
     """
     with claimed(intended.survey.path) as directory:
-        carry_out(intended, directory.path, directory.identity, RealFiles())
+        carry_out(intended, directory.path, directory.identity, RealFiles(keys))
 
 
 def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, files: Files) -> None:
@@ -380,12 +383,12 @@ class Wreck:
     helpless: str = ""
 
 
-def wreck(path: str, error: StorageDamaged) -> Wreck:
+def wreck(path: str, error: StorageDamaged, keys: Keyring = NO_KEYS) -> Wreck:
     """Look at a data directory whose survey ended with `error`; change nothing in it.
 
     Raises what `survey` raises, if not even that can be told.
     """
-    files = RealFiles()
+    files = RealFiles(keys)
     with claimed(path) as directory:
         identity = directory.identity
         salvaged = salvage(ReadOnlyFiles(files), directory.path, int(identity.incarnation, 16))
@@ -409,15 +412,17 @@ def _startable(path: str, files: Files, error: StorageDamaged) -> Repair | None:
     return load(files, path)
 
 
-def look(paths: Sequence[str]) -> Iterator[tuple[str, Survey | Wreck | RaftError]]:
+def look(
+    paths: Sequence[str], keys: Keyring = NO_KEYS
+) -> Iterator[tuple[str, Survey | Wreck | RaftError]]:
     """Yield each path with its content, or the readable part of it, or the reason for neither."""
     for path in paths:
         found: Survey | Wreck | RaftError
         try:
             try:
-                found = survey(path)
+                found = survey(path, keys)
             except StorageDamaged as error:
-                found = wreck(path, error)
+                found = wreck(path, error, keys)
         except RaftError as error:
             found = error
         yield os.path.abspath(path), found

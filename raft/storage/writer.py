@@ -14,8 +14,18 @@ from attrs import define, field, frozen
 
 from raft.core.outputs import HardState
 from raft.errors import InvariantViolated, StorageFailed
+from raft.formats.encryption import ADDED_BYTES
 from raft.storage import frames, segments
-from raft.storage.files import FULL, NO_DESCRIPTOR, NO_ROOM, Files, failure, sync, write_all
+from raft.storage.files import (
+    FULL,
+    NO_DESCRIPTOR,
+    NO_ROOM,
+    Files,
+    failure,
+    keys_of,
+    sync,
+    write_all,
+)
 from raft.storage.ledger import Ledger
 from raft.storage.marks import (
     How,
@@ -88,6 +98,8 @@ class LogWriter:
     """Called if a save needs a segment that the disk has no room for: True to try again."""
     lock: Lock = field(factory=Lock)
     reader: EntryReader = field(init=False)
+    added_bytes: int = field(default=0, init=False)
+    """What encryption adds to a frame with content."""
     _owes_sync: bool = False
     """Whether a segment was unlinked without a descriptor to sync the directory with."""
     _preparing: Generator[None, None, Segment] | None = None
@@ -95,6 +107,11 @@ class LogWriter:
     def __attrs_post_init__(self) -> None:
         """Let readers use the same ledger."""
         self.reader = EntryReader(self.files, self.ledger)
+        writing_id = keys_of(self.files).writing_id
+        self.added_bytes = ADDED_BYTES if writing_id else 0
+        if self.ledger.segments and self.segment.key_id != writing_id:
+            # A segment has one key: this one counts as full, and the next frame begins another.
+            self.offset = self.segment.size_bytes
 
     @property
     def segment(self) -> Segment:
@@ -237,7 +254,7 @@ class LogWriter:
         ]
         if self.ledger.mark is not None:
             opening.append(encode_mark(self.ledger.mark, How.REPEATED))
-        needed = HEADER_BLOCK_BYTES + sum(map(len, opening)) + size_bytes
+        needed = HEADER_BLOCK_BYTES + sum(map(len, opening)) + self.added_bytes + size_bytes
         segments.extend(self.files, self.spare, needed + 2 * frames.HEADER_BYTES)
         with self.lock:
             if self.ledger.segments:
@@ -295,10 +312,12 @@ class LogWriter:
 
     def _write_frame(self, body: list[bytes]) -> int:
         """Write and sync one frame; return its offset in the newest segment."""
-        size_bytes = frames.HEADER_BYTES + sum(map(len, body))
+        size_bytes = frames.HEADER_BYTES + sum(map(len, body)) + (self.added_bytes if body else 0)
         if self.offset + size_bytes > self.ledger.segments[-1].size_bytes:
             self.roll(size_bytes)
         segment, offset = self.ledger.segments[-1], self.offset
+        if segment.cipher is not None and body:
+            body = [segment.cipher.encrypt(self.sequence + 1, b"".join(body))]
         header, checksum = frames.encode_header(segment.id, self.sequence + 1, self.checksum, body)
         fd = segments.open_fd(self.files, segment)
         pieces = [header, *body]
