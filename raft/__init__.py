@@ -38,8 +38,11 @@ if TYPE_CHECKING:
         IGradualStateMachine,
         IOnDiskStateMachine,
         IPreparingStateMachine,
+        IRevivedStateMachine,
         IStateMachine,
+        ITimedStateMachine,
         IVersionedStateMachine,
+        IWaitingStateMachine,
         Value,
     )
     from raft.node.health.observers import ServingEnded
@@ -58,8 +61,11 @@ __all__ = [
     "IGradualStateMachine",
     "IOnDiskStateMachine",
     "IPreparingStateMachine",
+    "IRevivedStateMachine",
     "IStateMachine",
+    "ITimedStateMachine",
     "IVersionedStateMachine",
+    "IWaitingStateMachine",
     "Member",
     "NodeCredentials",
     "NodeSettings",
@@ -95,6 +101,7 @@ _ROOMS = {
     "raft.errors": ("CommandError", "RaftError"),
     "raft.interfaces": (
         *("Context", "IGradualStateMachine", "IOnDiskStateMachine", "IPreparingStateMachine"),
+        *("IRevivedStateMachine", "ITimedStateMachine", "IWaitingStateMachine"),
         *("IStateMachine", "IVersionedStateMachine", "Value"),
     ),
     "raft.node.health.observers": ("ServingEnded",),

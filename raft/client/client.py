@@ -1,4 +1,7 @@
-"""RaftClient: access to a cluster from another process."""
+"""RaftClient: access to a cluster from another process.
+
+The module is long because its public calls stand here with all that they promise.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from itertools import count
 from typing import Any, Final
 
 from attrs import evolve
-from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, succeed
 from twisted.logger import Logger
 
 from raft.client.batches import AnswerOptions, RequestBatch
@@ -18,13 +21,13 @@ from raft.client.connections import Dial, NodeLink, NodeLinks
 from raft.client.deadlines import BatchDeadlines
 from raft.client.pinning import OneCluster
 from raft.client.probes import Probes
-from raft.client.questions import Questions
 from raft.client.read_balancing import ReadBalancer
 from raft.client.recording import Recording, Target
 from raft.client.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
 from raft.client.rescue import RescueRequests
 from raft.client.search import OF_ITSELF, NodeSearch
 from raft.client.session import SavedSession, SessionLife
+from raft.client.waits import WaitCalls
 from raft.codec import ANY_SIZE, PLAIN, Codec
 from raft.errors import (
     BadConfiguration,
@@ -42,7 +45,7 @@ LIMIT_BYTES: Final = 16 << 20
 """The most bytes without an answer, of writes and of reads each, before `Overloaded`."""
 
 
-class RaftClient(Questions, RescueRequests):
+class RaftClient(WaitCalls, RescueRequests):
     """A cluster's client: finds the leader, follows it, and repeats what has no answer.
 
     Writes of one client are applied in the order in which they were issued, each exactly once:
@@ -152,6 +155,8 @@ class RaftClient(Questions, RescueRequests):
     def _make_queues(self, limit_bytes: int, sessions: bool, session: SavedSession | None) -> None:
         self._numbers = count()
         self._probes = Probes(self._reactor, self._seconds, self._watched, self._connect_seconds)
+        self._lookouts = {}
+        self._twins: list[RaftClient] = []
         hooks = self._hooks()
         self._reads = ReadQueue(limit_bytes, hooks)
         self._life: SessionLife | None = None
@@ -292,6 +297,31 @@ class RaftClient(Questions, RescueRequests):
         """
         return self._life.saved if self._life is not None else None
 
+    @property
+    def has_sessions(self) -> bool:
+        """Whether it writes within sessions."""
+        return self._life is not None
+
+    def twin(self, timeout_seconds: float) -> RaftClient:
+        """Return a client of the same cluster, without sessions and with connections of its own.
+
+        Its requests do not wait behind those of this one. It is closed with this one.
+        """
+        twin = RaftClient(
+            self._search.addresses,
+            reactor=self._reactor,
+            timeout_seconds=timeout_seconds,
+            connect_timeout_seconds=self._connect_seconds,
+            allow_plaintext=self._links.allow_plaintext,
+            sessions=False,
+            chance=self._chance,
+            dial=self._links.dial,
+        )
+        self._twins = [*(each for each in self._twins if not each.is_closed), twin]
+        if self.is_closed:
+            twin.close()
+        return twin
+
     def open_session(self, timeout: float | None = None) -> Deferred[SavedSession]:
         """Open the session, unless there is one; fires with the value of `session`.
 
@@ -330,10 +360,12 @@ class RaftClient(Questions, RescueRequests):
             self._ended: Deferred[None] = succeed(None)
             if self._life is not None:
                 self._ended = self._life.close(self._links.kept, keep_session)
+        twins = [twin.close() for twin in self._twins]
         closed: Deferred[None] = Deferred()
 
         def ended(_: None) -> None:
-            self._links.close().chainDeferred(closed)
+            closing = gatherResults([self._links.close(), *twins])
+            closing.addCallback(lambda _: closed.callback(None))
 
         self._ended.addCallback(ended)
         return closed
@@ -377,6 +409,8 @@ class RaftClient(Questions, RescueRequests):
         if self._seen is not None:
             self._seen = 0
         self._links.leave_others(cluster_id)
+        for twin in self._twins:
+            twin._moved_to(cluster_id)
 
     def _wake(self) -> None:
         if self._turn is None and self._closed is None:

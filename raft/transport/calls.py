@@ -69,6 +69,7 @@ The node needs its time for the writes that it has, and refusals would cost it m
 
 _WRITE: Final = pair(b"_command", b"Write")
 _READ: Final = pair(b"_command", b"Read")
+_WAIT: Final = pair(b"_command", b"Wait")
 
 
 @define
@@ -259,6 +260,18 @@ class ClientConnection(BoxConnection):
         """
         word = _pairs(terms) if terms is not None else b""
         return self._batch(_READ, b"queries", queries, timeout_ms, word)
+
+    def wait(self, query: bytes, timeout_ms: int, min_index: int = 0) -> Deferred[Results]:
+        """Let the node hold an encoded query until it has an answer; fails as `read_batch` does."""
+        if len(query) > QUESTION_BYTES:
+            return defer.fail(CommandTooLarge(len(query), QUESTION_BYTES))
+        head = _WAIT + pair(b"timeout_ms", b"%d" % timeout_ms)
+        if min_index:
+            head += pair(b"min_index", b"%d" % min_index)
+        # Whole seconds: each time that the timer fires, it looks at all of thousands of questions.
+        now = self._reactor.seconds()
+        seconds = math.ceil(now + timeout_ms / 1000 + 2 * GRACE_SECONDS) - now
+        return self.ask(cut_box(head, b"query", query), _one_result, False, seconds)
 
     def _batch(
         self, head: bytes, key: bytes, items: Sequence[bytes], timeout_ms: int, word: bytes
@@ -463,6 +476,10 @@ def _results(box: Box, count: int) -> Results:
         age_ms = box.get(b"age_ms")
         results.age_seconds = math.inf if age_ms is None else _whole(age_ms) / 1000
     return results
+
+
+def _one_result(box: Box) -> Results:
+    return _results(box, 1)
 
 
 def _whole(text: bytes) -> int:

@@ -1,0 +1,171 @@
+"""Queries that wait at a node: all of them stay with one node until that fails them.
+
+They do not count as questions of their connection: its silence means nothing while they wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final
+
+from attrs import Factory, define
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
+
+from raft.client.checks import checked_timeout
+from raft.client.connections import NodeLink, NodeLinks
+from raft.client.questions import Questions
+from raft.errors import NodeFailed, NotApplied, Overloaded, RaftError, Refused, Timeout
+from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms, Value
+
+PAUSE_SECONDS: Final = 0.1
+"""The pause before another node is looked for."""
+
+POLL_SECONDS: Final = 1.0
+"""How long a query waits in the client, if its node cannot hold it."""
+
+FIND_SECONDS: Final = 3.0
+
+
+@define(eq=False)
+class Lookout:
+    """The node at which queries wait.
+
+    Attributes:
+        find: looks for a node, and holds the link to it.
+        run: runs a coroutine that ends with the client.
+    """
+
+    reactor: Any
+    links: NodeLinks
+    find: Callable[[], Deferred[NodeLink]]
+    run: Callable[[Coroutine[Deferred[Any], Any, NodeLink]], Deferred[NodeLink]]
+    _link: NodeLink | None = None
+    _has_looked: bool = False
+    _seekers: list[Deferred[NodeLink]] = Factory(list)
+
+    async def wait(self, query: bytes, seconds: float, min_index: int) -> Any:
+        """Return the answer to `query`, which a node holds for up to `seconds`."""
+        deadline = self.reactor.seconds() + seconds
+        while True:
+            link = self._link
+            if link is None or not link.usable:
+                link = await self._next_link()
+            timeout_ms = max(0, int((deadline - self.reactor.seconds()) * 1000))
+            try:
+                (answer,) = await link.connection.wait(query, timeout_ms, min_index)
+            except Overloaded:
+                raise
+            except Refused as error:
+                if type(error) is not Refused:
+                    raise
+                await deferLater(self.reactor, min(seconds, POLL_SECONDS))
+                terms, timeout_ms = ReadTerms("local", min_index), int(FIND_SECONDS * 1000)
+                (answer,) = await link.connection.read_batch([query], timeout_ms, terms)
+            except (NotApplied, NodeFailed, Timeout) as error:
+                self._leave(link)
+                if self.reactor.seconds() >= deadline:
+                    raise Timeout(False, f"no node gave an answer: {error}") from error
+                continue
+            if isinstance(answer, RaftError):
+                raise answer
+            return answer
+
+    def prefer(self, link: NodeLink | None) -> None:
+        """Let further queries wait at `link`, if it is usable."""
+        if link is not None and link is not self._link and link.usable:
+            if self._link is not None:
+                self._leave(self._link)
+            self._link = link
+            self.links.held.add(link)
+
+    def _leave(self, link: NodeLink) -> None:
+        if link is self._link:
+            self._link = None
+            self.links.held.discard(link)
+
+    def _next_link(self) -> Deferred[NodeLink]:
+        """Join the one search that serves all queries."""
+        seeker: Deferred[NodeLink] = Deferred()
+        self._seekers.append(seeker)
+        if len(self._seekers) == 1:
+            self.run(self._seek()).addBoth(self._found)
+        return seeker
+
+    async def _seek(self) -> NodeLink:
+        if self._has_looked:
+            await deferLater(self.reactor, PAUSE_SECONDS)
+        self._has_looked = True
+        self._link = await self.find()
+        return self._link
+
+    def _found(self, result: NodeLink | Failure) -> None:
+        seekers, self._seekers = self._seekers, []
+        for seeker in seekers:
+            if not seeker.called:
+                seeker.callback(result)
+
+
+class WaitCalls(Questions):
+    """The part of `RaftClient` that waits for changes."""
+
+    _reactor: Any
+    _encode: Callable[[object], bytes]
+    _lookouts: dict[bool, Lookout]
+
+    @property
+    def reactor(self) -> Any:
+        """Its reactor, with a time that no wall clock moves."""
+        return self._reactor
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._closed is not None
+
+    def wait(
+        self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
+    ) -> Deferred[Value]:
+        """Answer `query` once an `IWaitingStateMachine` has an answer, from one node's state.
+
+        Look at the answer, and ask again if nothing has changed. A node that cannot hold queries is
+        read after a second.
+
+        Args:
+            query: one that the state machine understands.
+            timeout: after these seconds, 60 at most, it fires with the answer as it is then.
+            min_index: an entry that the state must have.
+            anywhere: wait at any of the client's nodes. The leader knows first, and is the default.
+
+        Raises:
+            Timeout: no node with news from a leader gave an answer.
+            Overloaded: too many queries wait at the node.
+            Refused: and its leaves, such as `CommandError`.
+        """
+        try:
+            payload = self._encode(query)
+            seconds = min(checked_timeout(timeout), LONGEST_WAIT_SECONDS)
+            if min_index != 0:
+                ReadTerms(min_index=min_index)
+        except RaftError as error:
+            return fail(error)
+        if self._closed is not None:
+            return fail(self._closed)
+        if anywhere not in self._lookouts:
+            find = partial(self._start, FIND_SECONDS, partial(self._find_node, anywhere))
+            self._lookouts[anywhere] = Lookout(self._reactor, self._links, find, self._run)
+        lookout = self._lookouts[anywhere]
+        if not anywhere:
+            lookout.prefer(self._links.kept)
+        return self._run(lookout.wait(payload, seconds, min_index))
+
+    async def _find_node(self, anywhere: bool, remaining: Callable[[], float]) -> NodeLink:
+        search = self._search
+        if anywhere:
+            link = await search.anywhere(remaining)
+        else:
+            link = await search.ask(search.leading, remaining)
+        self._links.held.add(link)
+        return link
