@@ -462,6 +462,9 @@ class IRescueService(Interface):
     refused. Calls, answers and errors are as there.
     """
 
+    def take_snapshot() -> object:
+        """Take a snapshot; return a Deferred of its last index."""
+
     def begin_backup(timeout_seconds: float) -> object:
         """Begin a backup; return a Deferred of its name and of the bytes of its meta."""
 

@@ -15,15 +15,17 @@ import contextlib
 import gc
 import os
 import resource
+import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, ClassVar, NoReturn, cast
 
 from twisted.application.service import IService, MultiService
 from twisted.internet.interfaces import IReactorCore, IReactorTime
-from twisted.logger import Logger
+from twisted.logger import ILogObserver, Logger
 from twisted.python import usage
+from twisted.python.components import Componentized
 
 from raft.clock import elapsed_seconds
 from raft.codec import Codec
@@ -35,13 +37,17 @@ from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
+from raft.ops.process_log import ProcessLog, check_open_files
 from raft.ops.process_usage import own_usage
+from raft.ops.supervisor import Supervisor
 from raft.transport.clients import ClientLimits
 from raft.transport.steady_reactor import steady
 
 FAILED_EXIT_CODE = 1
 OPEN_FILES = 16_384
 """How many files and connections a node's process asks for: more than all its bounds allow."""
+OTHER_FILES = 512
+"""What a node may have open besides the connections of clients."""
 KEPT_BYTES = 32 << 20
 """How much of its freed memory a process may keep."""
 
@@ -104,6 +110,37 @@ class NodeProcess(MultiService):
         self.node.usage = own_usage
         self.node.setServiceParent(self)  # type: ignore[no-untyped-call]
         self.node.ended.addCallback(self._ended)
+        self.log: ProcessLog | None = None
+        self._supervisor = Supervisor(reactor, self.node.unready)
+
+    def setServiceParent(self, parent: Any) -> None:
+        """Join twistd's application, and give it this process's log."""
+        super().setServiceParent(parent)  # type: ignore[no-untyped-call]
+        if self.log is not None and isinstance(parent, Componentized):
+            parent.setComponent(ILogObserver, self.log)
+
+    def stopService(self) -> Any:
+        """Hand the leadership over, answer what is pending, and close everything."""
+        self._supervisor.stop()
+        return super().stopService()  # type: ignore[no-untyped-call]
+
+    def _take_signals(self) -> None:
+        later, had_terminal = self._reactor.callFromThread, os.isatty(1)
+        signal.signal(signal.SIGHUP, lambda *_: later(self._hung_up, had_terminal))
+        if self.log is not None and (file := self.log.file) is not None:
+            signal.signal(signal.SIGUSR1, lambda *_: later(file.rotate))
+
+    def _hung_up(self, had_terminal: bool) -> None:
+        if had_terminal and not os.isatty(1):
+            # The terminal was closed, and the node ends with it.
+            signal.raise_signal(signal.SIGTERM)
+            return
+        if self.log is not None and self.log.file is not None:
+            _log.info("SIGHUP: the log goes on in {path}", path=self.log.file.path)
+        else:
+            _log.info("SIGHUP: the node goes on; only a log of twistd's --logfile is opened anew")
+        if self.node.tls is not None:
+            self.node.tls.reload()
 
     def _ended(self, error: BaseException | None) -> None:
         """A node that stopped for a reason of its own takes its process with it."""
@@ -112,6 +149,10 @@ class NodeProcess(MultiService):
 
     def startService(self) -> None:
         """Start the node; let no traceback of a foreseen failure reach the operator."""
+        self._take_signals()
+        check_open_files(self.node.settings.client_limits.connections + OTHER_FILES)
+        if self.log is not None:
+            self.log.check()
         for warning in self._config.warnings:
             _log.warn("{path}: {warning}", path=str(self._config.path), warning=warning)
         try:
@@ -126,6 +167,7 @@ class NodeProcess(MultiService):
         else:
             # Looking up a name takes a thread, and twistd may fork until the reactor runs.
             self._reactor.callWhenRunning(check_own_names, self._config, steady(self._reactor))
+            self._reactor.callWhenRunning(self._supervisor.watch)
             settle_heap()
             keep_freed_memory()
 
@@ -163,6 +205,9 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         timeout_seconds=timings.request_timeout,
         tls=config.credentials,
         hold=hold,
+        cluster_name=config.node.cluster,
+        slow_disk_seconds=timings.slow_disk,
+        slow_reactor_seconds=timings.slow_reactor,
         segment_size_bytes=limits.segment_bytes,
         repair=config.node.repair,
         options=ServerOptions(
@@ -170,6 +215,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
             election_timeout_seconds=timings.election_timeout,
             max_uncommitted_bytes=limits.uncommitted_bytes,
             clock_drift_bound=timings.clock_drift,
+            disk_timeout_seconds=timings.disk_timeout,
         ),
         bounds=Bounds(
             queued_bytes=limits.uncommitted_bytes,
@@ -213,10 +259,22 @@ def makeService(options: Options) -> IService:
         parent: Any = options.parent or {}
         daemonized = not parent.get("nodaemon", True)
         node = NodeProcess(config, reactor, daemonized, bool(options["hold"]))
+        node.log = _log_of(parent)
     except BadConfiguration as error:
         refuse(str(error))
     allow_open_files()
     return cast(IService, node)
+
+
+def _log_of(twistd: Mapping[str, Any]) -> ProcessLog | None:
+    """Return the log that twistd's options ask for; None leaves the matter to twistd."""
+    if "logfile" not in twistd or twistd["logger"]:
+        return None
+    stays = twistd["nodaemon"] or twistd["debug"]
+    path = twistd["logfile"] or ("-" if stays else "twistd.log")
+    if path == "-" and not stays:
+        return None
+    return ProcessLog(path, twistd["prefix"] if twistd["syslog"] else None)
 
 
 def use_monotonic_time(reactor: Any) -> None:

@@ -35,7 +35,9 @@ from raft.machines import sqlite_rules
 from raft.node import status
 from raft.node.bounds import Bounds
 from raft.node.log import entries
-from raft.ops.metrics import COUNTERS, GAUGES
+from raft.ops.http import ROUTES
+from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
+from raft.ops.problems import KINDS
 from raft.tap import Options
 from raft.transport import boxes, commands, peers, questions
 
@@ -153,11 +155,14 @@ def command_page(command: click.Command, path: str) -> Iterator[str]:
     kept = r"(?ms)^\x08\n(.*?)(?=\n\n|\Z)"
     yield re.sub(kept, r"```text\n\1\n```", inspect.cleandoc(command.help or ""))
     rows = [option_row(each) for each in command.params if isinstance(each, click.Option)]
-    own = [row for row in rows if row not in COMMON]
+    asks_nodes = any("--context" in names for names, _ in rows)
+    own = [row for row in rows if row not in COMMON or not asks_nodes]
     if own:
         yield table(("option", "meaning"), own)
     if len(own) < len(rows):
         yield "And the [common options](#common-options)."
+    if command.epilog and not isinstance(command, click.Group):
+        yield "\n".join(["```sh", *map(str.strip, command.epilog.splitlines()[2:]), "```"])
     if isinstance(command, click.Group):
         for name, each in command.commands.items():
             yield from command_page(each, f"{path} {name}")
@@ -232,6 +237,10 @@ def helped(keys: Mapping[str, str]) -> str:
 def metrics() -> str:
     rows = [(f"`raft_{name}`", f"`{key}`", help) for name, key, help in GAUGES]
     rows += [(f"`raft_{name}_total`", f"`{key}`", help) for name, key, help in COUNTERS]
+    rows += [(f"`raft_{name}`, a histogram", "", help) for name, help in HISTOGRAMS.items()]
+    rows += [
+        (f"`raft_{name}`" + (by and f", by `{by}`"), "", help) for name, by, help, _ in DERIVED
+    ]
     return table(("metric", "key of the status", "meaning"), rows)
 
 
@@ -410,6 +419,11 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "status": status_keys,
     "entry": lambda: helped(entries.KEYS),
     "metrics": metrics,
+    "routes": lambda: table(("path", "answer"), ((f"`{at}`", text) for at, text in ROUTES.items())),
+    "problems": lambda: table(
+        ("kind", "level", "title"),
+        ((f"`{kind}`", level, title.format(id="node3")) for kind, (level, title) in KINDS.items()),
+    ),
     "wire-bounds": wire_bounds,
     "questions": questions_of_clients,
     "messages": messages_of_nodes,

@@ -33,6 +33,7 @@ PURE_STANDARD_LIBRARY = frozenset(
 ARROWS = """
 errors
 clock
+release
 canonical
 core                errors
 numbering           errors
@@ -43,7 +44,7 @@ formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces
 transport           clock codec core errors formats interfaces numbering security
 ordered             transport
-ops                 core errors interfaces transport security
+ops                 core errors interfaces release transport security
 storage             codec core errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
@@ -62,14 +63,16 @@ node.rescue         node.snapshots replica
 node.callers        codec core errors formats interfaces node.context node.requests numbering
 node.callers        node.parked_queries transport security
 node.members        core errors formats node.context node.requests storage transport
-node.health         core errors formats interfaces node.context storage transport
+node.health         codec core errors formats interfaces node.context ops storage transport
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
+node.pulse          core node.health node.turn transport
+node.status         node.pulse ops release
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport
 node.service        clock codec core errors interfaces node.callers node.context node.health
 node.service        node.client_service node.log node.members node.requests node.rescue
-node.service        node.settings node.status node.turn ops
+node.service        node.pulse node.settings node.status node.turn ops
 node.service        replica storage transport security
 node.service        node.parked_queries node.ticks
 service             node.service
@@ -81,6 +84,7 @@ api                 clock codec core errors formats interfaces machines node.ser
 api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security
 coordination        client errors interfaces machines transport
+blocking            client codec errors interfaces numbering security transport
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
@@ -88,6 +92,7 @@ testing             node.turn numbering replica storage transport security
 chaos               client codec config errors interfaces testing transport
 bench               client codec config errors node.service ops storage tap testing transport
 bench               security
+cli                 blocking codec core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
 cli                 transport security
 """

@@ -28,7 +28,7 @@ def application_of(config_path: str, socket_path: str) -> object:
     use_monotonic_time(reactor)
     process = NodeProcess(read_config(config_path), reactor)
     application = Application("raft bench")
-    process.setServiceParent(application)  # type: ignore[no-untyped-call]
+    process.setServiceParent(application)
     _WorkerService(Worker(reactor, process.node), socket_path, reactor).setServiceParent(  # type: ignore[no-untyped-call]
         application
     )

@@ -22,9 +22,9 @@ class Sockets:
         self._tls = None
         if tls is not None:
             # Only who needs TLS waits for its import.
-            from raft.blocking.tls import NodeTLS
+            from raft.blocking.tls import SocketTls
 
-            self._tls = NodeTLS(tls, falls_back=allow_plaintext and not has_token)
+            self._tls = SocketTls(tls, falls_back=allow_plaintext and not has_token)
 
     def check(self, address: str) -> None:
         """Raise `BadConfiguration` if this client cannot dial `address`, or must not."""

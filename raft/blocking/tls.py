@@ -17,7 +17,7 @@ from raft.security.private_files import change_marks, read_guarded
 from raft.transport.endpoints import parse_dial, words_of
 
 
-class NodeTLS:
+class SocketTls:
     """Accepts only nodes of one cluster: that of the own certificate, or the first one found."""
 
     def __init__(self, credentials: Credentials, falls_back: bool) -> None:

@@ -94,7 +94,6 @@ class Cluster:
         )
 
     def _settings(self) -> dict[str, Any]:
-        secured = {"tls": self.tls, "token": self.token} if self.tls or self.token else {}
         return {
             "timeout_seconds": self.timeout_seconds,
             "connect_timeout_seconds": min(1.0, self.timeout_seconds),
@@ -102,7 +101,8 @@ class Cluster:
             # One command is one write: opening and ending a session for it would write two
             # entries more, and a loop in a shell would fill the cluster's memory of sessions.
             "sessions": False,
-            **secured,
+            "tls": self.tls,
+            "token": self.token,
         }
 
     def client(self, reactor: Any = None, **options: Any) -> RaftClient:

@@ -7,13 +7,15 @@ from typing import Any
 
 import click
 
-from raft.cli.all_nodes import Row, gather
+from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
 from raft.transport.endpoints import readable
 
 NO_LEADER = 1
+REMARKED = ("diverged", "disputed", "held", "disk-full", "election", "removed", "no-cluster")
+"""Problems that `_remark` tells, also of nodes of older releases."""
 
 
 @click.command()
@@ -31,6 +33,7 @@ def status(cluster: Cluster, as_json: bool) -> int:
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
         _remark(rows)
+        _advise(rows)
     return 0 if any(row.leads for row in rows) else NO_LEADER
 
 
@@ -52,8 +55,38 @@ def _remark(rows: Sequence[Row]) -> None:
             say(f"{row.id} knows no leader: {reason_given}.")
 
 
+def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
+    """Return the problems that the leader sees, or another member, and each node's own."""
+    told = [row for row in rows if "problems" in (row.status or {})]
+    told.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
+    found: dict[tuple[str, str], dict[str, Any]] = {}
+    for row in told:
+        for each in (row.status or {})["problems"]:
+            if row is told[0] or each["node"] == row.id:
+                found.setdefault((each["kind"], each["node"]), each)
+    return sorted(found.values(), key=lambda each: each["level"] != "critical")
+
+
+def _advise(rows: Sequence[Row]) -> None:
+    """Print what the page would say."""
+    for row in rows:
+        said = row.status or {}
+        if reason := said.get("handover_reason"):
+            say(f"{row.id} last gave up the lead because {reason}.")
+        if (tls := said.get("tls")) and tls["allow_plaintext"]:
+            say(f"{row.id} allows plaintext; clients that use it: {tls['plaintext_connections']}.")
+    for each in problems_in(rows):
+        if each["kind"] not in REMARKED:
+            colour = "red" if each["level"] == "critical" else "yellow"
+            say(f"{each['title']}. {each['effect']}", colour, bold=True)
+            for step in each["remedy"]:
+                say(f"  {step['say']}")
+                if step["run"]:
+                    say(f"    {step['run']}", "cyan")
+
+
 def as_json_text(rows: Sequence[Row]) -> str:
-    """Return what the nodes say as JSON: the leader's id or null, and a list of nodes."""
+    """Return what the nodes say as JSON: the leader's id or null, the nodes, the problems."""
     nodes = [
         {"address": row.address, **({"error": row.error} if row.error else {}), **row.status}
         if row.status
@@ -61,7 +94,7 @@ def as_json_text(rows: Sequence[Row]) -> str:
         for row in rows
     ]
     leader = next((row.id for row in rows if row.leads), None)
-    return to_json({"leader": leader, "nodes": nodes}, indent=2)
+    return to_json({"leader": leader, "nodes": nodes, "problems": problems_in(rows)}, indent=2)
 
 
 def _cells(row: Row) -> list[object]:

@@ -148,7 +148,7 @@ class ListenTable:
     clients: str = field(metadata=read_by(as_listening))
     """For clients."""
     http: str | None = field(default=None, metadata=read_by(as_listening))
-    """For read-only HTTP: `/health`, `/status` and `/metrics`; without it there is none."""
+    """For the page, `/health`, `/status` and `/metrics`; without it there is none."""
     allow_plaintext: bool = field(default=False, metadata=read_by(as_flag))
     """Allow plaintext beyond this computer, for a network that you trust. With `[tls]`: take
     plaintext beside TLS, and let everybody who speaks it do everything."""
@@ -190,6 +190,13 @@ class TimingsTable:
     clock_drift: float = field(default=0.0, metadata=read_by(_drift))
     """How many times as fast one node's clock may run as another's, from 1 to 10. Turns on `lease`
     reads; 0 turns them off. Use the same value on every node."""
+    slow_disk: float | None = field(default=None, metadata=read_by(as_seconds(0, 600)))
+    """A leader hands over to a voter that is well if its syncs took longer than this in five of
+    the last ten seconds. Half of `election_timeout` by default; 0 means never."""
+    slow_reactor: float | None = field(default=None, metadata=read_by(as_seconds(0, 600)))
+    """The same if its process stood still for longer than this."""
+    disk_timeout: float = field(default=2.0, metadata=read_by(as_seconds(0.01, 3600)))
+    """A leader whose disk saves nothing for this long steps down at once."""
 
 
 @frozen

@@ -64,6 +64,10 @@ ${advertised}clients = "$clients"
 # request_timeout = 3.0
 # How many times as fast one node's clock may run as another's; 0 turns `lease` reads off.
 # clock_drift = 0
+# A leader hands over if its syncs, or pauses of its process, keep taking more than half the
+# election timeout; the keys slow_disk and slow_reactor set other times.
+# A leader whose disk saves nothing for this long steps down.
+# disk_timeout = 2.0
 
 [limits]
 # In bytes: the largest command, and how much may wait to be committed.

@@ -57,6 +57,10 @@ class NodeCalls(SessionCalls, MemberCalls, RescueCalls):
         """Return the committed entry at `index` as a dict of plain values."""
 
     @abstractmethod
+    def take_snapshot(self) -> Deferred[int]:
+        """Take a snapshot; fires with its last index."""
+
+    @abstractmethod
     def transfer_leadership(self, target: str | None = None, timeout: float = 3.0) -> Deferred[str]:
         """Hand the leadership on; fires with the new leader's id."""
 
@@ -160,6 +164,10 @@ class ClientService:
     def transfer_leadership(self, target: str | None, timeout_seconds: float) -> Deferred[str]:
         """Hand the leadership on."""
         return self.node.transfer_leadership(target, timeout_seconds)
+
+    def take_snapshot(self) -> Deferred[int]:
+        """Take a snapshot."""
+        return self.node.take_snapshot()
 
     def skip(self, index: int, timeout_seconds: float) -> Deferred[int]:
         """Let no server execute the command of an entry."""

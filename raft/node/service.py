@@ -59,6 +59,7 @@ from raft.node.members.known_members import KnownMembers
 from raft.node.members.known_starts import KnownStarts
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.members.transfer import hand_over
+from raft.node.pulse import Pulse
 from raft.node.requests.waiters import Waiters, following
 from raft.node.rescue.backups import Backups
 from raft.node.rescue.restorations import Restorations
@@ -66,6 +67,7 @@ from raft.node.rescue.skipping import Skipping
 from raft.node.settings import NodeSettings, check_settings, client_limits, peer_limits
 from raft.node.status import Parts, status_of, stopped_status
 from raft.node.turn.turn import Turn
+from raft.ops.histogram import Histogram
 from raft.replica import Replica, digest
 from raft.storage.directory import DataDirectory
 from raft.storage.divergence import Divergence
@@ -238,7 +240,9 @@ class RaftService(Service, RequestCalls, NodeCalls):
             *(self.context, self.turn, self.network, self.listener, self.forwarder),
             *(self.session_entries, self.members, self.founding, self.versions),
             *(self.divergence, self.slowness, self.log_repair, started_at),
+            pulse=self.pulse,
         )
+        self.pulse.start()
 
     def _peer_network(self, identity: Identity, chance: random.Random) -> PeerNetwork:
         """Return the network, which calls parts that are made after it."""
@@ -287,6 +291,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.full_disk = FullDisk(context, self._hand_over)
         saves = self.turn.log.saves
         self.slowness = SlownessWatch(context, self.serving, lambda: saves.oldest)
+        self.pulse = Pulse(self.turn, network, self.slowness, self._hand_over)
 
     def _serve_callers(self) -> None:
         """Make the parts that take what callers ask."""
@@ -341,6 +346,8 @@ class RaftService(Service, RequestCalls, NodeCalls):
     def _changed(self, change: out.Change) -> None:
         if isinstance(change, out.LogRepaired):
             self.log_repair.ended()
+        elif isinstance(change, out.RoleChanged):
+            self.pulse.role_changed(change)
         self._observers.tell(change)
 
     def _receive(
@@ -365,6 +372,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
             (versions.oldest, versions.newest),
             directory.begin_life(),
             digests=digest.FORMAT,
+            reports=self.settings.reports,
             command_bytes=self.codec.limit_bytes,
             founders={each.id: each.peer_address for each in self.settings.first_members},
         )
@@ -444,6 +452,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         return following(self._closing)
 
     async def _close_all(self) -> None:
+        self.pulse.stop()
         self.founding.stop()
         self.log_repair.stop()
         self.turn.stop()
@@ -553,6 +562,17 @@ class RaftService(Service, RequestCalls, NodeCalls):
         if self.serves:
             return status_of(self._parts, self.usage())
         return stopped_status(self.id, self.replica, self.failure)
+
+    def unready(self) -> str:
+        """Return why this node does not serve clients as promised; empty if it does."""
+        if self.failure is not None:
+            return f"it has failed: {self.failure}"
+        return str(self.status()["unready"]) if self.serves and self.running else "it does not run"
+
+    @property
+    def histograms(self) -> Mapping[str, Histogram]:
+        """What the node has measured since its start, by the name of the metric."""
+        return self.pulse.figures.histograms if self._has_run else {}
 
     def entry(self, index: int) -> dict[str, object]:
         """Return the committed entry at `index` as a dict of plain values.

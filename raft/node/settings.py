@@ -51,6 +51,12 @@ class NodeSettings:
             from the next session on that is opened.
         tls: the files of mutual TLS for peers and clients, or None. `allow_plaintext` then lets
             plaintext in beside it, with all rights.
+        cluster_name: what people call the cluster.
+        reports: take figures once a second, and exchange them with the other members. Without it
+            histograms stay empty, and a slow leader does not hand over.
+        slow_disk_seconds: a leader hands over if its syncs keep taking longer. None for half an
+            election timeout, 0 for never.
+        slow_reactor_seconds: the same if its process keeps standing still for longer.
     """
 
     id: str
@@ -72,6 +78,10 @@ class NodeSettings:
     repair: bool = False
     session_limits: SessionLimits = SessionLimits(results=SESSION_RESULTS)
     tls: NodeCredentials | None = None
+    cluster_name: str = ""
+    reports: bool = True
+    slow_disk_seconds: float | None = None
+    slow_reactor_seconds: float | None = None
 
 
 def check_settings(settings: NodeSettings) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
 from attrs import frozen
+from msgspec.structs import asdict
 
 from raft.core.configuration import Configuration
 from raft.core.roles import Leader
@@ -15,13 +16,17 @@ from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.context import NodeContext
 from raft.node.health.divergence import DivergenceWatch
+from raft.node.health.figures import Load
 from raft.node.health.leaderless import leaderless_reason
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.slowness import SlownessWatch
 from raft.node.members.founding import FoundingWatch
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
+from raft.node.pulse import Pulse
 from raft.node.turn.turn import Turn
+from raft.ops.problems import GONE, problems
+from raft.release import VERSION
 from raft.replica import Replica
 from raft.transport.clients import ClientListener
 from raft.transport.peers import PeerNetwork
@@ -29,6 +34,22 @@ from raft.transport.peers import PeerNetwork
 KEYS: Final[Mapping[str, str]] = {
     "id": "This node.",
     "role": "leader, follower, candidate, pre-candidate, stopped or diverged.",
+    "version": "The release of txraft.",
+    "cluster": "The cluster's name in this node's file.",
+    "unready": "Why the node does not serve clients as promised, or empty.",
+    "problems": "What is wrong, the worst first: `kind`, `node`, `level`, `title`, `effect`, and "
+    "`remedy`, a list of steps with `say` and `run`.",
+    "voters": "How many members vote; during a change, in the set with fewer to spare.",
+    "voters_up": "How many of them are up.",
+    "voters_needed": "How many of them are a majority.",
+    "load": "The leader's last second: `writes_per_second`, `write_p50_seconds`, "
+    "`write_p99_seconds`, `sync_p99_seconds`, `uncommitted_bytes`; each null if it is not known.",
+    "election_count": "How often this node stood for election.",
+    "handovers": "How often it gave up the lead: for `slow-disk`, `slow-reactor`, `hung-disk`.",
+    "handover_reason": "Why it did so the last time, or empty.",
+    "refusals": "Questions of clients that were answered with an error, by its code.",
+    "queued_write_bytes": "Commands that wait to be appended.",
+    "queued_read_bytes": "Queries that wait for their answers.",
     "term": "The current term.",
     "voted_for": "The node that got this one's vote in the term, or empty.",
     "leader": "The leader, or empty while none is known.",
@@ -50,7 +71,11 @@ KEYS: Final[Mapping[str, str]] = {
     "members": "A list with each member's `id`, `voter`, `role` (voter, joining or learner), "
     "`peer_address`, `client_address`, `incarnation`, `connected` and `machine_versions`. On a "
     "leader also `match_index`, how far the member's log is known to match, and `pace`, how the "
-    "leader sends to it.",
+    "leader sends to it. `state` is leader, follower, candidate, learner, joining, unreachable, "
+    "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
+    "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
+    "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
+    "`machine_held`.",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "machine_version": "The version of the state machine in force.",
@@ -132,6 +157,7 @@ class Parts:
     slowness: SlownessWatch
     log_repair: LogRepair
     started_at: float
+    pulse: Pulse
 
 
 def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> dict[str, object]:
@@ -153,6 +179,44 @@ def status_of(parts: Parts, usage: Mapping[str, object]) -> dict[str, object]:
 
     Its keys are those of `KEYS`.
     """
+    status = _plain(parts, usage)
+    status |= _of_health(parts, status["members"])
+    status["problems"] = problems(status)
+    return status
+
+
+def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]:
+    pulse, pending, configuration = (
+        parts.pulse,
+        parts.turn.pending,
+        parts.context.server.configuration,
+    )
+    led, diverged = pulse.reports.of_leader(), parts.divergence.diverged
+    rows = [row | pulse.reports.member(row["id"], led, diverged.get(row["id"])) for row in members]
+    up = {row["id"] for row in rows if row["state"] not in GONE}
+    sides = configuration.voters, configuration.outgoing or configuration.voters
+    voters = min(sides, key=lambda side: len(side & up) - len(side) // 2)
+    return {
+        "version": VERSION,
+        "cluster": parts.context.settings.cluster_name,
+        "unready": "it was removed from the cluster"
+        if parts.members.is_removed
+        else pulse.unready(),
+        "members": rows,
+        "voters": len(voters),
+        "voters_up": len(voters & up),
+        "voters_needed": len(voters) // 2 + 1,
+        "load": asdict(led.load if led else Load()),
+        "election_count": pulse.election_count,
+        "handovers": dict(pulse.slow_leader.counts),
+        "handover_reason": pulse.slow_leader.last_reason,
+        "refusals": dict(parts.listener.counters.errors),
+        "queued_write_bytes": pending.writes.queued_bytes,
+        "queued_read_bytes": pending.reads.waiting_bytes,
+    }
+
+
+def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
     context, node_log = parts.context, parts.turn.log
     server, replica = context.server, context.replica
     log, is_removed = server.log, parts.members.is_removed

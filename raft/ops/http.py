@@ -1,4 +1,4 @@
-"""The HTTP door: health, status and metrics, for people, load balancers and Prometheus.
+"""The HTTP door: a page, health, status and metrics, for people, load balancers and Prometheus.
 
 Read-only, and safe to leave open on a machine where browsers run: only GET and HEAD are
 answered, only under names that are this node's own (a page elsewhere whose name is made to
@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from functools import cache, partial
+from importlib.resources import files
 from io import BytesIO
 from typing import Any
 
@@ -18,8 +20,10 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IListeningPort
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
-from twisted.web.server import Request, Site
+from twisted.web.server import NOT_DONE_YET, Request, Site
 
+from raft.errors import Diverged
+from raft.ops.events import MOST_STREAMS, EventStreams
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
@@ -41,14 +45,28 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 
+PAGE_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+
+HTML = "text/html; charset=utf-8"
+STREAM = "text/event-stream"
 TEXT = "text/plain; charset=utf-8"
 JSON = "application/json"
 
-INDEX = b"""A node of a Raft cluster.
-/health   200 while it serves and knows a leader, else 503
-/status   what it knows of itself and its cluster, as JSON
-/metrics  the same in numbers, for Prometheus
-"""
+ROUTES = {
+    "/": "the cluster's page for a browser, else this list",
+    "/health": "200 while it serves and knows a leader, else 503",
+    "/health/live": "200 unless it has failed and needs a restart, else 503",
+    "/health/ready": "200 while it serves, knows a leader and has caught up, else 503",
+    "/status": "what it knows of itself and its cluster, as JSON",
+    "/metrics": "the same in numbers, for Prometheus",
+    "/events": "what the page shows, as server-sent events: history, then state and event",
+}
+INDEX = "".join(
+    ["A node of a Raft cluster.\n", *(f"{path:15}{text}\n" for path, text in ROUTES.items())]
+).encode()
 
 
 class OpsDoor:
@@ -63,7 +81,10 @@ class OpsDoor:
         self.port: IListeningPort | None = None
         self._reactor = reactor
         self._metrics = Metrics(node)
-        self._door = _Limited(_QuietSite(_Pages(node, self._metrics), reactor))
+        self._events = EventStreams(node, reactor)
+        self._door = _Limited(
+            _QuietSite(_Pages(node, self._metrics, self._events), reactor), self._events
+        )
 
     def listen(self, endpoint: str) -> Deferred[IListeningPort]:
         """Listen on an endpoint string; fails where the port is taken.
@@ -72,6 +93,7 @@ class OpsDoor:
             BadConfiguration: `endpoint` is none.
         """
         self._metrics.start()
+        self._events.start()
         listening = server_endpoint(self._reactor, endpoint).listen(self._door)
         return listening.addCallback(self._listening)
 
@@ -82,6 +104,7 @@ class OpsDoor:
     def stop(self) -> Deferred[None]:
         """Close the port and every connection; fires once the port is closed."""
         self._metrics.stop()
+        self._events.stop()
         port, self.port = self.port, None
         self._door.abort()
         return (port.stopListening() if port else None) or succeed(None)
@@ -92,17 +115,24 @@ class _Pages(Resource):
 
     isLeaf = True
 
-    def __init__(self, node: ShownNode, metrics: Metrics) -> None:
+    def __init__(self, node: ShownNode, metrics: Metrics, events: EventStreams) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self._node = node
+        self._events = events
         self._pages: dict[bytes, Callable[[], tuple[int, str, bytes]]] = {
             b"/": lambda: (200, TEXT, INDEX),
             b"/health": self._health,
+            b"/health/live": self._live,
+            b"/health/ready": self._ready,
+            b"/events": self._stream,
+            b"/page.css": partial(_file, "page.css", "text/css; charset=utf-8"),
+            b"/page.js": partial(_file, "page.js", "text/javascript; charset=utf-8"),
+            b"/icon.svg": partial(_file, "icon.svg", "image/svg+xml"),
             b"/status": lambda: (200, JSON, as_json(node.status())),
             b"/metrics": lambda: (200, CONTENT_TYPE, metrics.page()),
         }
 
-    def render(self, request: Request) -> bytes:
+    def render(self, request: Request) -> bytes | int:
         """Answer one request."""
         # First, so that Twisted's own page for an unforeseen error carries them too.
         for name, value in HEADERS.items():
@@ -110,11 +140,18 @@ class _Pages(Resource):
         status, kind, body = self._answer(request)
         request.setResponseCode(status)
         request.setHeader("Content-Type", kind)
+        if kind == HTML:
+            request.setHeader("Content-Security-Policy", PAGE_POLICY)
         if status == 405:
             request.setHeader("Allow", "GET, HEAD")
         if request.method == b"HEAD":
             request.setHeader("Content-Length", str(len(body)))
             return b""
+        if kind == STREAM:
+            # Without this nginx holds the messages back.
+            request.setHeader("X-Accel-Buffering", "no")
+            self._events.add(request)
+            return NOT_DONE_YET
         return body
 
     def _answer(self, request: Request) -> tuple[int, str, bytes]:
@@ -122,6 +159,8 @@ class _Pages(Resource):
             return 421, TEXT, b"This node is not known under that name.\n"
         if request.method not in (b"GET", b"HEAD"):
             return 405, TEXT, b"Only GET and HEAD are answered here.\n"
+        if request.path == b"/" and b"text/html" in (request.getHeader(b"Accept") or b""):
+            return _file("index.html", HTML)
         page = self._pages.get(request.path)
         return page() if page else (404, TEXT, b"There is no such page; / names them all.\n")
 
@@ -146,6 +185,24 @@ class _Pages(Resource):
             or (host in own_names(self._node))
         )
 
+    def _stream(self) -> tuple[int, str, bytes]:
+        if len(self._events.streams) >= MOST_STREAMS:
+            return 503, TEXT, b"Too many pages are open on this node.\n"
+        return 200, STREAM, b""
+
+    def _live(self) -> tuple[int, str, bytes]:
+        # A restart does not mend a state that has diverged.
+        failure = None if isinstance(self._node.failure, Diverged) else self._node.failure
+        return self._verdict("live", f"it has failed: {failure}" if failure else "")
+
+    def _ready(self) -> tuple[int, str, bytes]:
+        return self._verdict("ready", self._node.unready())
+
+    def _verdict(self, word: str, reason: str) -> tuple[int, str, bytes]:
+        node = self._node
+        answer = {"id": node.id, word: not reason, "leader": node.leader() or "", "reason": reason}
+        return (503 if reason else 200), JSON, as_json(answer)
+
     def _health(self) -> tuple[int, str, bytes]:
         node = self._node
         leader, status = node.leader(), node.status()
@@ -161,8 +218,12 @@ class _Pages(Resource):
             reason = "it was removed from the cluster"
         else:
             reason = "" if leader else "it knows no leader"
-        answer = {"id": node.id, "healthy": not reason, "leader": leader or "", "reason": reason}
-        return (503 if reason else 200), JSON, as_json(answer)
+        return self._verdict("healthy", reason)
+
+
+@cache
+def _file(name: str, kind: str) -> tuple[int, str, bytes]:
+    return 200, kind, files("raft.ops.page").joinpath(name).read_bytes()
 
 
 def own_names(node: ShownNode) -> set[str]:
@@ -229,15 +290,20 @@ class _Limited(WrappingFactory[ProtocolWrapper]):
 
     noisy = False
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, events: EventStreams) -> None:
+        self._events = events
         super().__init__(site)  # type: ignore[no-untyped-call]
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         """Take one more connection; if there are too many the oldest goes.
 
         An answer takes one turn: the oldest connection has asked nothing, or is done.
+        Streams are counted apart.
         """
-        staying: list[Any] = [each for each in self.protocols if not each.disconnecting]
+        streams = [each.transport for each in self._events.streams]
+        staying: list[Any] = [
+            each for each in self.protocols if not each.disconnecting and each not in streams
+        ]
         if len(staying) >= MOST_CONNECTIONS:
             # It is lost in a later turn, and must not be counted, or cut, once more until then.
             staying[0].disconnecting = True

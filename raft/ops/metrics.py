@@ -7,16 +7,25 @@ in one process.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from operator import itemgetter
 from typing import Any
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
 from raft.core.outputs import Change, Role, RoleChanged
+from raft.ops.problems import KINDS
 from raft.ops.shown import ShownNode
+from raft.release import VERSION
 
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
@@ -47,8 +56,14 @@ GAUGES = (
     ("compared_index", "compared_index", "Up to here a majority has the same digest."),
     ("disputed_index", "disputed_index", "Where digests differ without a majority; else 0."),
     ("storage_full", "storage_full", "1 while the disk has no room for new entries."),
+    ("queued_write_bytes", "queued_write_bytes", "Commands that wait to be appended."),
+    ("queued_read_bytes", "queued_read_bytes", "Queries that wait for their answers."),
+    ("voters", "voters", "How many members vote."),
+    ("voters_up", "voters_up", "How many of them are up."),
+    ("voters_needed", "voters_needed", "How many of them are a majority."),
 )
 COUNTERS = (
+    ("elections", "election_count", "Times that this node stood for election."),
     ("entries", "entry_count", "Entries that were given to the log."),
     ("saves", "save_count", "Saves that were given to the log; each holds many entries."),
     ("syncs", "sync_count", "Syncs of the log's files to the disk."),
@@ -71,6 +86,105 @@ COUNTERS = (
     ("log_lines_left_out", "log_left_out_count", "Log lines that others caused too often."),
 )
 """What is told of each: its name here, its name in `status()`, its line of help."""
+
+HISTOGRAMS = {
+    "commit_seconds": "On a leader, from appending a batch of writes to its results.",
+    "disk_sync_seconds": "Writing and syncing what waits for the disk.",
+    "batch_entries": "The entries in one save.",
+    "reactor_delay_seconds": "For each second, how late the node's timers came.",
+}
+
+Reading = Callable[[Mapping[str, Any]], Any]
+
+
+def _by_member(key: str, own_too: bool = True) -> Reading:
+    return lambda status: {
+        each["id"]: each.get(key)
+        for each in status["members"]
+        if own_too or each["id"] != status["id"]
+    }
+
+
+def _of_tls(key: str) -> Reading:
+    return lambda status: (status["tls"] or {})[key]
+
+
+DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
+    (
+        "failed",
+        "",
+        "1 once the node has failed and stopped serving.",
+        lambda status: bool(status["failure"]),
+    ),
+    (
+        "ready",
+        "",
+        "1 while `/health/ready` answers 200.",
+        lambda status: status.get("unready") == "",
+    ),
+    ("build_info", "version", "1 for the node's release.", lambda _: {VERSION: 1}),
+    ("leader_changes_total", "", "How often another leader became known.", itemgetter("changes")),
+    (
+        "role",
+        "role",
+        "1 for the node's role.",
+        lambda status: {each.value: each.value == status["role"] for each in Role},
+    ),
+    (
+        "leader_known",
+        "",
+        "1 while the node knows a leader.",
+        lambda status: bool(status.get("leader")),
+    ),
+    (
+        "leader",
+        "id",
+        "1 for the member that leads.",
+        lambda status: {each["id"]: each["id"] == status["leader"] for each in status["members"]},
+    ),
+    (
+        "peer_connected",
+        "id",
+        "1 for each other member that is connected.",
+        _by_member("connected", own_too=False),
+    ),
+    ("match_index", "id", "On a leader, how far each log matches.", _by_member("match_index")),
+    ("behind_entries", "id", "Committed entries that it lacks.", _by_member("behind_entries")),
+    ("behind_seconds", "id", "The age of the oldest of these.", _by_member("behind_seconds")),
+    ("diverged_index", "id", "The first entry known to differ.", itemgetter("diverged")),
+    (
+        "problems",
+        "kind",
+        "How many problems of each kind the node sees.",
+        lambda status: (
+            dict.fromkeys(KINDS, 0) | Counter(each["kind"] for each in status["problems"])
+        ),
+    ),
+    (
+        "refusals_total",
+        "reason",
+        "Questions of clients that were answered with an error, by its code.",
+        lambda status: (
+            dict.fromkeys(("NOT_LEADER", "OVERLOADED", "TIMEOUT"), 0) | status["refusals"]
+        ),
+    ),
+    ("handovers_total", "reason", "Times that it was too slow to lead.", itemgetter("handovers")),
+    (
+        "tls_expires_seconds",
+        "",
+        "Until its certificate or authority ends.",
+        _of_tls("expires_seconds"),
+    ),
+    (
+        "tls_reload_failed",
+        "",
+        "1 while it cannot use its new files.",
+        lambda status: bool(_of_tls("reload_error")(status)),
+    ),
+    ("tls_plaintext_connections", "", "Clients without TLS.", _of_tls("plaintext_connections")),
+    ("unauthorized_total", "command", "Questions without the role.", _of_tls("unauthorized")),
+)
+"""Of each: its name, its label, its help, and its value in a status, by label if it has one."""
 
 
 class Metrics(Collector):
@@ -116,58 +230,28 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Read the node's status, once."""
-        status: dict[str, Any] = self._node.status()
-        yield _one("raft_failed", "1 once the node has failed and stopped serving.", self._failed)
-        yield CounterMetricFamily(
-            "raft_leader_changes", "Leaders that became known in turn.", value=self.leader_changes
-        )
-        for name, key, text in GAUGES:
-            if key in status:
-                yield _one(f"raft_{name}", text, status[key])
-        for name, key, text in COUNTERS:
-            if key in status:
-                yield CounterMetricFamily(f"raft_{name}", text, value=status[key])
-        yield from _roles(status)
-        yield from _members(status)
-
-    @property
-    def _failed(self) -> bool:
-        return self._node.failure is not None
+        status: dict[str, Any] = {**self._node.status(), "changes": self.leader_changes}
+        for kind, table in ((GaugeMetricFamily, GAUGES), (CounterMetricFamily, COUNTERS)):
+            for name, key, text in table:
+                if key in status:
+                    yield kind(f"raft_{name}", text, value=float(status[key]))
+        yield from _derived(status)
+        for name, found in self._node.histograms.items():
+            bounds = [*(str(float(bound)) for bound in found.bounds), "+Inf"]
+            buckets = list(zip(bounds, [*found.counts, found.count], strict=True))
+            yield HistogramMetricFamily(f"raft_{name}", HISTOGRAMS[name], buckets, found.total)
 
 
-def _one(name: str, text: str, value: float) -> GaugeMetricFamily:
-    return GaugeMetricFamily(name, text, value=float(value))
-
-
-def _roles(status: dict[str, Any]) -> Iterator[Metric]:
-    role = GaugeMetricFamily("raft_role", "1 for the role that the node has.", labels=["role"])
-    for each in Role:
-        role.add_metric([each.value], float(status.get("role") == each.value))
-    yield role
-    yield _one("raft_leader_known", "1 while the node knows a leader.", bool(status.get("leader")))
-    leads = GaugeMetricFamily("raft_leader", "1 for the member that leads.", labels=["id"])
-    for member in status.get("members", ()):
-        leads.add_metric([member["id"]], float(member["id"] == status.get("leader")))
-    yield leads
-
-
-def _members(status: dict[str, Any]) -> Iterator[Metric]:
-    connected = GaugeMetricFamily(
-        "raft_peer_connected", "1 for each other member that is connected.", labels=["id"]
-    )
-    diverged = GaugeMetricFamily(
-        "raft_diverged_index", "The first entry known to differ on a diverged node.", labels=["id"]
-    )
-    for id, index in status.get("diverged", {}).items():
-        diverged.add_metric([id], index)
-    match = GaugeMetricFamily(
-        "raft_match_index", "How far a leader knows each member's log to match.", labels=["id"]
-    )
-    for member in status.get("members", ()):
-        if member["id"] != status["id"]:
-            connected.add_metric([member["id"]], float(member["connected"]))
-        if member.get("match_index") is not None:
-            match.add_metric([member["id"]], member["match_index"])
-    yield connected
-    yield diverged
-    yield match
+def _derived(status: Mapping[str, Any]) -> Iterator[Metric]:
+    for name, label, text, read in DERIVED:
+        try:
+            found = read(status)
+        except KeyError:
+            # The node has stopped, or has no TLS.
+            continue
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        family = kind(f"raft_{name}", text, labels=[label] if label else [])
+        for key, value in found.items() if label else [("", found)]:
+            if value is not None:
+                family.add_metric([key] if label else [], float(value))
+        yield family

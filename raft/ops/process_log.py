@@ -65,7 +65,8 @@ class ProcessLog:
         elif time.monotonic() >= self._quiet_until:
             self._quiet_until = time.monotonic() + QUIET_SECONDS
             _log.warn(
-                "The limit of {limit} open files is reached, and new connections are closed; {remedy}",
+                "The limit of {limit} open files is reached, and new connections are closed; "
+                "{remedy}",
                 limit=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
                 remedy=MORE_FILES,
             )

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
+
+from raft.ops.histogram import Histogram
 
 
 class ShownSettings(Protocol):
@@ -38,6 +40,13 @@ class ShownNode(Protocol):
     @property
     def failure(self) -> BaseException | None:
         """What stopped it, or None."""
+
+    @property
+    def histograms(self) -> Mapping[str, Histogram]:
+        """What it has measured, by the name of the metric."""
+
+    def unready(self) -> str:
+        """Return why it does not serve clients as promised, or nothing."""
 
     def leader(self) -> str | None:
         """Return the id of the leader that it knows, or None."""

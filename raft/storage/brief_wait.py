@@ -14,6 +14,7 @@ Both go under a lock, so a save is reported exactly once, by the thread that com
 
 from __future__ import annotations
 
+from collections import deque
 from enum import Enum, auto
 from threading import Lock
 from typing import Final
@@ -56,6 +57,8 @@ class BriefWait:
 
     most_seconds: float = MOST_SECONDS
     quick_saves: int = QUICK_SAVES
+    durations: deque[float] = field(factory=lambda: deque(maxlen=1 << 15))
+    """The seconds of each recent save, for metrics."""
     _state: Wait = Wait.LEFT
     _ticket: int = 0
     _owed_saves: int = 0
@@ -92,6 +95,7 @@ class BriefWait:
 
     def is_taken(self, ticket: int, took_seconds: float) -> bool:
         """Tell the writer, which is done with `ticket`, whether a waiting thread reports it."""
+        self.durations.append(took_seconds)
         with self._lock:
             if took_seconds > QUICK_SECONDS:
                 self._owed_saves = self.quick_saves

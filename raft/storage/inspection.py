@@ -55,7 +55,8 @@ def damages(path: str, keys: Keyring = NO_KEYS) -> list[Damage]:
         kept = SnapshotFiles(files, directory.path, owner, lambda _: None)
         kept.load()
         checks: list[Callable[[], object]] = [partial(kept.verify, at) for at in kept.indexes()]
-        for check in (*checks, partial(surveyed, directory.path, directory.identity, files)):
+        checks.append(partial(surveyed, directory.path, directory.identity, files))
+        for check in checks:
             try:
                 check()
             except StorageDamaged as error:

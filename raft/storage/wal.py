@@ -22,6 +22,7 @@ D5  No answer depends on data that only the system's cache has.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from queue import SimpleQueue
 
@@ -97,6 +98,11 @@ class WriteAheadLog:
     def full(self) -> bool:
         """Whether the disk has no room for the next segment [RULES D4]."""
         return self._writer is not None and self._writer.full
+
+    @property
+    def sync_seconds(self) -> deque[float]:
+        """The times of recent syncs; their reader takes them out."""
+        return self._thread.wait.durations if self._thread is not None else deque()
 
     @property
     def sync_count(self) -> int:

@@ -190,6 +190,7 @@ class Hello(Question):
 
     - `excluded_index`: a committed configuration without the asker, which was removed.
     - `digests`: the format of digests that the server compares; it takes `StateDigest`.
+    - `reports`: the server sends and takes `Report`.
     - `command_bytes`: the largest command that the node takes from clients; 4 MiB if missing.
     - `recovered_at`: when a survivor of the cluster went on alone, in seconds since 1970. If the
       ids of two clusters begin alike, the later one is the client's.
@@ -231,6 +232,7 @@ class Hello(Question):
         (b"is_new", _OPTIONAL_BOOLEAN),
         (b"command_bytes", _OPTIONAL_INTEGER),
         (b"recovered_at", _OPTIONAL_INTEGER),
+        (b"reports", _OPTIONAL_BOOLEAN),
     ]
 
 
@@ -373,6 +375,16 @@ class StateDigest(OneWay):
         (b"diverged", _OPTIONAL_BOOLEAN),
         (b"copied", _OPTIONAL_BOOLEAN),
     ]
+
+
+class Report(OneWay):
+    """The sender's figures, once a second; only for servers whose answer to `Hello` allows it.
+
+    `report` is a MessagePack map, see `raft.node.health.reports.NodeReport`. Every key is optional,
+    and unknown ones are ignored.
+    """
+
+    arguments: ClassVar = [(b"report", _STRING)]
 
 
 class TimeoutNow(OneWay):
@@ -783,6 +795,17 @@ class Skip(Question):
     gives: ClassVar = {"index": _same}
 
 
+@_question
+class TakeSnapshot(Question):
+    """Let this node take a snapshot; answered when it is durable. `index` is its last entry."""
+
+    response: ClassVar = [(b"index", _INTEGER)]
+    method: ClassVar = "take_snapshot"
+    role: ClassVar = "admin"
+    raises: ClassVar = (*_OF_ALL, errors.NotFound, errors.Overloaded, errors.StorageFull)
+    gives: ClassVar = {"index": _same}
+
+
 QUESTIONS: Final[tuple[type[Question], ...]] = (
     Hello,
     Write,
@@ -803,6 +826,7 @@ QUESTIONS: Final[tuple[type[Question], ...]] = (
     RestorePiece,
     EndRestore,
     Skip,
+    TakeSnapshot,
 )
 """All questions of clients, and the handshake."""
 
@@ -817,6 +841,7 @@ MESSAGES: Final[tuple[type[OneWay], ...]] = (
     InstallSnapshot,
     InstallSnapshotResult,
     StateDigest,
+    Report,
     TimeoutNow,
     ReadIndex,
     ReadIndexResult,

@@ -7,7 +7,7 @@ runs, not by the clock: a clock that jumps cannot close anything.
 from __future__ import annotations
 
 import socket
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
@@ -51,6 +51,7 @@ class Counters:
         malformed: connections closed for bytes that were no message.
         stalled: connections closed because nothing moved for too long.
         dropped: messages that were not sent.
+        errors: questions that were answered with an error, by its code.
         log: for complaints about connections: a stranger must not fill a disk with it.
     """
 
@@ -60,6 +61,7 @@ class Counters:
     malformed: int = 0
     stalled: int = 0
     dropped: int = 0
+    errors: Counter[str] = field(factory=Counter)
     log: RateLimitedLog = field(factory=lambda: RateLimitedLog(_log))
 
 

@@ -57,6 +57,8 @@ class Identity:
     recovered_at: int = 0
     is_new: bool = False
     founders: Mapping[str, str] = Factory(dict)
+    reports: bool = False
+    """Whether it sends and takes `Report`."""
 
 
 @frozen
@@ -87,6 +89,7 @@ class Greeting:
     command_bytes: int = 0
     recovered_at: int = 0
     is_new: bool = False
+    reports: bool = False
 
 
 def encode_greeting(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
@@ -115,6 +118,8 @@ def encode_answer(identity: Identity, ask: bytes, excluded_index: int = 0) -> by
         pairs.append((b"excluded_index", b"%d" % excluded_index))
     if identity.digests:
         pairs.append((b"digests", b"%d" % identity.digests))
+    if identity.reports:
+        pairs.append((b"reports", b"True"))
     if identity.command_bytes:
         pairs.append((b"command_bytes", b"%d" % identity.command_bytes))
     if identity.recovered_at:
@@ -207,6 +212,7 @@ def read_greeting(box: Box) -> Greeting:
         _number(box, b"command_bytes") if b"command_bytes" in box else 0,
         _number(box, b"recovered_at", TERM_DIGITS) if b"recovered_at" in box else 0,
         box.get(b"is_new") == b"True",
+        box.get(b"reports") == b"True",
     )
 
 

@@ -101,6 +101,7 @@ class IncomingHooks:
     """Called with each greeting that is refused because of its cluster or its servers."""
     receive_alone: Receive | None = None
     """Takes an ordinary message that was read alone, in place of `receive`."""
+    report: Callable[[str, bytes], object] = lambda _sender, _content: None
 
 
 class Incoming(BoxConnection):
@@ -145,6 +146,9 @@ class Incoming(BoxConnection):
             fragment = wire.decode_fragment(box)
             self._assembly.add(fragment, self._hooks.message_bytes)
             self._hooks.contact(self.speaker, fragment.term)
+            return
+        if command == b"Report":
+            self._hooks.report(self.speaker, box.get(b"report", b""))
             return
         if command == b"StateDigest":
             self._hooks.compare(self.speaker, wire.decode_digest(box))

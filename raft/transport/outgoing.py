@@ -23,7 +23,13 @@ from twisted.python.failure import Failure
 from raft.core.messages import AppendEntries, Message
 from raft.errors import BadConfiguration
 from raft.transport import wire
-from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, Box, BoxParser
+from raft.transport.boxes import (
+    HANDSHAKE_BOX_BYTES,
+    HANDSHAKE_KEYS,
+    VALUE_BYTES,
+    Box,
+    BoxParser,
+)
 from raft.transport.connection import BoxConnection, Counters
 from raft.transport.endpoints import client_endpoint, parse_dial
 from raft.transport.greeting import (
@@ -149,6 +155,12 @@ class Outgoing(BoxConnection):
             self.post_pieces(wire.cut_append(message, records))
         else:
             self.post(wire.encode(message, records, chunk))
+        return True
+
+    def send_report(self, content: bytes) -> bool:
+        """Queue a `Report`. One without room is dropped and counts as sent: another follows."""
+        if self.queued_bytes + len(content) < self._limit_bytes and len(content) <= VALUE_BYTES:
+            self.post(wire.encode_report(content))
         return True
 
     def send_digest(self, digest: wire.StateDigest) -> bool:

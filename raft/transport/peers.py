@@ -172,6 +172,10 @@ class PeerNetwork:
         """Call this `receive` if one read held one ordinary message; call it before `listen`."""
         self._hooks = evolve(self._hooks, receive_alone=receive)
 
+    def take_reports(self, report: Callable[[str, bytes], object]) -> None:
+        """Call `report` with the sender and content of each `Report`; call it before `listen`."""
+        self._hooks = evolve(self._hooks, report=report)
+
     def _speaking(self) -> Identity:
         return evolve(
             self.identity,
@@ -254,13 +258,16 @@ class PeerNetwork:
 
     def send_digest(self, peer: str, digest: StateDigest) -> bool:
         """Send `digest` as `send` would; return False if `peer` compares none, or others."""
-        link = self._links.get(peer)
-        connection = link.ready if link is not None else None
-        if connection is None or connection.answer is None:
-            return False
-        if connection.answer.digests != self.identity.digests:
-            return False
-        if not connection.send_digest(digest):
+        own = self.identity.digests
+        return self._post(peer, lambda to, said: said.digests == own and to.send_digest(digest))
+
+    def send_report(self, peer: str, content: bytes) -> bool:
+        """Send a `Report` as `send` would; return False if `peer` takes and sends none."""
+        return self._post(peer, lambda to, said: said.reports and to.send_report(content))
+
+    def _post(self, peer: str, post: Callable[[Outgoing, Greeting], bool]) -> bool:
+        connection = self._links[peer].ready if peer in self._links else None
+        if not (connection and connection.answer and post(connection, connection.answer)):
             return False
         self._flush_soon()
         self._dirty[peer] = connection

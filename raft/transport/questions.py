@@ -302,6 +302,7 @@ class ClientServer(PatientConnection):
 
     def _answer_error(self, ask: bytes, error: Any) -> None:
         if isinstance(error, RaftError):
+            self.counters.errors[error.code] += 1
             self._answer(_error_box(ask, error.code.encode(), describe_error(error).decode()))
         else:
             # The text of an unforeseen exception may hold secrets: it stays here.

@@ -391,6 +391,11 @@ def decode_fragment(box: Box) -> Fragment:
         raise BadMessage(f"AppendFragment lacks {error}") from error
 
 
+def encode_report(content: bytes) -> bytes:
+    """Return the box of a `Report`."""
+    return encode_box([(b"_command", b"Report"), (b"report", content)])
+
+
 def encode_digest(digest: StateDigest) -> bytes:
     """Return the box of a digest; unknown parts are left out."""
     pairs = [(b"_command", b"StateDigest"), (b"index", b"%d" % digest.index)]

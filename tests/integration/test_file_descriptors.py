@@ -60,7 +60,7 @@ async def test_a_leader_without_file_descriptors_writes_on_and_accepts_again(
     try:
 
         async def out_of_descriptors() -> bool:
-            return "EMFILE recovery" in cluster.node(leader).log
+            return "open files is reached" in cluster.node(leader).log
 
         for number in range(WRITES):
             await client.write(["set", f"key {number}", 1], 20.0)
@@ -68,6 +68,9 @@ async def test_a_leader_without_file_descriptors_writes_on_and_accepts_again(
     finally:
         for each in opened:
             each.close()
+    log = cluster.node(leader).log
+    assert log.count("open files is reached") == log.count("The limit of open files is 48") == 1
+    assert "EMFILE" not in log
     fresh = connect(cluster)
     await fresh.write(["set", "after", 1], 20.0)
     assert await fresh.read(["count"], 10.0) == WRITES + 2
@@ -98,7 +101,7 @@ async def test_connections_do_not_take_the_descriptors_that_a_log_needs(
         segments = list(cluster.node(leader).data_directory.glob("log-*"))
         assert len(segments) > 2
         assert await cluster.wait_for_leader() == leader
-        assert "EMFILE" not in cluster.node(leader).log
+        assert "open files is reached" not in cluster.node(leader).log
     finally:
         for each in opened:
             each.close()

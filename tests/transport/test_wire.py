@@ -163,7 +163,7 @@ def test_what_is_no_digest_closes_the_connection(changes: dict[bytes, bytes]) ->
 def test_there_is_a_command_for_each_message_and_no_other() -> None:
     declared = {command.__name__ for command in commands.MESSAGES}
     union = {kind.__name__ for kind in m.Message.__args__}  # type: ignore[attr-defined]
-    assert declared - union == {"AppendFragment", "StateDigest"}
+    assert declared - union == {"AppendFragment", "StateDigest", "Report"}
     assert union <= declared
 
 

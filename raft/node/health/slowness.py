@@ -78,6 +78,8 @@ class SlownessWatch:
     silences: Slowness = Factory(Slowness)
     trips: Slowness = Factory(Slowness)
     due: float = 0.0
+    recent_stall: float = 0.0
+    """The longest stall since its reader set it to 0."""
     _stalled_at: float = -math.inf
     _awaited: tuple[int, float] = (0, 0.0)
     """(storage's ticket, since when it is waited for at least)."""
@@ -97,6 +99,7 @@ class SlownessWatch:
         now = self.context.clock()
         # A long turn also makes the timer late: that is one stall.
         seconds = min(seconds, now - self._stalled_at)
+        self.recent_stall = max(self.recent_stall, seconds)
         if seconds > SLOW * self.timeout_seconds and self.serving.is_on:
             self._tell("stall", self.stalls, seconds, now)
             # What waited meanwhile waited for this process, and not for its disk or a peer.
@@ -110,7 +113,7 @@ class SlownessWatch:
         self.due, slow = now + timeout / BEATS, SLOW * timeout
         if turn_seconds > slow:
             self.stalled(turn_seconds)
-        waited = self._save_seconds(now)
+        waited = self.save_seconds(now)
         if waited > slow:
             self._tell("save", self.saves, waited, now)
         if self._leader is None and not isinstance(self.context.server.state, Leader):
@@ -122,7 +125,7 @@ class SlownessWatch:
             if seconds > slow:
                 self._tell("trip", self.trips, seconds, now, peer)
 
-    def _save_seconds(self, now: float) -> float:
+    def save_seconds(self, now: float) -> float:
         """Return how long the oldest save that is known to be under way has been so."""
         oldest = self.oldest_save()
         if oldest != self._awaited[0]:

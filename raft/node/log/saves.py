@@ -28,6 +28,8 @@ class Saves:
     context: NodeContext
     save_count: int = 0
     entry_count: int = 0
+    sizes: deque[float] = Factory(lambda: deque(maxlen=1 << 15))
+    """The number of entries in each recent save, for metrics."""
     _waiting: deque[tuple[int, int, Callable[[], None] | None]] = Factory(deque)
     """(storage's ticket, the core's ticket or 0, what to call), in order."""
     _ticket: int = 0
@@ -80,6 +82,8 @@ class Saves:
         """Prepare what the core has changed; `records` are those of the entries [start, end)."""
         self.entry_count += end - start
         self.save_count += 1
+        if end > start:
+            self.sizes.append(end - start)
         ticket = self._ticket = self._ticket + 1
         self._waiting.append((ticket, save.ticket, None))
         self.prepared = partial(

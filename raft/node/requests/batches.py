@@ -96,6 +96,7 @@ class Batch:
     term: int = 0
     outcomes: list[Outcome] = Factory(list)
     answered: bool = False
+    appended_at: float = 0.0
 
     @property
     def size_bytes(self) -> int:

@@ -186,7 +186,9 @@ class PendingRequests:
         for accepted in outputs.accepted:
             if self.core.changes and self.core.answered(accepted):
                 continue
-            self.writes.accepted(accepted.request, accepted.start, accepted.end, accepted.term)
+            self.writes.accepted(
+                accepted.request, accepted.start, accepted.end, accepted.term, server.now
+            )
             if outputs.changes and not server.log.matches(accepted.start, accepted.term):
                 # Leadership was lost within the step, and with it the entry's place.
                 self.writes.truncated(accepted.start)

@@ -45,6 +45,8 @@ class Writes:
     deadlines: Deadlines[Batch] = Factory(Deadlines)
     refused_count: int = 0
     """Commands that were refused before they reached the log."""
+    commit_seconds: deque[float] = Factory(lambda: deque(maxlen=1 << 15))
+    """From the step that appended each recent batch to its results, for metrics."""
 
     def queue(self, batch: Batch) -> None:
         """Take a batch for this turn's step."""
@@ -73,7 +75,7 @@ class Writes:
         group = self.proposed[request]
         return group.payloads, group.kind
 
-    def accepted(self, request: int, start: int, end: int, term: int) -> None:
+    def accepted(self, request: int, start: int, end: int, term: int, now: float = 0.0) -> None:
         """Note where the batches of a proposal stand in the log."""
         batches = self.proposed.pop(request).batches
         # Entries of an older term from `start` on were replaced before these came.
@@ -83,6 +85,7 @@ class Writes:
             batch.start, batch.term = start, term
             start += len(batch.payloads)
             batch.end = start
+            batch.appended_at = now
             # The records are made: the cache and the disk have them.
             batch.payloads = []
         if start != end:
@@ -96,7 +99,7 @@ class Writes:
             return 0, 0
         return self.appended[0].start, self.appended[-1].end
 
-    def applied(self, first: int, outcomes: list[Outcome]) -> None:
+    def applied(self, first: int, outcomes: list[Outcome], now: float = 0.0) -> None:
         """Hand outcomes of consecutive entries from `first` on to their batches."""
         end, at = first + len(outcomes), first
         while self.appended and self.appended[0].start < end:
@@ -112,10 +115,12 @@ class Writes:
                 return
             self.appended.popleft()
             self.answers.put(batch, batch.outcomes)
+            self.commit_seconds.append(now - batch.appended_at)
 
     def _cut(self, batch: Batch, index: int) -> Batch | None:
         rest = None if batch.answered else batch.cut(index)
         if rest is not None:
+            rest.appended_at = batch.appended_at
             self.deadlines.add(rest.deadline, rest)
         return rest
 

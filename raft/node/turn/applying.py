@@ -133,7 +133,7 @@ class Applying:
             want_from, want_end = writes.wanted if writes.appended else (0, 0)
             applied = replica.apply(records, offset, want_from, want_end, deadline)
             if applied.results:
-                writes.applied(applied.first_result, applied.results)
+                writes.applied(applied.first_result, applied.results, context.clock())
             if replica.last_applied + 1 < reached:
                 # Reading them again from the disk in each turn could take all of its time.
                 self._begun = (replica.last_applied + 1, reached, records, applied.offset)

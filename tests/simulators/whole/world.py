@@ -119,6 +119,7 @@ class World:
             cluster_id=CLUSTER_ID,
             forward=swarm.forward,
             repair=swarm.repair,
+            reports=False,
             segment_size_bytes=swarm.segment_size_bytes,
             options=swarm.options,
             bounds=swarm.bounds,

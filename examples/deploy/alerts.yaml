@@ -1,0 +1,101 @@
+# Rules for Prometheus. Scrape each cluster as a job of its own.
+groups:
+  - name: raft
+    rules:
+      - alert: RaftNodeDown
+        expr: up == 0 and on (job, instance) last_over_time(raft_ready[1d]) >= 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. Start it, or replace it."
+      - alert: RaftNoLeader
+        expr: max by (job) (raft_leader_known) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} knows a leader. Run raft status."
+      - alert: RaftNodeFailed
+        expr: raft_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has stopped serving. Its log says why."
+      - alert: RaftDataDiffers
+        expr: raft_diverged_index > 0 or raft_disputed_index > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes' data differ. Run raft status."
+      - alert: RaftDiskFull
+        expr: raft_storage_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full. Free some space."
+      - alert: RaftVoterMissing
+        expr: max by (job) (raft_voters - raft_voters_up) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "A voter of {{ $labels.job }} is missing. Run raft status."
+      - alert: RaftNotReady
+        expr: raft_ready == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready. /health/ready says why."
+      - alert: RaftManyLeaderChanges
+        expr: max by (job) (increase(raft_leader_changes_total[15m])) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader changes often. Look for slow disks, pauses and lost packets."
+      - alert: RaftSlowLeader
+        expr: increase(raft_handovers_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} gave up the lead: {{ $labels.reason }}."
+      - alert: RaftSlowDisk
+        expr: histogram_quantile(0.99, rate(raft_disk_sync_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is slow. Run iostat -x 1 there."
+      - alert: RaftSlowCommits
+        expr: histogram_quantile(0.99, rate(raft_commit_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes are slow. Compare disk sync and reactor delay."
+      - alert: RaftNodeBehind
+        expr: max by (job, id) (raft_behind_seconds) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.id }} does not catch up."
+      - alert: RaftOverloaded
+        expr: rate(raft_refusals_total{reason="OVERLOADED"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests as too many."
+      - alert: RaftSnapshotFails
+        expr: max by (job) (raft_problems{kind="snapshot"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node cannot take snapshots, and its log grows. Run raft status."
+      - alert: RaftCertificateEnds
+        expr: raft_tls_expires_seconds < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends soon. Run raft certs renew."
+      - alert: RaftCertificateNotLoaded
+        expr: raft_tls_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its new certificates. Run raft status."
+      - alert: RaftFewFilesLeft
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) raft_ready >= 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is near its limit of open files."

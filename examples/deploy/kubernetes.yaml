@@ -1,0 +1,126 @@
+# Three nodes with TLS. Build the image from Containerfile, name it below, then:
+#
+#     raft init orders --cluster orders --tls --host raft-0.raft --host raft-1.raft --host raft-2.raft
+#     kubectl create secret generic raft-tls --from-file=orders/tls/{node1,node2,node3,authorities}.pem
+#     kubectl apply -f kubernetes.yaml
+#     kubectl exec raft-0 -- raft status
+#
+# After the first start, remove [[members]]. Changing `replicas` alone adds and removes no member.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: raft}
+data:
+  node.toml: |
+    [node]
+    id = "@ID@"
+    cluster = "orders"
+    data_directory = "/var/lib/raft/data"
+    [listen]
+    peers = "tcp:7001"
+    clients = "tcp:8001"
+    http = "tcp:9001"
+    [advertise]
+    peers = "@POD@.raft:7001"
+    clients = "@POD@.raft:8001"
+    [tls]
+    certificate = "/etc/raft-tls/@ID@.pem"
+    [[members]]
+    id = "node1"
+    peers = "raft-0.raft:7001"
+    clients = "raft-0.raft:8001"
+    [[members]]
+    id = "node2"
+    peers = "raft-1.raft:7001"
+    clients = "raft-1.raft:8001"
+    [[members]]
+    id = "node3"
+    peers = "raft-2.raft:7001"
+    clients = "raft-2.raft:8001"
+---
+apiVersion: v1
+kind: Service
+metadata: {name: raft}
+spec:
+  clusterIP: None
+  # The nodes must find each other before any of them is ready.
+  publishNotReadyAddresses: true
+  selector: {app: raft}
+  ports:
+    - {name: peers, port: 7001}
+    - {name: clients, port: 8001}
+    - {name: https, port: 9001}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: raft}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app: raft}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: raft}
+spec:
+  serviceName: raft
+  replicas: 3
+  # All founders must run at the same time. Updates still go pod by pod.
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: raft}}
+  template:
+    metadata: {labels: {app: raft}}
+    spec:
+      terminationGracePeriodSeconds: 20
+      automountServiceAccountToken: false
+      securityContext: {runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - labelSelector: {matchLabels: {app: raft}}
+              topologyKey: kubernetes.io/hostname
+      containers:
+        - name: raft
+          image: registry.example/txraft:0.1.0
+          command:
+            - sh
+            - -ec
+            - |
+              umask 077
+              sed "s/@POD@/$POD/; s/@ID@/node$((${POD##*-} + 1))/" /etc/raft/node.toml > "$RAFT_CONFIG"
+              exec twistd -n --pidfile= raft --config "$RAFT_CONFIG"
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: RAFT_CONFIG, value: /tmp/node.toml}
+          ports:
+            - {name: https, containerPort: 9001}
+          # A node answers after it has read its log and its snapshot.
+          startupProbe:
+            httpGet: {path: /health/live, port: https, scheme: HTTPS}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /health/live, port: https, scheme: HTTPS}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /health/ready, port: https, scheme: HTTPS}
+            periodSeconds: 2
+          resources:
+            requests: {cpu: "1", memory: 512Mi}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/raft}
+            - {name: config, mountPath: /etc/raft}
+            - {name: tls, mountPath: /etc/raft-tls}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: config, configMap: {name: raft}}
+        - {name: tls, secret: {secretName: raft-tls, defaultMode: 0440}}
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 10Gi}}

@@ -1,0 +1,115 @@
+"""A leader that is slow, and not slow enough to lose an election, hands the leadership over.
+
+It does so only if the slowness lasts and another voter is well. If the load itself makes every
+leader slow, each waits twice as long before it tries again [sc-E18, sc-E19].
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from attrs import Factory, define
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from raft.core.outputs import Role, RoleChanged
+from raft.errors import RaftError
+from raft.node.context import NodeContext
+from raft.node.health.figures import WINDOW, Figures, usual
+from raft.node.health.reports import Reports
+from raft.node.health.slowness import SLOW
+
+_log = Logger()
+
+LASTING: Final = WINDOW // 2
+"""A node is slow if it was so in this number of the recent seconds."""
+FIRST_SECONDS: Final = 60.0
+LONGEST_SECONDS: Final = 3600.0
+HANDOVER_SECONDS: Final = 3.0
+REASONS: Final = {
+    "slow-disk": "a sync of its disk takes {seconds:.2f} s (timings.slow_disk)",
+    "slow-reactor": "its process stands still for {seconds:.2f} s at a time (timings.slow_reactor)",
+    "hung-disk": "its disk has saved nothing for {seconds:.2f} s (timings.disk_timeout)",
+}
+
+
+@define(eq=False)
+class SlowLeader:
+    """Judges one node.
+
+    Attributes:
+        counts: how often it gave up the leadership, by reason.
+        last_reason: why it did so the last time, or empty.
+    """
+
+    context: NodeContext
+    figures: Figures
+    reports: Reports
+    hand_over: Callable[[str, float], Deferred[str]]
+    counts: dict[str, int] = Factory(lambda: dict.fromkeys(REASONS, 0))
+    last_reason: str = ""
+    _leads: bool = False
+    _not_before: float = -math.inf
+    _patience_seconds: float = FIRST_SECONDS
+
+    def slowness(self, times: int = LASTING) -> str:
+        """Return what was too slow in at least `times` of the recent seconds, or nothing."""
+        settings = self.context.settings
+        # A process that stands still also holds up the thread that measures the disk.
+        for kind, recent, limit in (
+            ("slow-reactor", self.figures.reactor, settings.slow_reactor_seconds),
+            ("slow-disk", self.figures.disk, settings.slow_disk_seconds),
+        ):
+            limit = SLOW * settings.options.election_timeout_seconds if limit is None else limit
+            if limit and sum((each or 0) > limit for each in recent) >= times:
+                return kind
+        return ""
+
+    def judge(self) -> None:
+        """Hand over if this node leads, is slow, and knows a better one."""
+        now = self.context.clock()
+        if self.context.server.role is not Role.LEADER or now < self._not_before:
+            return
+        if now > self._not_before + LONGEST_SECONDS:
+            self._patience_seconds = FIRST_SECONDS
+        if (kind := self.slowness()) and (heir := self._heir()):
+            self._not_before = now + WINDOW
+            Deferred.fromCoroutine(self._hand_over(kind, heir))
+
+    def _heir(self) -> str | None:
+        server, reports = self.context.server, self.reports
+        fit = [
+            id
+            for id in sorted(server.configuration.voters - {server.id})
+            if reports.is_near(id) and id in reports.newest and reports.newest[id].is_fit
+        ]
+        return max(fit, key=server.match_index, default=None)
+
+    async def _hand_over(self, kind: str, heir: str) -> None:
+        id, recent = (
+            self.context.id,
+            self.figures.disk if kind == "slow-disk" else self.figures.reactor,
+        )
+        reason = REASONS[kind].format(seconds=usual(recent))
+        _log.warn("{id} hands the lead to {heir}: {reason}", id=id, heir=heir, reason=reason)
+        try:
+            await self.hand_over(heir, HANDOVER_SECONDS)
+        except RaftError as error:
+            _log.info("{id} has found no successor: {error}", id=id, error=error)
+            return
+        self.counts[kind] += 1
+        self.last_reason = reason
+        self._not_before = self.context.clock() + self._patience_seconds
+        self._patience_seconds = min(2 * self._patience_seconds, LONGEST_SECONDS)
+
+    def role_changed(self, change: RoleChanged) -> None:
+        """Tell why, if the core has stepped down because the disk hangs."""
+        led, self._leads = self._leads, change.role is Role.LEADER
+        server = self.context.server
+        seconds = server.now - server.unsaved_since
+        if led and not self._leads and seconds >= server.options.disk_timeout_seconds:
+            self.counts["hung-disk"] += 1
+            self.last_reason = REASONS["hung-disk"].format(seconds=seconds)
+            _log.warn("{id} leads no more: {reason}", id=server.id, reason=self.last_reason)

@@ -1,0 +1,182 @@
+"""What the page shows: the present state, and what this node has seen in the last hour.
+
+Each status is compared with the one before it. Nothing is kept over a restart.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import count
+from typing import Any, Final
+
+from attrs import Factory, define
+
+from raft.ops.problems import Facts, problems, summary
+
+EVENT_SECONDS: Final = 3600.0
+MOST_EVENTS: Final = 500
+SAMPLES: Final = 300
+LOAD_KEYS: Final = (
+    *("writes_per_second", "write_p50_seconds", "write_p99_seconds", "sync_p99_seconds"),
+    "uncommitted_bytes",
+)
+TEXTS: Final = {
+    "leads": ("note", "{id} elected leader, term {term}"),
+    "leaderless": ("critical", "No leader"),
+    "unreachable": ("warning", "{id} unreachable"),
+    "set-aside": ("critical", "{id} set aside: its state has diverged"),
+    "slow-disk": ("warning", "{id} disk slow"),
+    "slow-reactor": ("warning", "{id} process slow"),
+    "joined": ("note", "{id} joined the cluster"),
+    "removed": ("note", "{id} removed from the cluster"),
+}
+"""The level and the words of each kind of event."""
+
+Matter = tuple[str, str, int]
+"""Something that lasts: its kind, its node, and the term of a leader."""
+Told = dict[str, Any]
+
+
+@define(eq=False)
+class Chronicle:
+    """Turns one node's statuses into the messages of `/events`; times are Unix seconds.
+
+    Attributes:
+        since: when the record begins.
+        state: the newest one.
+    """
+
+    since: float
+    state: Told = Factory(dict)
+    _events: list[Told] = Factory(list)
+    _samples: deque[Told] = Factory(lambda: deque(maxlen=SAMPLES))
+    _lasting: dict[Matter, Told] = Factory(dict)
+    _numbers: Iterator[int] = Factory(count)
+    _members: list[Told] = Factory(list)
+    _ids: set[str] = Factory(set)
+    _has_begun: bool = False
+
+    def history(self) -> Told:
+        """Return what a page is told when it connects."""
+        return {"since": self.since, "samples": list(self._samples), "events": self._events}
+
+    def take(self, status: Facts, now: float) -> list[Told]:
+        """Make `status` the present state; return the events that begin or end with it."""
+        role = _role(status)
+        is_told = role not in ("removed", "set-aside", "stopped", "waiting")
+        self._members = status.get("members", self._members)
+        if not is_told:
+            own = {status["id"]: "set-aside"} if role == "set-aside" else {}
+            self._members = [_unknown(each, own.get(each["id"])) for each in self._members]
+        leader = status["leader"] if is_told else ""
+        matters = list(_matters(self._members))
+        # A node that has just started has not heard the leader yet; that is no time without one.
+        knows = all(each["state"] != "unknown" for each in self._members)
+        self._has_begun |= bool(leader) or (is_told and knows and now > self.since + 2)
+        lead = ("leads", leader, status["term"]) if leader else ("leaderless", "", 0)
+        if is_told and self._has_begun:
+            matters.append(lead)
+        changed = self._follow(matters, now)
+        if not status.get("unready") or role == "removed":
+            changed += self._follow_members(now)
+        self.state = self._state(status, now) | {"role": role, "leader": leader}
+        self.state["leader_since"] = self._began(lead)
+        if not self._samples or now - self._samples[-1]["at"] > 0.9:
+            self._samples.append(self.state["load"])
+        self._forget(now)
+        return changed
+
+    def _follow(self, matters: list[Matter], now: float) -> list[Told]:
+        is_first = not any(each["kind"] in ("leads", "leaderless") for each in self._events)
+        changed = [self._lasting.pop(each) for each in list(self._lasting) if each not in matters]
+        for event in changed:
+            event["until"] = now
+        gaps = [now - each["at"] for each in changed if each["kind"] == "leaderless"]
+        for matter in matters:
+            if matter in self._lasting:
+                continue
+            event = self._lasting[matter] = self._add(matter, now)
+            changed.append(event)
+            if matter[0] == "leads" and is_first:
+                # It may have led long before this node began to look.
+                event.update(at=self.since, text=f"{matter[1]} leads, term {matter[2]}")
+            elif matter[0] == "leads" and gaps:
+                lasted = f"{gaps[0] * 1000:.0f} ms" if gaps[0] < 1 else f"{gaps[0]:,.0f} s"
+                event["text"] += f", after {lasted} without one"
+        return changed
+
+    def _follow_members(self, now: float) -> list[Told]:
+        before, self._ids = self._ids, {each["id"] for each in self._members}
+        changed = sorted(before ^ self._ids) if before else []
+        return [
+            self._add(("removed" if id in before else "joined", id, 0), now, now) for id in changed
+        ]
+
+    def _add(self, matter: Matter, at: float, until: float | None = None) -> Told:
+        kind, id, term = matter
+        level, text = TEXTS[kind]
+        event = {"number": next(self._numbers), "at": at, "until": until, "kind": kind, "node": id}
+        event |= {"level": level, "text": text.format(id=id, term=term), "term": term}
+        self._events.append(event)
+        return event
+
+    def _forget(self, now: float) -> None:
+        surplus = len(self._events) - MOST_EVENTS
+        self._events = [
+            event
+            for at, event in enumerate(self._events)
+            if event["until"] is None or (at >= surplus and event["until"] > now - EVENT_SECONDS)
+        ]
+
+    def _began(self, matter: Matter) -> float | None:
+        return self._lasting[matter]["at"] if matter in self._lasting else None
+
+    def _state(self, status: Facts, now: float) -> Told:
+        members = [
+            {**each, "state_since": self._began((each["state"], each["id"], 0))}
+            for each in sorted(self._members, key=lambda each: (len(each["id"]), each["id"]))
+        ]
+        own = {key: value for key, value in status.items() if not isinstance(value, list | dict)}
+        for each in members:
+            if each["id"] == status["id"]:
+                own |= {key: each[key] for key in ("peer_address", "client_address")}
+        found = (
+            status["problems"] if "problems" in status else problems({**status, "members": members})
+        )
+        behind = {each["id"]: each["behind_entries"] for each in members}
+        return {
+            "at": now,
+            "cluster": status.get("cluster") or self.state.get("cluster") or "Raft cluster",
+            **{
+                key: status.get(key)
+                for key in ("id", "term", "voters", "voters_up", "voters_needed")
+            },
+            "summary": "" if found else summary(status),
+            "problems": found,
+            "members": members,
+            "load": {**status.get("load", dict.fromkeys(LOAD_KEYS)), "at": now, "behind": behind},
+            "own": own,
+        }
+
+
+def _role(status: Facts) -> str:
+    if status.get("removed"):
+        return "removed"
+    if status.get("members") == []:
+        return "waiting"
+    return "set-aside" if status["role"] == "diverged" else str(status["role"])
+
+
+def _unknown(member: Facts, state: str | None) -> Told:
+    """Return a member as a node sees it to which nobody tells anything."""
+    kept = {key: member[key] for key in ("id", "role", "peer_address", "client_address")}
+    return {**dict.fromkeys(member), **kept, "state": state or "unknown"}
+
+
+def _matters(members: list[Told]) -> Iterator[Matter]:
+    for each in members:
+        if each["state"] in ("unreachable", "set-aside"):
+            yield each["state"], each["id"], 0
+        elif each["slow"] in ("slow-disk", "slow-reactor"):
+            yield each["slow"], each["id"], 0

@@ -1,0 +1,113 @@
+"""`/events`: server-sent events for the page. A stream gets `history`, then `state` and `event`."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Final
+
+import msgspec
+from twisted.internet.interfaces import IPushProducer
+from twisted.web.server import Request
+from zope.interface import implementer
+
+from raft.ops.chronicle import Chronicle
+from raft.ops.shown import ShownNode
+
+MOST_STREAMS: Final = 16
+MOST_UNREAD: Final = 10
+"""How many states may wait behind a full buffer."""
+STATE_SECONDS: Final = 1.0
+SOON_SECONDS: Final = 0.02
+"""Changes within this time share one state."""
+
+
+@implementer(IPushProducer)
+class EventStream:
+    """One reader. If it falls behind it is cut off: its browser comes back and gets the history."""
+
+    def __init__(self, request: Request) -> None:
+        """Write to `request` from now on."""
+        self.transport: Any = request.channel.transport
+        self._request = request
+        self._is_paused = False
+        self._missed = 0
+        request.registerProducer(self, True)
+
+    def send(self, content: bytes) -> None:
+        """Write messages."""
+        self._missed = self._missed + 1 if self._is_paused else 0
+        if self._missed > MOST_UNREAD:
+            self.transport.abortConnection()
+        else:
+            self._request.write(content)
+
+    def pauseProducing(self) -> None:
+        """Note that the reader does not keep up."""
+        self._is_paused = True
+
+    def resumeProducing(self) -> None:
+        """Note that it has read everything."""
+        self._is_paused = False
+
+    def stopProducing(self) -> None:
+        """Do nothing: the end of the request removes the stream."""
+
+
+class EventStreams:
+    """Looks at a node once a second and after each change, and tells all readers."""
+
+    def __init__(self, node: ShownNode, reactor: Any) -> None:
+        """Look at nothing yet."""
+        self.streams: list[EventStream] = []
+        self._node = node
+        self._reactor = reactor
+        self._call: Any = None
+        self._is_hurried = False
+        # A step of the wall clock must not put the end of an event before its beginning.
+        self._offset = time.time() - reactor.seconds()
+        self._chronicle = Chronicle(self._now())
+
+    def start(self) -> None:
+        """Begin the record."""
+        self._forget = self._node.observe(self._changed)
+        self._call = self._reactor.callLater(SOON_SECONDS, self._look)
+
+    def stop(self) -> None:
+        """End the record."""
+        call, self._call = self._call, None
+        if call is not None:
+            call.cancel()
+            self._forget()
+
+    def add(self, request: Request) -> None:
+        """Let `request` be a stream until its connection ends."""
+        if not self._chronicle.state:
+            self._chronicle.take(self._node.status(), self._now())
+        stream = EventStream(request)
+        self.streams.append(stream)
+        request.notifyFinish().addBoth(lambda _: self.streams.remove(stream))
+        past = _message("history", self._chronicle.history())
+        stream.send(b"retry: 1000\n" + past + _message("state", self._chronicle.state))
+
+    def _now(self) -> float:
+        return float(round(self._offset + self._reactor.seconds(), 3))
+
+    def _changed(self, _: object) -> None:
+        if self._call is not None and not self._is_hurried:
+            self._call.cancel()
+            self._call = self._reactor.callLater(SOON_SECONDS, self._look)
+            self._is_hurried = True
+
+    def _look(self) -> None:
+        self._call = self._reactor.callLater(STATE_SECONDS, self._look)
+        self._is_hurried = False
+        events = self._chronicle.take(self._node.status(), self._now())
+        if self.streams:
+            content = b"".join(_message("event", event) for event in events)
+            content += _message("state", self._chronicle.state)
+            for stream in list(self.streams):
+                stream.send(content)
+
+
+def _message(kind: str, value: object) -> bytes:
+    return b"event: %b\ndata: %b\n\n" % (kind.encode(), msgspec.json.encode(value))

@@ -1,0 +1,41 @@
+"""Counts of values by size. The way of a write only appends to a queue; it is sorted in later."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from attrs import Factory, define
+
+SECONDS: Final = (
+    *(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05),
+    *(0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
+)
+ENTRIES: Final = tuple(2**power for power in range(14))
+
+
+@define(eq=False)
+class Histogram:
+    """All values since the start; `counts` has for each bound how many were at most as large."""
+
+    bounds: Sequence[float] = SECONDS
+    counts: list[int] = Factory(lambda self: [0] * len(self.bounds), takes_self=True)
+    count: int = 0
+    total: float = 0.0
+
+    def drain(self, queue: deque[float]) -> list[float]:
+        """Count what waits in `queue`, to which another thread may append; return it, sorted."""
+        values = sorted([queue.popleft() for _ in range(len(queue))])
+        if values:
+            for at, bound in enumerate(self.bounds):
+                self.counts[at] += bisect_right(values, bound)
+            self.count += len(values)
+            self.total += sum(values)
+        return values
+
+
+def quantile(values: Sequence[float], share: float) -> float | None:
+    """Return the value that `share` of the sorted `values` do not exceed; None if there is none."""
+    return round(values[int(share * len(values))], 6) if values else None

@@ -1,0 +1,1 @@
+"""The files of the web page; they are served as they are."""

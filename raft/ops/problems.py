@@ -1,0 +1,260 @@
+"""What is wrong with a cluster, on which node, and what to do.
+
+A node judges from its status; the page and `raft status` only show the result. Commands are there
+to be copied into a shell, so names and addresses in them are quoted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from shlex import quote
+from typing import Any, Final
+
+from raft.transport.endpoints import readable
+
+Facts = Mapping[str, Any]
+Problem = dict[str, Any]
+
+BEHIND_SECONDS: Final = 2.0
+GONE: Final = ("unreachable", "set-aside")
+
+KINDS: Final = {
+    "no-majority": ("critical", "Writes and reads have stopped"),
+    "failed": ("critical", "{id} has stopped serving"),
+    "diverged": ("critical", "{id} has wrong data"),
+    "disputed": ("critical", "The nodes' data differ, and no majority is right"),
+    "disk-full": ("critical", "The disk of {id} is full"),
+    "held": ("critical", "{id} applies nothing: it runs with --hold"),
+    "expired": ("critical", "The certificate of {id} has expired"),
+    "removed": ("warning", "{id} was removed from the cluster"),
+    "no-cluster": ("warning", "{id} belongs to no cluster yet"),
+    "election": ("warning", "No leader: the nodes elect one"),
+    "unreachable": ("warning", "{id} is unreachable"),
+    "slow-disk": ("warning", "The disk of {id} is slow"),
+    "slow-reactor": ("warning", "The process of {id} is slow"),
+    "behind": ("warning", "{id} is behind"),
+    "snapshot": ("warning", "{id} cannot take a snapshot"),
+    "expires": ("warning", "The certificate of {id} ends soon"),
+    "reload": ("warning", "{id} cannot use its new certificates"),
+    "no-spare": ("warning", "No node may fail"),
+}
+"""The level and the title of each kind of problem, the worst first."""
+
+
+def problems(status: Facts) -> list[Problem]:
+    """Return the problems in a node's status, the worst first."""
+    if outside := _outside(status):
+        return [outside]
+    found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]
+    for member in status["members"]:
+        is_gone = member["state"] in GONE
+        found += _of_gone(status, member) if is_gone else _of_running(status, member)
+    return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
+
+
+def summary(status: Facts) -> str:
+    """Say what a healthy cluster can bear."""
+    spare = _spare(status)
+    if spare < 1:
+        return "There is only one voter: if it stops, writes and reads stop."
+    nodes = "one node" if spare == 1 else f"{spare} nodes"
+    return f"Any {nodes} may fail, and writes and reads go on."
+
+
+def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:
+    level, title = KINDS[kind]
+    steps = [{"say": say, "run": run} for say, run in remedy]
+    told = {"kind": kind, "node": id, "level": level, "title": title.format(id=id)}
+    return {**told, "effect": effect, "remedy": steps}
+
+
+def _outside(status: Facts) -> Problem | None:
+    """Return the problem of a node that knows nothing current of the others."""
+    id = status["id"]
+    if status["role"] == "diverged":
+        return _diverged(status, id, status["diverged"][id], "")
+    if status["role"] == "stopped":
+        again = "Remove the cause that its log names, and start it again:", _started(id)
+        return _problem("failed", id, status["failure"] or "It was told to stop.", again)
+    if status["removed"]:
+        return _problem(
+            *("removed", id, "It gets no new entries. The other nodes go on without it."),
+            ("Stop its process, and take its address out of your clients' lists.", ""),
+            (
+                "To bring it back, empty its data directory, start it, and let it join:",
+                _joined(status, id, id),
+            ),
+        )
+    if not status["members"]:
+        join = "Let it join through any member:", _joined(status, id, id)
+        return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
+    return None
+
+
+def _of_cluster(status: Facts) -> Iterator[Problem]:
+    if _spare(status) < 0:
+        yield _no_majority(status)
+    elif not status["leader"]:
+        ask = f"raft status --endpoint {_address(status)}"
+        yield _problem(
+            *(
+                "election",
+                "",
+                f"Writes and reads wait. {status['id']} says: {status['leaderless_reason']}.",
+            ),
+            ("Wait. If it lasts longer than 10 s, see what all nodes say:", ask),
+        )
+    elif status["voters"] == 2:
+        yield _problem(
+            *("no-spare", "", "Both voters are needed: if one stops, writes and reads stop."),
+            ("Start a third node, and let it join:", _joined(status)),
+        )
+    if status["disputed"]:
+        sides = " against ".join(_names(side) for side in status["disputed"])
+        yield _problem(
+            *(
+                "disputed",
+                "",
+                f"Since entry {status['disputed_index']:,}: {sides}. All go on, some wrongly.",
+            ),
+            ("Start the nodes that are down: their data may decide it.", ""),
+            ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
+        )
+
+
+def _no_majority(status: Facts) -> Problem:
+    voting = [each for each in status["members"] if each["role"] == "voter"]
+    id, gone = status["id"], [each["id"] for each in voting if each["state"] in GONE]
+    which = _names(gone, "or") if _spare(status) == -1 else f"{-_spare(status)} of {_names(gone)}"
+    return _problem(
+        *("no-majority", ""),
+        f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing.",
+        (f"Start {which} again, with the data directory as it is:", _started(gone[0])),
+        (f"If they run, check the network: they may go on without {id}.", ""),
+        (
+            (
+                "Only if their disks are lost for good: read docs/howto/lost-majority.md, "
+                f"stop {id}, and see what would be left:"
+            ),
+            f"raft recover --dry-run {quote(status['data_directory'])}",
+        ),
+    )
+
+
+def _of_certificates(id: str, tls: Facts) -> Iterator[Problem]:
+    renew = "Renew it; the node reads the new file by itself:", "raft certs renew DIRECTORY"
+    if tls and tls["expires_seconds"] <= 0:
+        yield _problem("expired", id, "It can make no new connection.", renew)
+    elif tls.get("expires_soon"):
+        left = f"In {tls['expires_seconds'] / 86_400:.1f} days it can make no new connection."
+        yield _problem("expires", id, left, renew)
+    if tls.get("reload_error"):
+        mend = "Correct the file; until then the node keeps the former ones.", ""
+        yield _problem("reload", id, tls["reload_error"], mend)
+
+
+def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
+    id = member["id"]
+    if member["state"] == "set-aside":
+        yield _diverged(status, id, member["diverged_index"], _going_on(status))
+    elif _spare(status) >= 0:
+        yield _problem(
+            *("unreachable", id, _going_on(status)),
+            ("See on its machine whether the process runs. Start it again:", _started(id)),
+            ("If the machine is lost for good, replace the node:", _replaced(status, id)),
+        )
+
+
+def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
+    id = member["id"]
+    # A node's own status is newer than its report.
+    own = status if id == status["id"] else member
+    if own["storage_full"]:
+        free = "Free some space or enlarge the disk. The node goes on by itself.", ""
+        yield _problem("disk-full", id, "It takes no new entries. Reads go on.", free)
+    if own["machine_held"]:
+        start = "When `raft skip` is done, start it as usual:", _started(id)
+        yield _problem("held", id, "It answers no client until it runs without.", start)
+    if own["snapshot_error"]:
+        yield _problem(
+            *("snapshot", id, f"Its log grows until the disk is full: {own['snapshot_error']}"),
+            ("See whether the disk has room, and what the node's log says.", ""),
+        )
+    if member["slow"] == "slow-disk":
+        took = f"One sync takes {1000 * (member['sync_seconds'] or 0):,.0f} ms."
+        yield _problem(
+            *("slow-disk", id, f"{took} {_waiting(status, member)}"),
+            ("See what keeps the disk busy, and whether it is failing:", "iostat -x 1"),
+            ("If it stays slow, replace the node:", _replaced(status, id)),
+        )
+    elif member["slow"] == "slow-reactor":
+        took = f"It stands still for {1000 * (member['stall_seconds'] or 0):,.0f} ms at a time."
+        yield _problem(
+            *("slow-reactor", id, f"{took} {_waiting(status, member)}"),
+            ("See whether its machine lacks processor or memory:", "vmstat 1"),
+            ("If not, look for a command or a query that takes that long.", ""),
+        )
+    elif (member["behind_seconds"] or 0) > BEHIND_SECONDS:
+        lacks = f"{member['behind_entries']:,} entries, {member['behind_seconds']:.0f} s of writes"
+        yield _problem(
+            *("behind", id, f"It lacks {lacks}."),
+            (
+                (
+                    "If it does not catch up, see what its log and the leader's say, and whether "
+                    "processor, disk or network is the limit."
+                ),
+                "",
+            ),
+        )
+
+
+def _diverged(status: Facts, id: str, index: int, others: str) -> Problem:
+    return _problem(
+        *("diverged", id),
+        f"It differs from the majority since entry {index:,}, and was set aside. {others}".strip(),
+        ("Keep its data directory, and find out why: docs/howto/refused-node.md.", ""),
+        ("Replace the node:", _replaced(status, id)),
+    )
+
+
+def _spare(status: Facts) -> int:
+    return int(status["voters_up"] - status["voters_needed"])
+
+
+def _going_on(status: Facts) -> str:
+    spare = _spare(status)
+    if spare < 0 or not status["leader"]:
+        return "Writes and reads wait for a leader."
+    left = f"{spare} more may fail." if spare else "If one more node fails, they stop."
+    return f"Writes and reads go on. {left}"
+
+
+def _waiting(status: Facts, member: Facts) -> str:
+    if member["id"] == status["leader"]:
+        return "It leads, and hands over when another voter is well."
+    if member["role"] == "voter" and _spare(status) < 1:
+        return "No voter can be spared, so every write waits for it."
+    return "Writes do not wait for it while a majority is faster."
+
+
+def _names(ids: list[str], word: str = "and") -> str:
+    return ids[0] if len(ids) == 1 else f"{', '.join(ids[:-1])} {word} {ids[-1]}"
+
+
+def _started(id: str) -> str:
+    return f"twistd -n --pidfile= raft --config {quote(f'{id}.toml')}"
+
+
+def _address(status: Facts, other_than: str = "") -> str:
+    """Return the address of a member, of one that runs if there is any."""
+    members = sorted(status.get("members", ()), key=lambda each: each["state"] in GONE)
+    found = (each["client_address"] for each in members if each["id"] != other_than)
+    return quote(readable(next(filter(None, found), "ADDRESS")))
+
+
+def _joined(status: Facts, other_than: str = "", id: str = "new") -> str:
+    return f"raft join --config {quote(f'{id}.toml')} -e {_address(status, other_than)}"
+
+
+def _replaced(status: Facts, id: str) -> str:
+    return f"{_joined(status, id)} --replace {quote(id)}"
