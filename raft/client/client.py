@@ -19,6 +19,7 @@ from raft.client.batches import AnswerOptions, RequestBatch
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout
 from raft.client.connections import Dial, NodeLink, NodeLinks
 from raft.client.deadlines import BatchDeadlines
+from raft.client.impatience import ImpatientDial
 from raft.client.pinning import OneCluster
 from raft.client.probes import Probes
 from raft.client.read_balancing import ReadBalancer
@@ -305,7 +306,8 @@ class RaftClient(WaitCalls, RescueRequests):
     def twin(self, timeout_seconds: float) -> RaftClient:
         """Return a client of the same cluster, without sessions and with connections of its own.
 
-        Its requests do not wait behind those of this one. It is closed with this one.
+        Its requests do not wait behind those of this one, and it is quick to leave a node that
+        hangs. It is closed with this one.
         """
         twin = RaftClient(
             self._search.addresses,
@@ -315,7 +317,7 @@ class RaftClient(WaitCalls, RescueRequests):
             allow_plaintext=self._links.allow_plaintext,
             sessions=False,
             chance=self._chance,
-            dial=self._links.dial,
+            dial=ImpatientDial(self._links.dial, self._seconds),
         )
         self._twins = [*(each for each in self._twins if not each.is_closed), twin]
         if self.is_closed:
