@@ -19,6 +19,7 @@ from raft.client.batches import AnswerOptions, RequestBatch
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout
 from raft.client.connections import Dial, NodeLink, NodeLinks
 from raft.client.deadlines import BatchDeadlines
+from raft.client.first_questions import FirstQuestions
 from raft.client.impatience import ImpatientDial
 from raft.client.pinning import OneCluster
 from raft.client.probes import Probes
@@ -149,11 +150,13 @@ class RaftClient(WaitCalls, RescueRequests):
         self._is_seeking = False
         self._tasks: set[Deferred[Any]] = set()
         self._closed: NotAppended | None = None
-        self._make_queues(limit_bytes, sessions, session)
+        self._make_queues(limit_bytes, sessions, session, dial)
         self._spread = self._make_spread(limit_bytes, addresses) if spread_reads else None
         self._recording = None if record is None else Recording(record)
 
-    def _make_queues(self, limit_bytes: int, sessions: bool, session: SavedSession | None) -> None:
+    def _make_queues(
+        self, limit_bytes: int, sessions: bool, session: SavedSession | None, dial: Dial
+    ) -> None:
         self._numbers = count()
         self._probes = Probes(self._reactor, self._seconds, self._watched, self._connect_seconds)
         self._lookouts = {}
@@ -171,6 +174,8 @@ class RaftClient(WaitCalls, RescueRequests):
             if self._life is None:
                 raise BadConfiguration("session: it goes with sessions=True")
             self._life.resume(session)
+        if isinstance(dial, OneCluster):
+            self._search.reach_leader = FirstQuestions(self._links, dial, self._life).reach
 
     def _make_spread(self, limit_bytes: int, addresses: list[str]) -> ReadBalancer:
         return ReadBalancer(

@@ -145,8 +145,10 @@ class NodeLinks:
         self._links: dict[str, NodeLink] = {}
         self._open: dict[NodeLink, Deferred[None]] = {}
 
-    async def reach(self, address: str, timeout_seconds: float) -> NodeLink:
-        """Return a usable link to `address`, an endpoint string.
+    async def reach(
+        self, address: str, timeout_seconds: float, dial: Dial | None = None
+    ) -> NodeLink:
+        """Return a usable link to `address`, an endpoint string; `dial` replaces the usual one.
 
         Raises:
             NotAppended: it cannot be reached in time.
@@ -158,7 +160,7 @@ class NodeLinks:
         if link is not None and link.usable:
             return link
         require_private(address, self.allow_plaintext)
-        connection = await self.dial(address, timeout_seconds)
+        connection = await (dial or self.dial)(address, timeout_seconds)
         if not connection.connected:
             raise NotAppended(f"{address} closed the connection at once")
         link = NodeLink(address, connection, self._silence_seconds, self._idle)

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from raft.client.route import FoundCluster
 from raft.errors import PeerRefused
 from raft.transport.calls import ClientConnection
-from raft.transport.dialling import dial
+from raft.transport.dialling import Early, dial
 from raft.transport.tls.client_side import TlsDialler
 
 
@@ -39,9 +39,11 @@ class OneCluster:
     tls: TlsDialler | None = None
     _found: FoundCluster = Factory(FoundCluster)
 
-    def __call__(self, address: str, timeout_seconds: float) -> Deferred[ClientConnection]:
+    def __call__(
+        self, address: str, timeout_seconds: float, early: Early = None
+    ) -> Deferred[ClientConnection]:
         """Connect to the node at `address`, as `raft.transport.dialling.dial` does."""
-        dialled = dial(self.reactor, address, timeout_seconds, self.cluster_id, self.tls)
+        dialled = dial(self.reactor, address, timeout_seconds, self.cluster_id, self.tls, early)
         return dialled.addCallback(self._checked)
 
     def _checked(self, connection: ClientConnection) -> ClientConnection:

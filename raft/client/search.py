@@ -33,6 +33,8 @@ from raft.transport.arguments import BadValue, unpack_plain
 Answer = TypeVar("Answer")
 Step = Callable[[NodeLink, float], Awaitable[Answer]]
 """Asks one node, within a number of seconds."""
+Reach = Callable[[str, float], Awaitable[NodeLink]]
+"""Connects to an address, within a number of seconds."""
 
 OF_ITSELF: Final = (Overloaded, StorageFull, ConfigurationInProgress, ConfigurationAbandoned)
 """Errors of the leader's own: asking it again later is right, asking others is not."""
@@ -63,6 +65,7 @@ class NodeSearch:
         self.addresses = list(addresses)
         self._chance = chance
         self._connect_seconds = connect_seconds
+        self.reach_leader: Reach = links.reach
         self.route = self._new_route()
         self.pauses = RetryPauses(chance)
         self.trouble: RaftError | None = None
@@ -79,7 +82,9 @@ class NodeSearch:
             self.trouble = error
             return True
 
-        link = await self._walk(self.leading, remaining, self.route, self.pauses, goes_on)
+        link = await self._walk(
+            self.leading, remaining, self.route, self.pauses, goes_on, self.reach_leader
+        )
         self.trouble = None
         self.route.new_round()
         self.route.prefer(link.address)
@@ -171,9 +176,11 @@ class NodeSearch:
         route: Route,
         pauses: RetryPauses,
         goes_on: Callable[[RaftError], bool],
+        reach: Reach | None = None,
     ) -> Answer:
         """Take `step` at node after node, while its errors let it go on."""
         last: RaftError | None = None
+        reach = reach or self._links.reach
         while True:
             address = route.next()
             pause = 0.0 if address else pauses.next()
@@ -185,7 +192,7 @@ class NodeSearch:
                 await deferLater(self._reactor, pause)
                 continue
             try:
-                link = await self._links.reach(address, min(seconds, self._connect_seconds))
+                link = await reach(address, min(seconds, self._connect_seconds))
             except _UNREACHABLE as error:
                 self.trouble = last = error
                 continue

@@ -19,6 +19,7 @@ from raft.numbering import Numbering, OpenedSession
 from raft.numbering import SavedSession as SavedSession
 from raft.transport import commands
 from raft.transport.arguments import pack_sessions, unpack_present
+from raft.transport.calls import ClientConnection
 from raft.transport.retry_rules import Meaning, meaning
 
 NONCE_BYTES: Final = 8
@@ -118,12 +119,29 @@ class SessionLife:
 
     def _ask(self, link: NodeLink) -> None:
         """Ask for a session over `link`, unless one is asked for."""
-        if self._is_asked:
-            return
+        if not self._is_asked:
+            self._await(link, self._question(link.connection))
+
+    def ask_early(self, connection: ClientConnection) -> None:
+        """Ask for a session behind the greeting, if one is needed; `take_early` follows."""
+        if self.queue.account is None and self.queue.wanted and not self._is_asked:
+            connection.early[commands.OpenSession] = self._question(connection)
+
+    def take_early(self, link: NodeLink) -> None:
+        """Use the answer to `ask_early`: the node has shown that it is of the right cluster."""
+        asked = link.connection.early.pop(commands.OpenSession, None)
+        if asked is not None and self.queue.account is None and not self._is_asked:
+            self._await(link, asked)
+        elif asked is not None:
+            asked.addErrback(lambda _: None)
+
+    def _question(self, connection: ClientConnection) -> Deferred[OpenedSession]:
+        milliseconds = max(1, int(self._timeout_seconds * 1000 * ANSWER_SHARE))
+        return connection.open_session(secrets.token_bytes(NONCE_BYTES), milliseconds)
+
+    def _await(self, link: NodeLink, asked: Deferred[OpenedSession]) -> None:
         self._is_asked = True
         link.asked(self._seconds())
-        milliseconds = max(1, int(self._timeout_seconds * 1000 * ANSWER_SHARE))
-        asked = link.connection.open_session(secrets.token_bytes(NONCE_BYTES), milliseconds)
         asked.addCallbacks(self._opened, self._failed, (link,), {}, (link,), {})
 
     def _opened(self, opened: OpenedSession, link: NodeLink) -> None:

@@ -19,22 +19,16 @@ from raft.errors import (
     NotAppended,
     OutcomeUnknown,
     Overloaded,
-    RaftError,
-    Refused,
     Timeout,
 )
 from raft.interfaces import ReadTerms
-from raft.numbering import SESSION_BYTES, OpenedSession, SessionCall
+from raft.numbering import OpenedSession, SessionCall
 from raft.transport import commands
 from raft.transport.arguments import (
-    NUMBER_END,
     BadValue,
-    Result,
-    error_from_description,
     pack_commands,
     pack_sessions,
     unpack_present,
-    unpack_results,
 )
 from raft.transport.boxes import (
     PIECE_BYTES,
@@ -43,8 +37,16 @@ from raft.transport.boxes import (
     Piece,
     cut_box,
     encode_box,
-    gather,
     pair,
+)
+from raft.transport.call_boxes import Results as Results
+from raft.transport.call_boxes import (
+    error_in,
+    opened_session,
+    read_pairs,
+    response_in,
+    results_in,
+    session_pairs,
 )
 from raft.transport.commands import Question
 from raft.transport.connection import BoxConnection, Counters
@@ -89,19 +91,6 @@ class _Asked:
     writes: bool
 
 
-class Results(list[Result]):
-    """The results of a batch, and the state that they belong to, if that was asked for.
-
-    Attributes:
-        last_index: of the last command written, or the last entry that was applied; 0 if the
-            node did not say.
-        age_seconds: of a read, for how long the node has not known its state to be current.
-    """
-
-    last_index = 0
-    age_seconds = math.inf
-
-
 class ClientConnection(BoxConnection):
     """A connection to one node. Questions of one turn leave in one write.
 
@@ -131,6 +120,8 @@ class ClientConnection(BoxConnection):
         self.lost: Deferred[str] = Deferred()
         self._reactor = reactor
         self._asked: dict[bytes, _Asked] = {}
+        self.early: dict[type[Question], Deferred[Any]] = {}
+        """Questions that left with the greeting: the next `call` of each gets that answer."""
         self._count = 0
         self._flush_call: Any = None
         self._timer: Any = None
@@ -163,6 +154,8 @@ class ClientConnection(BoxConnection):
             BadCommand: the arguments do not fit the declaration.
             RaftError: the node's answer.
         """
+        if command in self.early:
+            return self.early.pop(command)
         try:
             pairs = command(**arguments).makeArguments(arguments, None)  # type: ignore[no-untyped-call]
             body = encode_box([(b"_command", command.commandName), *pairs.items()])
@@ -170,7 +163,7 @@ class ClientConnection(BoxConnection):
             return defer.fail(BadCommand(f"{command.__name__}: {error}"))
         return self.ask(
             [body],
-            lambda box: _response(command, box),
+            lambda box: response_in(command, box),
             command.changes,
             timeout_seconds,
         )
@@ -196,7 +189,7 @@ class ClientConnection(BoxConnection):
         """
         word = pair(b"with_index", b"True") if with_index else b""
         if session is not None:
-            word += _numbers(session)
+            word += session_pairs(session)
         return self._batch(_WRITE, b"commands", commands, timeout_ms, word)
 
     def open_session(self, nonce: bytes, timeout_ms: int) -> Deferred[OpenedSession]:
@@ -211,7 +204,7 @@ class ClientConnection(BoxConnection):
             nonce=nonce,
             timeout_ms=timeout_ms,
         )
-        return asked.addCallback(_opened)
+        return asked.addCallback(opened_session)
 
     def keep_sessions(self, sessions: Sequence[bytes], timeout_ms: int) -> Deferred[list[bool]]:
         """Keep sessions that are not used; fires with whether each of them is there.
@@ -258,7 +251,7 @@ class ClientConnection(BoxConnection):
             Timeout: there was no answer in time.
             RaftError: the node's answer to the whole batch.
         """
-        word = _pairs(terms) if terms is not None else b""
+        word = read_pairs(terms) if terms is not None else b""
         return self._batch(_READ, b"queries", queries, timeout_ms, word)
 
     def wait(self, query: bytes, timeout_ms: int, min_index: int = 0) -> Deferred[Results]:
@@ -290,7 +283,7 @@ class ClientConnection(BoxConnection):
         body = cut_box(head + word + self._limit[1], key, packed)
         return self.ask(
             body,
-            lambda box: _results(box, count),
+            lambda box: results_in(box, count),
             head is _WRITE,
             timeout_ms / 1000 + GRACE_SECONDS,
             head is _WRITE,
@@ -353,7 +346,7 @@ class ClientConnection(BoxConnection):
             raise BadMessage("a box that is no answer")
         asked = self._asked.pop(tag, None)
         if asked is not None:
-            error = _error(box)
+            error = error_in(box)
             if asked.writes and self.rests and isinstance(error, Overloaded):
                 self._rest()
             asked.answered.errback(error)
@@ -413,6 +406,8 @@ class ClientConnection(BoxConnection):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        while self.early:
+            self.early.popitem()[1].addErrback(lambda _: None)
         text = f"the connection was lost: {self._ending or reason.getErrorMessage()}"
         for tag in list(self._asked):
             asked = self._asked.pop(tag, None)
@@ -431,67 +426,3 @@ class ClientConnection(BoxConnection):
             self._abort()
         self.is_open = False
         self.connected = 0
-
-
-def _response(command: type[Question], box: Box) -> dict[str, Any]:
-    values: dict[str, Any] = command.parseResponse(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
-    return values
-
-
-def _pairs(terms: ReadTerms) -> bytes:
-    pairs = pair(b"min_index", b"%d" % terms.min_index)
-    if terms.consistency:
-        pairs += pair(b"consistency", terms.consistency.encode())
-    if terms.max_age_seconds is not None:
-        # Rounded down: the state is never older than the caller allows.
-        pairs += pair(b"max_age_ms", b"%d" % int(terms.max_age_seconds * 1000))
-    return pairs
-
-
-def _numbers(session: SessionCall) -> bytes:
-    """Return the pairs of a `Write` that place its commands in a session."""
-    return b"%b%b%b" % (
-        pair(b"session", session.id),
-        pair(b"first_sequence", b"%d" % session.sequence),
-        pair(b"low_mark", b"%d" % session.low_mark),
-    )
-
-
-def _opened(answer: dict[str, Any]) -> OpenedSession:
-    session, results = answer["session"], answer["results"]
-    if len(session) != SESSION_BYTES or results < 1:
-        raise NotAppended("the answer makes no sense: it names no session")
-    if not 0 < answer["timeout_us"] < NUMBER_END:
-        raise NotAppended("the answer makes no sense: its session lasts for no time there is")
-    seconds = answer["timeout_us"] / 1_000_000
-    return OpenedSession(session, seconds, results, answer["results_bytes"])
-
-
-def _results(box: Box, count: int) -> Results:
-    results = Results(unpack_results(gather(box, b"results")))
-    if len(results) != count:
-        raise BadValue(f"{len(results)} results for {count} items")
-    if index := box.get(b"index"):
-        results.last_index = _whole(index)
-        age_ms = box.get(b"age_ms")
-        results.age_seconds = math.inf if age_ms is None else _whole(age_ms) / 1000
-    return results
-
-
-def _one_result(box: Box) -> Results:
-    return _results(box, 1)
-
-
-def _whole(text: bytes) -> int:
-    """Return a number of an answer; a huge one would not even be a number of seconds."""
-    if not text.isdigit() or len(text) > 19:
-        raise BadValue(f"{text[:40]!r} is no whole number")
-    return int(text)
-
-
-def _error(box: Box) -> RaftError:
-    code = box.get(b"_error_code", b"").decode("utf-8", "replace")
-    description = box.get(b"_error_description", b"")
-    if box.get(b"_error_code") == amp.UNHANDLED_ERROR_CODE:
-        return Refused("the node does not know this question: it may be of an older version")
-    return error_from_description(code, description)

@@ -124,6 +124,7 @@ class ClientListener:
         self._addresses[host] += 1
         self.counters.accepted += 1
         connection.closed.addCallback(self._lost, connection)
+        connection.sweep = self._sweep
         self._sweep.wake()
         return connection
 
@@ -190,7 +191,7 @@ class ClientListener:
         )
         for connection in list(self._connections):
             connection.tick(first, stall, stall)
-        return bool(self._connections)
+        return any(each.needs_ticks for each in self._connections)
 
     def stop_listening(self) -> Deferred[None]:
         """Accept no more connections; those that are open go on."""

@@ -86,6 +86,8 @@ class BoxConnection(Protocol):
     _write: Write
     speaker = ""
     """The id of the member at the other end, if known."""
+    sweep: Sweep | None = None
+    """Counts its time limits, and sleeps while no connection is near one."""
     tls: TlsSession | None = None
     """Its TLS. Set before the connect, it makes this side begin a handshake."""
     is_plaintext = False
@@ -198,6 +200,8 @@ class BoxConnection(Protocol):
             self._change_reading()
         try:
             self.parser.feed(data, self.box_received)
+            if self.sweep is not None and self.parser.unfinished:
+                self.sweep.wake()
         except (BadBox, BadMessage) as error:
             self.counters.malformed += 1
             is_tls = not self.parser.finished and data.startswith(FIRST_BYTE + b"\3")
@@ -258,6 +262,8 @@ class BoxConnection(Protocol):
     def pauseProducing(self) -> None:
         """Write no more: the other side reads slowly, or not at all."""
         self.is_paused = True
+        if self.sweep is not None:
+            self.sweep.wake()
 
     def resumeProducing(self) -> None:
         """Write again: the transport's buffer is empty."""
@@ -312,6 +318,11 @@ class BoxConnection(Protocol):
 
     # -- Time ------------------------------------------------------------------------------
 
+    @property
+    def needs_ticks(self) -> bool:
+        """Whether one of the limits of `tick` runs."""
+        return not self.is_greeted or self.is_paused or self.parser.unfinished
+
     def tick(self, greet_ticks: int, box_ticks: int, stall_ticks: int) -> None:
         """Count one tick of the sweep; give up if one of the three limits is passed.
 
@@ -341,7 +352,7 @@ class BoxConnection(Protocol):
 
 
 class Sweep:
-    """Runs `tick` over connections, about `seconds` apart, while there are any."""
+    """Runs `tick` over connections, about `seconds` apart, while one of them needs it."""
 
     def __init__(self, reactor: Any, seconds: float, tick: Callable[[], bool]) -> None:
         """Call `tick` again and again after `wake`, until it returns False."""
@@ -349,10 +360,11 @@ class Sweep:
         self._seconds = seconds
         self._tick = tick
         self._call: Any = None
+        self._is_stopped = False
 
     def wake(self) -> None:
         """Begin, if it does not run yet."""
-        if self._call is None:
+        if self._call is None and not self._is_stopped:
             self._call = self._reactor.callLater(self._seconds, self._run)
 
     def _run(self) -> None:
@@ -362,6 +374,7 @@ class Sweep:
 
     def stop(self) -> None:
         """Run no more."""
+        self._is_stopped = True
         if self._call is not None:
             self._call.cancel()
             self._call = None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -21,6 +21,9 @@ from raft.transport.greeting import Greeting, read_greeting
 from raft.transport.tls.client_side import TlsDialler
 from raft.transport.tls.session import TlsSession
 
+Early = Callable[[ClientConnection], object] | None
+"""Asks the questions that leave together with the greeting."""
+
 
 def dial(
     reactor: Any,
@@ -28,6 +31,7 @@ def dial(
     timeout_seconds: float = 5.0,
     cluster_id: str = "",
     tls: TlsDialler | None = None,
+    early: Early = None,
 ) -> Deferred[ClientConnection]:
     """Connect to a node and greet it; cancelling gives up.
 
@@ -40,7 +44,9 @@ def dial(
         NotAppended: it cannot be reached within `timeout_seconds`.
         BadConfiguration: `address` is none.
     """
-    dialled = Deferred.fromCoroutine(_dial(reactor, address, timeout_seconds, cluster_id, tls))
+    dialled = Deferred.fromCoroutine(
+        _dial(reactor, address, timeout_seconds, cluster_id, tls, early)
+    )
 
     def too_late(value: object, _seconds: float) -> object:
         if isinstance(value, Failure) and value.check(defer.CancelledError):
@@ -51,9 +57,14 @@ def dial(
 
 
 async def _dial(
-    reactor: Any, address: str, timeout_seconds: float, cluster_id: str, tls: TlsDialler | None
+    reactor: Any,
+    address: str,
+    timeout_seconds: float,
+    cluster_id: str,
+    tls: TlsDialler | None,
+    early: Early,
 ) -> ClientConnection:
-    connect = partial(_connect, reactor, address, timeout_seconds, cluster_id)
+    connect = partial(_connect, reactor, address, timeout_seconds, cluster_id, early)
     if tls is None:
         return await connect(None, ())
     parsed = parse_dial(address)
@@ -76,6 +87,7 @@ async def _connect(
     address: str,
     timeout_seconds: float,
     cluster_id: str,
+    early: Early,
     session: TlsSession | None,
     pairs: Sequence[tuple[bytes, bytes]],
 ) -> ClientConnection:
@@ -93,7 +105,7 @@ async def _connect(
     except Exception as error:
         raise NotAppended(f"{address} cannot be reached: {error}") from error
     try:
-        connection.greeting = await greet(connection, cluster_id, timeout_seconds, pairs)
+        connection.greeting = await greet(connection, cluster_id, timeout_seconds, pairs, early)
     except BaseException:
         connection.close()
         raise
@@ -106,6 +118,7 @@ async def greet(
     cluster_id: str,
     seconds: float,
     pairs: Sequence[tuple[bytes, bytes]] = (),
+    early: Early = None,
 ) -> Greeting:
     """Greet the other end; raise `PeerRefused` if it is not the right node."""
     question = encode_box(
@@ -125,6 +138,8 @@ async def greet(
         False,
         seconds,
     )
+    if early is not None:
+        early(connection)
     connection.flush()
     greeting: Greeting = await answered
     if greeting.version > commands.PROTOCOL_VERSION:

@@ -327,6 +327,7 @@ class PeerNetwork:
 
     def _outgoing_opened(self, connection: Outgoing) -> None:
         self._outgoing[connection] = None
+        connection.sweep = self._sweep
         self._sweep.wake()
 
     def _outgoing_greeted(self, link: PeerLink, connection: Outgoing) -> None:
@@ -376,6 +377,7 @@ class PeerNetwork:
         self._incoming[connection] = host
         self.counters.accepted += 1
         connection.closed.addCallback(self._incoming_lost, connection)
+        connection.sweep = self._sweep
         self._sweep.wake()
         return connection
 
@@ -461,7 +463,7 @@ class PeerNetwork:
         )
         for connection in [*self._incoming, *self._outgoing]:
             connection.tick(greet, box, stall)
-        return bool(self._incoming or self._outgoing)
+        return any(each.needs_ticks for each in (*self._incoming, *self._outgoing))
 
     def stop(self) -> Deferred[None]:
         """Close ports and connections, dial no more; fires when all are closed.

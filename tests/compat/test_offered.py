@@ -22,6 +22,10 @@ def offered() -> tuple[Any, Any]:
     return json.loads((HERE / "offered.json").read_text()), json.loads(done.stdout)
 
 
+ENUMS = {"raft.storage.records.Kind", "raft.testing.linearizability.Verdict"}
+"""Their signature is Python's own, and differs between its versions."""
+
+
 def is_taken(argument: list[Any], at: int, now: list[list[Any]]) -> bool:
     """Tell whether a call with an argument of before still means the same."""
     name, kind, has_default = argument
@@ -39,6 +43,8 @@ def test_every_name_takes_the_arguments_that_it_took(offered: tuple[Any, Any]) -
     for name, arguments in before.items():
         if name not in now:
             broken.append(f"{name} is gone")
+            continue
+        if name in ENUMS:
             continue
         for at, argument in enumerate(arguments or ()):
             if not is_taken(argument, at, now[name]):
