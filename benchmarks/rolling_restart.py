@@ -64,7 +64,7 @@ class Roll:
         node.signal(signal.SIGTERM)
         await self.cluster.until(has_ended, 60, f"{id} does not end")
         self.exits.append(time.monotonic() - begun)
-        if node.exit_code:
+        if node.exit_code != -signal.SIGTERM:
             self.failures.append(f"{id} ended with {node.exit_code}")
         node.start()
         await self.cluster.until(is_ready, 60, f"{id} is not ready")

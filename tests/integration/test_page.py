@@ -1,0 +1,177 @@
+"""The page in headless Chromium, on real nodes. Screenshots go to build/screenshots."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raft.blocking import BlockingClient
+from raft.config.node_files import HTTP_ABOVE_PEERS
+from raft.ops.chronicle import Chronicle
+from raft.testing.processes import ProcessCluster
+from tests.ops.statuses import TROUBLES, status_with
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+NAMES = (os.environ.get("RAFT_BROWSER", ""), "chromium", "chromium-browser", "google-chrome")
+BROWSER = next(filter(None, map(shutil.which, NAMES)), None)
+SHOTS = Path(os.environ.get("RAFT_CHECKOUT") or Path(__file__).parents[2], "build", "screenshots")
+VIEWS = (("desktop", 1440, 900), ("phone", 375, 740))
+WAIT_MS = 60_000
+
+if not os.environ.get("RAFT_BROWSER"):
+    pytest.importorskip("playwright", reason="needs the dependency group `browser`")
+    if BROWSER is None:
+        pytest.skip("no Chromium: install one, or set RAFT_BROWSER", allow_module_level=True)
+
+
+@contextmanager
+def browsing(cluster: ProcessCluster, id: str) -> Iterator[Any]:
+    """Yield a tab that must show no error, and ask no other server than the node `id`."""
+    from playwright.sync_api import sync_playwright
+
+    url = f"http://127.0.0.1:{cluster.node(id).place.port + HTTP_ABOVE_PEERS}/"
+    wrong: list[str] = []
+    with sync_playwright() as playwright:
+        nowhere_else = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+        flags = ["--disable-gpu", "--no-proxy-server", nowhere_else]
+        browser = playwright.chromium.launch(executable_path=BROWSER, args=flags)
+        page = browser.new_page(base_url=url)
+        page.set_default_timeout(WAIT_MS)
+        page.on("console", lambda said: said.type == "error" and wrong.append(said.text))
+        page.on("pageerror", lambda error: wrong.append(str(error)))
+        page.on("dialog", lambda dialog: wrong.append(dialog.message))
+        page.on("request", lambda asked: asked.url.startswith(url) or wrong.append(asked.url))
+        yield page
+        browser.close()
+    # The browser itself reports a stream whose node is gone.
+    assert [each for each in wrong if "net::ERR_" not in each] == []
+
+
+def sees(page: Any, where: str, text: str) -> None:
+    from playwright.sync_api import expect
+
+    expect(page.locator(where)).to_contain_text(text, timeout=WAIT_MS)
+
+
+def examine(page: Any, name: str, themes: tuple[str, ...] = ("light", "dark")) -> None:
+    """Check the page at both sizes, and keep pictures of it."""
+    from axe_playwright_python.sync_playwright import Axe
+
+    for view, width, height in VIEWS[::-1]:
+        page.set_viewport_size({"width": width, "height": height})
+        for theme in themes:
+            page.emulate_media(color_scheme=theme)
+            path = SHOTS / f"{name}-{view}-{theme}.png"
+            page.screenshot(path=path, full_page=True, caret="initial", animations="disabled")
+            found = Axe().run(page, options={"preload": False, "resultTypes": ["violations"]})
+            assert not found.violations_count, found.generate_report()
+        assert page.evaluate("document.documentElement.scrollWidth") <= width
+
+
+def test_the_page_follows_a_cluster_through_its_failures(make_cluster: Any) -> None:
+    cluster = make_cluster(settings={"election_timeout": 1.0})
+    cluster.start_processes()
+    client = BlockingClient(cluster.addresses, timeout_seconds=60)
+    client.write(["set", "a", 0])
+    leader, _ = client.leader()
+    own, other = sorted(set(cluster.nodes) - {leader})
+    with client, browsing(cluster, own) as page:
+        page.goto("/")
+        sees(page, "#spoken", "demo: Healthy")
+        sees(page, "#fact-leader", leader)
+        assert page.locator("#members tr").count() == 3
+        # A follower's page has the leader's load, and the third node's disk.
+        for number in range(3000):
+            client.write(["set", "a", number])
+            if "p99" in page.inner_text("#fact-load-more"):
+                break
+        assert number < 2999
+        sees(page, f"#members [data-key={other}]", "ms")
+        examine(page, "healthy")
+        by_keyboard(page)
+        lose_a_follower(page, cluster, other)
+        lose_the_majority(page, cluster, own, client)
+        cluster.kill(own, signal.SIGTERM)
+        sees(page, "#verdict", f"No connection to {own}")
+        examine(page, "no-connection", ("light",))
+        assert cluster.node(own).process.wait(60) == -signal.SIGTERM
+        cluster.start_processes()
+        sees(page, "#verdict", "Healthy")
+        sees(page, "#link", "Live")
+    assert not any("Traceback" in node.log for node in cluster.nodes.values())
+
+
+def by_keyboard(page: Any) -> None:
+    page.keyboard.press("Tab")
+    sees(page, ":focus", "Skip to the nodes")
+    page.press("#charts", "ArrowLeft")
+    sees(page, "#charts", " at ")
+    for key in ("Tab", "Enter"):
+        page.keyboard.press(key)
+    sees(page, "#groups", "Committed up to")
+    page.keyboard.press("Enter")
+
+
+def lose_a_follower(page: Any, cluster: ProcessCluster, id: str) -> None:
+    page.evaluate(
+        """() => { window.heard = []; const spoken = document.getElementById("spoken");
+        new MutationObserver(() => heard.push(spoken.textContent))
+            .observe(spoken, {childList: true}); }"""
+    )
+    cluster.kill(id)
+    sees(page, "#spoken", f"{id} is unreachable")
+    sees(page, "#problems", f"--replace {id}")
+    sees(page, "#quorum", "2 of 3")
+    examine(page, "lost-node")
+    assert page.evaluate("heard").count(f"demo: {id} is unreachable") == 1
+    cluster.node(id).start()
+    sees(page, "#verdict", "Healthy")
+
+
+def lose_the_majority(page: Any, cluster: ProcessCluster, own: str, client: BlockingClient) -> None:
+    leader, _ = client.leader()
+    leader = client.transfer_leadership() if leader == own else leader
+    cluster.kill(leader)
+    client.write(["set", "b", 1])
+    sees(page, "#fact-leader", client.leader()[0])
+    sees(page, "#events", "elected leader")
+    (last,) = set(cluster.running) - {own}
+    # Its connections stay open: only its missing reports tell.
+    cluster.pause(last)
+    sees(page, "#verdict", "have stopped")
+    sees(page, "#fact-leader", "None")
+    sees(page, "#fact-behind", "Not known")
+    examine(page, "lost-majority")
+    cluster.resume(last)
+
+
+def test_every_problem_is_shown_and_names_stay_text(shared: ProcessCluster) -> None:
+    name, body = "<img src=x onerror=alert(1)>", ""
+    with browsing(shared, "node1") as page:
+        page.route("**/events", lambda to: to.fulfill(body=body, content_type="text/event-stream"))
+        for kind in TROUBLES:
+            chronicle = Chronicle(1e9)
+            chronicle.take(status_with("", name), 1e9 + 1)
+            chronicle.take(status_with(kind, name), 1e9 + 100)
+            body = "".join(
+                f"retry: 500\nevent: {word}\ndata: {json.dumps(said)}\n\n"
+                for word, said in (("history", chronicle.history()), ("state", chronicle.state))
+            )
+            page.goto("/")
+            sees(page, "#verdict", chronicle.state["problems"][0]["title"])
+            page.click("#more summary")
+            sees(page, "#groups", "Cluster id")
+            sees(page, "#cluster", name)
+            assert page.locator("img").count() == 0
+            assert not {"undefined", "NaN", "null"} & set(page.inner_text("body").split())
+            if kind == "diverged":
+                examine(page, kind, ("dark",))

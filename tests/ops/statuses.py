@@ -1,0 +1,49 @@
+"""Statuses of a cluster of three, with one thing wrong."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import asdict
+
+from raft.node.health.figures import Load
+from raft.node.health.reports import Condition
+
+TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
+
+TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+    "no-majority": ({"voters_up": 1, "leader": ""}, {"state": "unreachable"}),
+    "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),
+    "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
+    "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),
+    "disk-full": ({}, {"storage_full": True}),
+    "held": ({"machine_held": True}, {}),
+    "expired": ({"tls": TLS | {"expires_seconds": -1}}, {}),
+    "removed": ({"removed": True}, {}),
+    "no-cluster": ({"members": [], "leader": "", "voters": 0, "voters_up": 0}, {}),
+    "election": ({"leader": "", "leaderless_reason": "it waits"}, {}),
+    "unreachable": ({"voters_up": 2}, {"state": "unreachable"}),
+    "slow-disk": ({}, {"slow": "slow-disk", "sync_seconds": 0.4}),
+    "slow-reactor": ({}, {"slow": "slow-reactor", "stall_seconds": 0.2}),
+    "behind": ({}, {"behind_entries": 9000, "behind_seconds": 8.0}),
+    "snapshot": ({}, {"snapshot_error": "no room"}),
+    "expires": ({"tls": TLS | {"expires_soon": True}}, {}),
+    "reload": ({"tls": TLS | {"reload_error": "no key"}}, {}),
+    "no-spare": ({"voters": 2, "voters_up": 2}, {}),
+}
+"""For each kind of problem: what differs in the status, and in its third member."""
+
+
+def status_with(kind: str = "", name: str = "c") -> dict[str, Any]:
+    """Return the status of the leader `a`; the cluster and its third member are called `name`."""
+    own, third = TROUBLES.get(kind, ({}, {}))
+    if kind == "failed":
+        return {"id": "a", **own}
+    well = asdict(Condition())
+    member = well | {"role": "voter", "state": "follower", "behind_entries": 0, "behind_seconds": 0}
+    member |= {"peer_address": "unix:/peers", "client_address": "unix:/clients"}
+    members = [{"id": "a", "state": "leader"}, {"id": "b"}, {"id": name, **third}]
+    status = well | {"id": "a", "role": "leader", "leader": "a", "term": 2, "cluster": name}
+    status |= {"voters": 3, "voters_up": 3, "voters_needed": 2, "removed": False, "disputed": []}
+    status |= {"data_directory": "/data", "load": asdict(Load())}
+    return status | {"members": [member | each for each in members]} | own
