@@ -72,6 +72,7 @@ class TurnQueue:
         is_taking: whether a turn is under way.
         review_at: the first turn from this time on is a general one, after which all parts of the
             node look at their matters. They do not after an ordinary turn.
+        wake_at: a turn is taken by this time, even if nothing happens.
         take: takes a turn; its argument says whether the sockets were read after a stall.
         may_go: tells whether requests wait, and nothing is under way.
         fail: stops the node because of an error: better stopped than wrong.
@@ -84,6 +85,7 @@ class TurnQueue:
     is_held: bool = False
     is_taking: bool = False
     review_at: float = -math.inf
+    wake_at: float = math.inf
     take: Callable[[bool], None] = field(init=False)
     may_go: Callable[[], bool] = bool
     fail: Callable[[BaseException], None] = field(init=False)

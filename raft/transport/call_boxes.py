@@ -91,7 +91,8 @@ def results_in(box: Box, count: int) -> Results:
     return results
 
 
-def _one_result(box: Box) -> Results:
+def one_result(box: Box) -> Results:
+    """Return the result of a box with one item."""
     return results_in(box, 1)
 
 

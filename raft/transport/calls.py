@@ -42,6 +42,7 @@ from raft.transport.boxes import (
 from raft.transport.call_boxes import Results as Results
 from raft.transport.call_boxes import (
     error_in,
+    one_result,
     opened_session,
     read_pairs,
     response_in,
@@ -264,7 +265,7 @@ class ClientConnection(BoxConnection):
         # Whole seconds: each time that the timer fires, it looks at all of thousands of questions.
         now = self._reactor.seconds()
         seconds = math.ceil(now + timeout_ms / 1000 + 2 * GRACE_SECONDS) - now
-        return self.ask(cut_box(head, b"query", query), _one_result, False, seconds)
+        return self.ask(cut_box(head, b"query", query), one_result, False, seconds)
 
     def _batch(
         self, head: bytes, key: bytes, items: Sequence[bytes], timeout_ms: int, word: bytes

@@ -244,7 +244,8 @@ class Turn:
                 pending.backlog.turned(context.clock())
         if turns.is_open:
             writes, reads = pending.writes.deadlines.soonest, pending.reads.deadlines.soonest
-            if (deadline := min(outputs.next_deadline, writes, reads)) != self.alarm.deadline:
+            deadline = min(outputs.next_deadline, writes, reads, turns.wake_at)
+            if deadline != self.alarm.deadline:
                 self.alarm.set(deadline)
         # From here on others are called: they may write, cancel, or stop this node.
         if pending.answers.due:
