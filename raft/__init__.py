@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from raft.numbering import Numbering, OpenedSession, SessionCall
     from raft.ordered import OrderedServices
     from raft.security.credentials import Credentials, NodeCredentials
+    from raft.security.keys import Keyring
 
 __all__ = [
     "CommandError",
@@ -66,6 +67,7 @@ __all__ = [
     "ITimedStateMachine",
     "IVersionedStateMachine",
     "IWaitingStateMachine",
+    "Keyring",
     "Member",
     "NodeCredentials",
     "NodeSettings",
@@ -109,6 +111,7 @@ _ROOMS = {
     "raft.numbering": ("Numbering", "OpenedSession", "SessionCall"),
     "raft.ordered": ("OrderedServices",),
     "raft.security.credentials": ("Credentials", "NodeCredentials"),
+    "raft.security.keys": ("Keyring",),
     "raft.node.service": ("RaftService",),
 }
 _ROOM_OF = {name: room for room, names in _ROOMS.items() for name in names}

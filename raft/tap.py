@@ -204,6 +204,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         allow_plaintext=listen.allow_plaintext,
         timeout_seconds=timings.request_timeout,
         tls=config.credentials,
+        keys=config.read_keys(),
         hold=hold,
         cluster_name=config.node.cluster,
         slow_disk_seconds=timings.slow_disk,

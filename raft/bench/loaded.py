@@ -16,7 +16,7 @@ from array import array
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from attrs import Factory, define, field, frozen
+from attrs import Factory, asdict, define, field, frozen
 from twisted.internet.defer import Deferred, gatherResults
 
 from raft.bench.load import summary
@@ -25,6 +25,7 @@ from raft.bench.plan import Row, Task
 from raft.bench.rows import COUNTED, Counts, most_term, parts, synced, used
 from raft.errors import InvariantViolated, RaftError
 from raft.ops.process_usage import Usage, usage
+from raft.security.credentials import Credentials
 from raft.testing.processes import start_process
 
 TIMEOUT_SECONDS = 10.0
@@ -109,6 +110,12 @@ class Loaded(ABC):
         """Return what each node says of itself; None of one that does not answer."""
 
     @property
+    def credentials(self) -> Credentials | None:
+        """The files with which the load connects; None without TLS."""
+        running = self.task.plan.running
+        return running.tls if running is not None else None
+
+    @property
     def pids(self) -> dict[str, int]:
         """The processes of the nodes, as far as they run here and are known."""
         return {}
@@ -129,6 +136,8 @@ class Loaded(ABC):
                 "addresses": list(self.addresses),
                 "leader": self.leader_address,
                 "allow_plaintext": plan.running is not None and plan.running.allow_plaintext,
+                "tls": asdict(self.credentials) if self.credentials else None,
+                "token": plan.running.token if plan.running is not None else "",
                 "prefix": plan.running.prefix if plan.running is not None else "",
                 "connections": max(1, plan.connections // count),
                 "fill": number == 0 and not workload.writes,

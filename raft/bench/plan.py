@@ -6,9 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from attrs import frozen
+from attrs import field, frozen
 
 from raft.bench.workloads import Workload
+from raft.security.credentials import Credentials
 
 START_SECONDS = 30.0
 """How long a cluster may take to elect its first leader, or a node to answer after a start."""
@@ -25,11 +26,14 @@ class Running:
         addresses: client addresses of some of its nodes; the others are learnt.
         prefix: what every key begins with that is written, and removed in the end.
         allow_plaintext: whether it may be talked to without encryption on other machines.
+        tls: the files with which to connect, and `token`; the role writer is enough.
     """
 
     addresses: tuple[str, ...]
     prefix: str
     allow_plaintext: bool = False
+    tls: Credentials | None = None
+    token: str = field(default="", repr=False)
 
 
 @frozen
@@ -50,6 +54,8 @@ class Plan:
         growth: of W9: it writes 10 to the power of this.
         sizes: of W9: how many servers, in turn.
         running: the cluster to be measured; one of our own for each workload if it is None.
+        tls: whether clusters of our own use mutual TLS.
+        encrypt: whether they encrypt their logs and snapshots.
     """
 
     runs: int = 3
@@ -65,6 +71,8 @@ class Plan:
     growth: int = 6
     sizes: tuple[int, ...] = (3, 5, 7)
     running: Running | None = None
+    tls: bool = False
+    encrypt: bool = False
 
 
 @frozen

@@ -80,6 +80,8 @@ class RunningStand(Loaded):
             reactor=self.task.reactor,
             timeout_seconds=TIMEOUT_SECONDS,
             allow_plaintext=running.allow_plaintext,
+            tls=running.tls,
+            token=running.token,
         )
         await self._find_leader(client)
         await self._require_kv(client)
@@ -91,7 +93,7 @@ class RunningStand(Loaded):
     async def _find_leader(self, client: RaftClient) -> None:
         """Find the leader, which may change: not every workload can follow."""
         self.leader, address = await client.leader(FIND_SECONDS)
-        require_private(address, self._running.allow_plaintext)
+        require_private(address, self._running.allow_plaintext or self._running.tls is not None)
         self._members[self.leader] = address
 
     async def _require_kv(self, client: RaftClient) -> None:

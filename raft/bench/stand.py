@@ -9,6 +9,7 @@ Every process is one that was started here: the nodes, each a twistd of its own,
 
 from __future__ import annotations
 
+import secrets
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -18,6 +19,9 @@ from attrs import Factory, define, field
 from raft.bench.inside import tac_of
 from raft.bench.loaded import Loaded, Statuses
 from raft.bench.plan import START_SECONDS
+from raft.security.credentials import Credentials
+from raft.security.keys import KEY_BYTES
+from raft.security.private_files import write_private
 from raft.testing.processes import ProcessCluster
 
 
@@ -36,8 +40,17 @@ class Stand(Loaded):
 
     def __attrs_post_init__(self) -> None:
         self.cluster = ProcessCluster(
-            self.directory, self.nodes, settings=self.settings, reactor=self.task.reactor
+            self.directory,
+            self.nodes,
+            settings=self.settings,
+            reactor=self.task.reactor,
+            tls=self.task.plan.tls,
         )
+        if self.task.plan.encrypt:
+            write_private(self.directory / "data.keys", secrets.token_hex(KEY_BYTES).encode())
+            for node in self.cluster.nodes.values():
+                with node.config_path.open("a", encoding="utf-8") as file:
+                    file.write('\n[encryption]\nkey_file = "data.keys"\n')
         if self.task.workload.target == "inside":
             for node in self.cluster.nodes.values():
                 tac = self.directory / f"{node.id}.tac"
@@ -58,6 +71,11 @@ class Stand(Loaded):
     def leader_address(self) -> str:
         """The client address of the leader."""
         return self.cluster.node(self.leader).address
+
+    @property
+    def credentials(self) -> Credentials | None:
+        """The files of a writer, with TLS."""
+        return self.cluster.credentials("writer") if self.task.plan.tls else None
 
     @property
     def pids(self) -> dict[str, int]:

@@ -24,8 +24,10 @@ from raft.client import RaftClient
 from raft.codec import PLAIN
 from raft.errors import InvariantViolated
 from raft.node.service import RaftService
+from raft.security.credentials import Credentials
 from raft.transport.calls import ClientConnection
 from raft.transport.dialling import dial
+from raft.transport.tls.client_side import client_tls
 
 FILL_AT_ONCE = 500
 
@@ -91,8 +93,10 @@ class Worker:
                 count = job["clients"] if job["target"] == "clients" else 1
                 return among([through(await self._client(job)) for _ in range(count)])
             case "connections":
+                tls = client_tls(_credentials(job), job["token"], job["allow_plaintext"])
                 connections = [
-                    await dial(self._reactor, job["leader"]) for _ in range(job["connections"])
+                    await dial(self._reactor, job["leader"], tls=tls)
+                    for _ in range(job["connections"])
                 ]
                 self._close += [connection.close for connection in connections]
                 return alone(connections, job["timeout_seconds"])
@@ -104,10 +108,16 @@ class Worker:
             timeout_seconds=job["timeout_seconds"],
             spread_reads=job["spread"],
             allow_plaintext=job["allow_plaintext"],
+            tls=_credentials(job),
+            token=job["token"],
         )
         self._close.append(client.close)
         await client.leader()
         return client
+
+
+def _credentials(job: Job) -> Credentials | None:
+    return Credentials(**job["tls"]) if job["tls"] else None
 
 
 def among(issues: Sequence[Issue]) -> Issue:

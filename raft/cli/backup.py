@@ -9,11 +9,13 @@ import click
 from raft.cli import consent
 from raft.cli.cluster_options import Cluster, cluster_options_with, reason, run, wait_option
 from raft.cli.json_output import moment, tell
+from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import harmless
 from raft.client import RaftClient
 from raft.errors import OutcomeUnknown, Timeout, WouldReplace
 from raft.formats.backup_file import Backup, verify
+from raft.security.keys import Keyring
 
 WAIT_SECONDS = 60.0
 RESTORE_SECONDS = 600.0
@@ -24,7 +26,9 @@ RESTORE_SECONDS = 600.0
 @wait_option(WAIT_SECONDS, "How many seconds a node may take to begin.")
 @click.option("--verify", "only_verify", is_flag=True, help="Only check that FILE is whole.")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@key_options
 def backup(
+    keys: Keyring,
     cluster: Cluster,
     as_json: bool,
     wait_seconds: float,
@@ -34,16 +38,17 @@ def backup(
     """Save the state of a running cluster to the new file FILE.
 
     It has every write that was answered before the command began. The cluster goes on serving.
-    `raft restore` brings the backup back.
+    `raft restore` brings the backup back. It is encrypted only if this command has keys: from its
+    options, or from [encryption] of --config.
     """
     if only_verify:
-        found = verify(str(file))
+        found = verify(str(file), keys)
         tell(as_json, f"{file} is whole: {told(found)}.", **facts(found))
         return 0
 
     async def work(client: RaftClient) -> int:
         with progress("Saving") as done:
-            saved = await client.backup(str(file), wait_seconds, progress=done)
+            saved = await client.backup(str(file), wait_seconds, progress=done, keys=keys)
         tell(as_json, f"Saved {file}: {told(saved)}.", **facts(saved))
         return 0
 
@@ -57,7 +62,9 @@ def backup(
 @click.option("--replace", is_flag=True, help="Replace a state that is there.")
 @click.option("--check", is_flag=True, help="Only check that FILE is whole, and restore nothing.")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
+@key_options
 def restore(
+    keys: Keyring,
     cluster: Cluster,
     as_json: bool,
     wait_seconds: float,
@@ -72,7 +79,7 @@ def restore(
     A cluster that has a state needs --replace. All servers replace their state at the same place of
     the log, or none does.
     """
-    found = verify(str(file))
+    found = verify(str(file), keys)
     if check:
         tell(as_json, f"{file} is whole: {told(found)}.", **facts(found))
         return 0
@@ -85,7 +92,7 @@ def restore(
         try:
             with progress("Restoring", found.size_bytes) as done:
                 index = await client.restore(
-                    str(file), wait_seconds, replace=replace, progress=done
+                    str(file), wait_seconds, replace=replace, progress=done, keys=keys
                 )
         except WouldReplace as error:
             hint = reason(error).replace("allow it with replace", "allow it with --replace")
@@ -115,6 +122,8 @@ def told(found: Backup) -> str:
         f"{meta.term}, {machine}, {found.size_bytes} bytes, taken {moment(meta.taken_at)} from "
         f"{meta.server_id}"
     )
+    if found.key_id:
+        said += f", encrypted with the key {found.key_id}"
     # These names come from the file: they must not command a terminal.
     return harmless(said)
 
@@ -123,4 +132,4 @@ def facts(found: Backup) -> dict[str, object]:
     """Return the same for programs."""
     keys = ("cluster_id", "index", "term", "machine", "machine_version", "taken_at", "server_id")
     meta = {key: getattr(found.meta, key) for key in keys}
-    return {"file": found.path, "size_bytes": found.size_bytes, **meta}
+    return {"file": found.path, "size_bytes": found.size_bytes, "key_id": found.key_id, **meta}

@@ -19,7 +19,7 @@ from raft.bench.plan import Plan, Running, Task
 from raft.bench.plot import svg
 from raft.bench.workloads import WORKLOADS, Workload, chosen
 from raft.cli.bench_report import Report
-from raft.cli.cluster_options import NODE_FILE, Cluster
+from raft.cli.cluster_options import NODE_FILE, Cluster, tls_options
 from raft.cli.reactor import perform
 from raft.errors import RaftError
 
@@ -152,6 +152,9 @@ def listed(flag: str) -> Decorator:
 @click.option(
     "--json", "as_json", is_flag=True, help="Print one JSON object for each line of the table."
 )
+@click.option("--tls", is_flag=True, help="Start the nodes with mutual TLS.")
+@click.option("--encrypt", is_flag=True, help="Start them with encrypted logs and snapshots.")
+@tls_options
 def bench(
     names: Sequence[str],
     endpoints: Sequence[str],
@@ -174,8 +177,11 @@ def bench(
     prefix of its keys first, and removes them in the end.
     """
     workloads = chosen(names, outstanding, value_bytes)
-    running = _running(endpoints, config, allow_plaintext)
+    files = {name: figures.pop(name) for name in list(figures) if name.startswith("tls_")}
+    running = _running(endpoints, config, allow_plaintext, **files)
     if running is not None:
+        if figures["tls"] or figures["encrypt"]:
+            raise click.UsageError("--tls and --encrypt are for nodes that are started here")
         if directory is not None:
             raise click.UsageError("--directory is for nodes that are started here; leave it out")
         workloads = loadable(workloads, bool(names))
@@ -192,16 +198,16 @@ def bench(
 
 
 def _running(
-    endpoints: Sequence[str], config: Path | None, allow_plaintext: bool
+    endpoints: Sequence[str], config: Path | None, allow_plaintext: bool, **files: str | None
 ) -> Running | None:
     """Return the cluster that is named; None if one is to be started."""
     if not endpoints and config is None:
         if allow_plaintext:
             raise click.UsageError("--allow-plaintext is for a cluster named by --endpoint")
         return None
-    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, context="")
+    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, "", **files)
     prefix = f"raft-bench-{secrets.token_hex(4)}/"
-    return Running(cluster.endpoints, prefix, cluster.allow_plaintext)
+    return Running(cluster.endpoints, prefix, cluster.allow_plaintext, cluster.tls, cluster.token)
 
 
 def loadable(workloads: Sequence[Workload], named: bool) -> list[Workload]:

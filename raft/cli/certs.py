@@ -11,6 +11,8 @@ from typing import Final
 
 import click
 
+from raft.cli.cluster_options import json_option
+from raft.cli.json_output import tell
 from raft.errors import BadConfiguration
 from raft.security.access import hashed
 from raft.security.authority import (
@@ -48,13 +50,16 @@ def certs() -> None:
 @_directory
 @click.argument("nodes", nargs=-1)
 @click.option("--cluster", required=True, help="The cluster's name, as node.cluster has it.")
-def init(directory: Path, nodes: Sequence[str], cluster: str) -> None:
+@json_option
+def init(directory: Path, nodes: Sequence[str], cluster: str, as_json: bool) -> None:
     """Make an authority, and certificates for NODES and three clients."""
     for word in (cluster, *nodes):
         if not is_word(word):
             raise click.UsageError(f"{word!r} is no name; use letters, digits, '.', '_', '-'")
-    found_directory(directory / TLS_DIRECTORY, cluster, dict.fromkeys(nodes, ()))
-    click.echo(f"Wrote {directory / TLS_DIRECTORY}. Keep {AUTHORITY_FILE} off the nodes.")
+    directory /= TLS_DIRECTORY
+    found_directory(directory, cluster, dict.fromkeys(nodes, ()))
+    said = f"Wrote {directory}. Keep {AUTHORITY_FILE} off the nodes."
+    tell(as_json, said, directory=str(directory))
 
 
 @certs.command()
@@ -62,7 +67,8 @@ def init(directory: Path, nodes: Sequence[str], cluster: str) -> None:
 @click.argument("name")
 @click.option("--host", "hosts", multiple=True, help="A node's host, for curl and stock clients.")
 @click.option("--days", type=_DAYS, default=CERTIFICATE_DAYS, show_default=True, help="Its life.")
-def issue(directory: Path, name: str, hosts: Sequence[str], days: int) -> None:
+@json_option
+def issue(directory: Path, name: str, hosts: Sequence[str], days: int, as_json: bool) -> None:
     """Write the key and certificate of NAME into ID.pem.
 
     NAME is peer/ID for a node; admin/ID, writer/ID or reader/ID for a client.
@@ -71,36 +77,40 @@ def issue(directory: Path, name: str, hosts: Sequence[str], days: int) -> None:
     principal = _named(authority.cluster, name)
     path = unused(directory / f"{principal.id}.pem")
     write_private(path, authority.issue(principal, hosts, days))
-    click.echo(f"Wrote {path} for {principal.uri}. It needs {AUTHORITIES_FILE} beside it.")
+    said = f"Wrote {path} for {principal.uri}. It needs {AUTHORITIES_FILE} beside it."
+    tell(as_json, said, file=str(path), name=principal.uri)
 
 
 @certs.command()
 @_directory
 @click.option("--all", "everything", is_flag=True, help="Renew also those that need it not yet.")
 @click.option("--days", type=_DAYS, help="The new life; by default as long as the former.")
-def renew(directory: Path, everything: bool, days: int | None) -> None:
+@json_option
+def renew(directory: Path, everything: bool, days: int | None, as_json: bool) -> None:
     """Renew certificates, each with a new key.
 
     These are renewed: those in the last third of their life, and those of a former authority.
     """
     directory, authority = authority_in(directory)
-    now, count = time.time(), 0
+    now, renewed = time.time(), []
     for path, principal, old in list(_issued(directory, authority)):
         if everything or old.ends_soon(now, RENEWED_SHARE) or not authority.has_signed(old.parsed):
             life = days or max(1, round((old.ends_at - old.begins_at) / DAY_SECONDS))
             write_private(path, authority.issue(principal, old.hosts, life))
-            count += 1
-            click.echo(f"Renewed {path}")
-    if not count:
-        click.echo("No certificate needs it yet; --all renews them all the same.")
+            renewed.append(str(path))
+    said = "\n".join(f"Renewed {path}" for path in renewed)
+    tell(as_json, said or "No certificate needs it yet; see --all.", renewed=renewed)
     if (root := CertificateFacts.of(authority.certificate)).ends_soon(now):
-        click.echo(f"The authority ends at {moment(root.ends_at)}; see `raft certs rollover`.")
+        click.echo(
+            f"The authority ends at {moment(root.ends_at)}; see `raft certs rollover`.", err=True
+        )
 
 
 @certs.command()
 @_directory
 @click.option("--finish", is_flag=True, help="Trust the new authority alone from here on.")
-def rollover(directory: Path, finish: bool) -> None:
+@json_option
+def rollover(directory: Path, finish: bool, as_json: bool) -> None:
     """Replace the authority; both are trusted until --finish."""
     directory, authority = authority_in(directory)
     trusted = directory / AUTHORITIES_FILE
@@ -109,21 +119,26 @@ def rollover(directory: Path, finish: bool) -> None:
             if not authority.has_signed(certificate.parsed):
                 raise BadConfiguration(f"{path} is of a former authority; run `raft certs renew`")
         write_private(trusted, authority.public_pem)
-        click.echo(f"Give {trusted} to all nodes and clients: it has the new authority alone.")
+        said = f"Give {trusted} to all nodes and clients: it has the new authority alone."
+        tell(as_json, said, file=str(trusted))
         return
     new = Authority.new(authority.cluster)
     # In this order: an authority that is not trusted must sign nothing.
     write_private(trusted, new.public_pem + read_guarded(trusted, secret=False))
     write_private(directory / AUTHORITY_FILE, new.pem)
-    click.echo(f"Give {trusted} to all nodes and clients, then run `raft certs renew`.")
+    said = f"Give {trusted} to all nodes and clients, then run `raft certs renew`."
+    tell(as_json, said, file=str(trusted))
 
 
 @certs.command()
 @click.argument("file", type=_FILE)
-def show(file: Path) -> None:
+@json_option
+def show(file: Path, as_json: bool) -> None:
     """Explain the certificates in FILE; exit with 1 if one is not valid now."""
     now, found = time.time(), read_certificates(file)
-    click.echo("\n\n".join("\n".join(_explained(each, now)) for each in found))
+    said = "\n\n".join("\n".join(_explained(each, now)) for each in found)
+    facts = [{"names": e.names, "begins_at": e.begins_at, "ends_at": e.ends_at} for e in found]
+    tell(as_json, said, certificates=facts)
     if not all(each.begins_at <= now <= each.ends_at for each in found):
         raise click.ClickException(f"{file} is not valid now")
 
@@ -131,14 +146,15 @@ def show(file: Path) -> None:
 @certs.command()
 @click.argument("name")
 @click.argument("file", type=_FILE)
-def token(name: str, file: Path) -> None:
+@json_option
+def token(name: str, file: Path, as_json: bool) -> None:
     """Write a token for NAME into FILE, and print its line for [tokens]."""
     principal = _named("any", name)
     if principal.role == "peer":
         raise click.UsageError("a node needs a certificate; see `raft certs issue`")
     secret = secrets.token_urlsafe(32).encode()
     write_private(unused(file), secret + b"\n")
-    click.echo(f'"{principal}" = "{hashed(secret)}"')
+    tell(as_json, f'"{principal}" = "{hashed(secret)}"', name=str(principal), hash=hashed(secret))
 
 
 def authority_in(directory: Path) -> tuple[Path, Authority]:

@@ -9,6 +9,16 @@ import click
 EXAMPLES: Final = """\
 raft init demo
 raft init demo --join 4
+raft init demo --tls
+raft certs init demo node1 node2 node3 --cluster demo
+raft certs issue demo writer/shop
+raft certs issue demo peer/node4 --host db4.example.com
+raft certs renew demo
+raft certs rollover demo
+raft certs show demo/tls/node1.pem
+raft certs token reader/prometheus prometheus.token
+raft keys new data.keys
+raft keys rewrite --config node1.toml
 raft context set prod --config node1.toml
 raft context use prod
 raft context list

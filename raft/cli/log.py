@@ -13,6 +13,7 @@ from attrs import asdict
 
 from raft.cli.cluster_options import NODE_FILE, json_option
 from raft.cli.json_output import tell, to_json
+from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, say
 from raft.codec import PLAIN
@@ -20,6 +21,7 @@ from raft.config import read_config
 from raft.errors import NotFound
 from raft.formats.records import Kind, Record, decode_configuration
 from raft.node.log.entries import entry_of
+from raft.security.keys import Keyring
 from raft.storage.inspection import damages, stopped_log
 
 SHOWN: Final = 100
@@ -44,6 +46,7 @@ def _command(function: Callable[..., None]) -> click.Command:
         help="The node's file, in place of DIR.",
     )
     @json_option
+    @key_options
     @wraps(function)
     def called(directory: str | None, config: Path | None, **given: Any) -> None:
         if directory is None:
@@ -64,12 +67,12 @@ def _command(function: Callable[..., None]) -> click.Command:
     show_default=True,
     help="Print at most this many entries.",
 )
-def show(directory: str, as_json: bool, start: int | None, limit: int) -> None:
+def show(directory: str, keys: Keyring, as_json: bool, start: int | None, limit: int) -> None:
     """Print entries; the last ones by default, which may not be committed.
 
     With --json each entry is one line, with its whole command.
     """
-    with stopped_log(directory) as found:
+    with stopped_log(directory, keys) as found:
         first, end = found.survey.first_index, found.survey.last_index + 1
         if start is not None and not first <= start < end:
             raise NotFound(f"the log has the entries {first} to {end - 1}, and not {start}")
@@ -96,9 +99,9 @@ def _cells(entry: dict[str, object]) -> list[object]:
 
 
 @_command
-def stat(directory: str, as_json: bool) -> None:
+def stat(directory: str, keys: Keyring, as_json: bool) -> None:
     """Print whose log it is, how far it reaches, and what takes the room."""
-    with progress("Reading"), stopped_log(directory) as found:
+    with progress("Reading"), stopped_log(directory, keys) as found:
         survey = found.survey
         kinds = Counter(
             each.kind for each in found.records(survey.first_index, survey.last_index + 1)
@@ -121,10 +124,10 @@ def stat(directory: str, as_json: bool) -> None:
 
 
 @_command
-def verify(directory: str, as_json: bool) -> None:
+def verify(directory: str, keys: Keyring, as_json: bool) -> None:
     """Check every segment and snapshot against its checksums; exit with 1 if one is damaged."""
     with progress("Checking"):
-        found = damages(directory)
+        found = damages(directory, keys)
     said = "\n".join(map(str, found)) or f"{directory} is whole."
     tell(as_json, said, whole=not found, damages=[asdict(each) for each in found])
     if found:

@@ -25,6 +25,7 @@ DONE, FAILED, INTERRUPTED = 0, 1, 130
 COMMANDS: Mapping[str, tuple[str, str]] = {
     "init": ("raft.cli.init:init", "Write the configuration files of a new cluster."),
     "certs": ("raft.cli.certs:certs", "Make, renew and explain certificates and tokens."),
+    "keys": ("raft.cli.keys:keys", "Make and change the keys that encrypt a node's data."),
     "context": ("raft.cli.context:context", "Keep the options of each cluster under a name."),
     "status": ("raft.cli.status:status", "Show the leader, and how far each node has come."),
     "member": ("raft.cli.member:member", "Show and change the members of the cluster."),

@@ -10,8 +10,10 @@ import click
 
 from raft.cli.cluster_options import json_option
 from raft.cli.json_output import moment, tell, to_json
+from raft.cli.key_options import key_options
 from raft.cli.tables import print_table
 from raft.errors import BadConfiguration, RaftError
+from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.survey import RecoveryPlan, Survey, Wreck, look, plan, survey
 from raft.storage.survey import recover as carry_out
 
@@ -31,7 +33,9 @@ Found = Survey | Wreck | RaftError
 @click.option("--cluster", "cluster_id", metavar="ID", help="Refuse unless DIR is of this cluster.")
 @click.option("--force", is_flag=True, help="Even if the survivors are a majority.")
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True)
+@key_options
 def recover(
+    keys: Keyring,
     only_survey: bool,
     as_json: bool,
     peers: str,
@@ -49,8 +53,8 @@ def recover(
     one of them has more. Empty them afterwards, and let them join again as new servers.
     """
     if only_survey:
-        return show(directories, as_json)
-    chosen, *others = (survey(directory) for directory in directories)
+        return show(directories, as_json, keys)
+    chosen, *others = (survey(directory, keys) for directory in directories)
     if cluster_id not in (None, theirs := chosen.identity.cluster_id):
         raise BadConfiguration(f"{chosen.path} belongs to the cluster {theirs}, not {cluster_id}")
     intended = plan(
@@ -70,7 +74,7 @@ def recover(
         if not sys.stdin.isatty():
             raise BadConfiguration("nobody can be asked here: look at --dry-run, then give --yes")
         click.confirm("Recover it?", abort=True, err=as_json)
-    carry_out(intended)
+    carry_out(intended, keys)
     said = (
         f"{chosen.identity.server_id} is cluster {intended.note.cluster_id} by itself. Start it; "
         "then wipe the others, and let them join (raft join)."
@@ -108,9 +112,9 @@ def told(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]:
     return lines
 
 
-def show(directories: Sequence[str], as_json: bool) -> int:
+def show(directories: Sequence[str], as_json: bool, keys: Keyring = NO_KEYS) -> int:
     """Print what is in each directory; fail if one of them cannot be told."""
-    found = list(look(directories))
+    found = list(look(directories, keys))
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))
     else:

@@ -28,7 +28,7 @@ from attrs import field, frozen
 
 from raft.codec import LARGEST_COMMAND_BYTES
 from raft.config import addresses
-from raft.config.security_tables import TlsTable
+from raft.config.security_tables import EncryptionTable, TlsTable
 from raft.config.tables import (
     as_dialled,
     as_flag,
@@ -51,6 +51,7 @@ from raft.core.configuration import Configuration, Member
 from raft.errors import BadConfiguration
 from raft.interfaces import IOnDiskStateMachine, IStateMachine
 from raft.security.credentials import NodeCredentials
+from raft.security.keys import NO_KEYS, Keyring
 from raft.transport.endpoints import UNCHECKED_TLS, parse_dial, parse_listen
 
 FILE_BYTES = 1 << 20
@@ -251,6 +252,14 @@ class NodeConfig:
     """What is allowed and yet deserves a second look; one sentence each."""
     credentials: NodeCredentials | None = None
     """What `[tls]` says; None without it."""
+    encryption: EncryptionTable | None = None
+
+    def read_keys(self) -> Keyring:
+        """Fetch the keys that `[encryption]` names, if any; raise BadConfiguration. Blocks."""
+        try:
+            return self.encryption.read_keys(self.path.parent) if self.encryption else NO_KEYS
+        except BadConfiguration as error:
+            raise BadConfiguration(f"{self.path}: encryption: {error}") from None
 
     @property
     def cluster_id(self) -> str | None:
@@ -388,7 +397,11 @@ def _toml(text: str) -> dict[str, object]:
 
 
 def _config(toml: dict[str, object], path: Path) -> NodeConfig:
-    refuse_unknown(toml, ("node", "listen", "advertise", "members", "timings", "limits", "tls"), "")
+    refuse_unknown(
+        toml,
+        ("node", "listen", "advertise", "members", "timings", "limits", "tls", "encryption"),
+        "",
+    )
     node = read_section(NodeTable, toml, "node")
     directory = Path(os.path.abspath(path.parent / node.data_directory.expanduser()))
     node = attrs.evolve(node, data_directory=directory)
@@ -407,6 +420,8 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
     if "tls" in toml:
         credentials = read_section(TlsTable, toml, "tls").credentials(path.parent, node.cluster)
         config = attrs.evolve(config, credentials=credentials)
+    if "encryption" in toml:
+        config = attrs.evolve(config, encryption=read_section(EncryptionTable, toml, "encryption"))
     _check_together(config)
     keyed("node.machine", load_machine, node.machine)
     return attrs.evolve(config, warnings=tuple(_warnings(config)))
@@ -509,6 +524,8 @@ def _refuse_plaintext(config: NodeConfig) -> None:
 def _warnings(config: NodeConfig) -> Iterator[str]:
     if config.credentials is not None and config.listen.allow_plaintext:
         yield "with listen.allow_plaintext, anybody may do anything without a certificate"
+    if config.encryption and IOnDiskStateMachine.implementedBy(load_machine(config.node.machine)):
+        yield f"[encryption] does not cover the state machine's own {config.machine_directory}"
     count = len(config.members)
     if count and count % 2 == 0:
         yield (

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 from attrs import field, frozen
 
-from raft.config.tables import as_text, read_by, shown
+from raft.config.tables import as_flag, as_text, read_by, shown
 from raft.security.credentials import TLS_VERSIONS, NodeCredentials
+from raft.security.keys import Keyring
 
 
 def _version(value: object) -> object:
@@ -18,10 +20,18 @@ def _version(value: object) -> object:
 
 
 def _file(value: object) -> str:
-    if "-----BEGIN" in str(value):
+    if re.search(r"-----BEGIN|^[0-9a-fA-F]{64}$", str(value)):
         # The usual error would show the key.
-        raise ValueError("expected a path, got PEM; put it into a file, and name that")
+        raise ValueError(
+            "expected a path, got a key or certificate; put it into a file, and name that"
+        )
     return as_text(value)
+
+
+def _command(value: object) -> tuple[str, ...]:
+    if not isinstance(value, list) or not value:
+        raise ValueError('expected a list of words, such as ["pass", "show", "raft"]')
+    return tuple(map(as_text, value))
 
 
 def _below(directory: Path, path: str) -> str:
@@ -58,3 +68,29 @@ class TlsTable:
             minimum=self.minimum,
             cluster=cluster,
         )
+
+
+@frozen
+class EncryptionTable:
+    """`[encryption]`: log and snapshots on this node's disk."""
+
+    key_file: str = field(default="", metadata=read_by(_file))
+    """The file of keys, as `raft keys new` writes it: a line of 64 hexadecimal digits for each. The
+    first encrypts new files, the others read older ones. Nodes may have different keys."""
+    key_command: tuple[str, ...] | None = field(default=None, metadata=read_by(_command))
+    """In place of the file: a program that prints the same, with its arguments, as a list. It runs
+    once at the start, in the directory of node.toml, for at most 30 seconds."""
+    encrypt: bool = field(default=True, metadata=read_by(as_flag))
+    """`false` writes plain files again, and keeps the keys for reading."""
+
+    def __attrs_post_init__(self) -> None:
+        if bool(self.key_file) == bool(self.key_command):
+            raise ValueError("encryption: give either key_file or key_command")
+
+    def read_keys(self, directory: Path) -> Keyring:
+        """Fetch the keys; relative paths start at `directory`."""
+        if self.key_command:
+            found = Keyring.from_command(self.key_command, str(directory))
+        else:
+            found = Keyring.from_file(_below(directory, self.key_file))
+        return Keyring(found.keys, self.encrypt)

@@ -71,7 +71,9 @@ from raft.ops.histogram import Histogram
 from raft.replica import Replica, digest
 from raft.storage.directory import DataDirectory
 from raft.storage.divergence import Divergence
+from raft.storage.files import RealFiles
 from raft.storage.repair_plan import recover
+from raft.storage.reserve import ReservedFiles
 from raft.storage.starts import PeerLives
 from raft.storage.wal import WriteAheadLog
 from raft.transport.clients import ClientListener
@@ -100,6 +102,7 @@ DirectoryOpener = Callable[[str, str, str], DataDirectory]
 def _write_ahead_log(settings: NodeSettings, incarnation: str) -> IStorage:
     return WriteAheadLog(
         settings.data_directory,
+        ReservedFiles(keyring=settings.keys),
         segment_size_bytes=settings.segment_size_bytes,
         incarnation=incarnation,
     )
@@ -162,6 +165,8 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.ops: OpsDoor | None = None
         self.tls: NodeTls | None = None
         self._make_storage = make_storage
+        if open_directory == DataDirectory.open:
+            open_directory = partial(DataDirectory.open, files=RealFiles(settings.keys))
         self._open_directory = open_directory
         self._directory: DataDirectory | None = None
         self._observers = Observers(settings.id)
@@ -392,7 +397,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
             from raft.ops.http import OpsDoor
 
             self.ops = OpsDoor(self, self.reactor)
-            at_once(self.ops.listen(settings.http_endpoint), "listen.http")
+            at_once(self.ops.listen(settings.http_endpoint, self.tls), "listen.http")
 
     def _found_address(self, address: str) -> None:
         self.network.identity = evolve(self.identity, address=address)

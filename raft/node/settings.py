@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, cast
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from raft.codec import LARGEST_COMMAND_BYTES
 from raft.core.configuration import Member
@@ -13,6 +13,7 @@ from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
 from raft.security.credentials import NodeCredentials
+from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.wal import SEGMENT_SIZE_BYTES
 from raft.transport.clients import ClientLimits
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
@@ -51,6 +52,7 @@ class NodeSettings:
             from the next session on that is opened.
         tls: the files of mutual TLS for peers and clients, or None. `allow_plaintext` then lets
             plaintext in beside it, with all rights.
+        keys: encrypt the log, the snapshots and the backups that this node writes.
         cluster_name: what people call the cluster.
         reports: take figures once a second, and exchange them with the other members. Without it
             histograms stay empty, and a slow leader does not hand over.
@@ -78,6 +80,7 @@ class NodeSettings:
     repair: bool = False
     session_limits: SessionLimits = SessionLimits(results=SESSION_RESULTS)
     tls: NodeCredentials | None = None
+    keys: Keyring = field(default=NO_KEYS, kw_only=True)
     cluster_name: str = ""
     reports: bool = True
     slow_disk_seconds: float | None = None
@@ -93,8 +96,10 @@ def check_settings(settings: NodeSettings) -> None:
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)
-    if not isinstance(settings.tls, NodeCredentials | None):
+    if not isinstance(cast("object", settings.tls), NodeCredentials | None):
         raise BadConfiguration("tls: give raft.NodeCredentials(FILE)")
+    if not isinstance(cast("object", settings.keys), Keyring):
+        raise BadConfiguration("keys: give raft.Keyring.from_file(FILE)")
     if settings.first_members:
         ids = [member.id for member in settings.first_members]
         if settings.id not in ids:

@@ -128,6 +128,7 @@ KEYS: Final[Mapping[str, str]] = {
     "diverged": "Members whose digest differs from the majority's, with the first known entry.",
     "disputed_index": "The entry at which digests differ without a majority, or 0.",
     "disputed": "The nodes by digest there.",
+    "encryption_key": "The name of the key that encrypts new files, or empty.",
     "tls": "Null without `[tls]`. Else the node's `name`; `expires_at`, `expires_seconds` and "
     "`expires_soon` of its certificate or authority; `reloads`; `reload_error` while it keeps its "
     "former files; `allow_plaintext`; `plaintext_connections` of clients; `unauthorized` questions "
@@ -268,6 +269,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
 def _of_disk(parts: Parts) -> dict[str, object]:
     return {
         "storage_full": parts.context.storage.full,
+        "encryption_key": parts.context.settings.keys.writing_id,
         "data_directory": parts.context.settings.data_directory,
         "repair": _repair(parts.log_repair),
     }

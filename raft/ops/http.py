@@ -24,9 +24,11 @@ from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from raft.errors import Diverged
 from raft.ops.events import MOST_STREAMS, EventStreams
+from raft.ops.https import SecuredVisit, needs_https
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
+from raft.transport.tls.node_side import NodeTls
 
 MOST_CONNECTIONS = 64
 IDLE_SECONDS = 10
@@ -86,12 +88,16 @@ class OpsDoor:
             _QuietSite(_Pages(node, self._metrics, self._events), reactor), self._events
         )
 
-    def listen(self, endpoint: str) -> Deferred[IListeningPort]:
+    def listen(self, endpoint: str, tls: NodeTls | None = None) -> Deferred[IListeningPort]:
         """Listen on an endpoint string; fails where the port is taken.
+
+        With `tls` it speaks HTTPS, unless only this computer reaches it.
 
         Raises:
             BadConfiguration: `endpoint` is none.
         """
+        if tls is not None and needs_https(endpoint):
+            self._door.secure(tls)
         self._metrics.start()
         self._events.start()
         listening = server_endpoint(self._reactor, endpoint).listen(self._door)
@@ -157,6 +163,9 @@ class _Pages(Resource):
     def _answer(self, request: Request) -> tuple[int, str, bytes]:
         if not self._is_named(request):
             return 421, TEXT, b"This node is not known under that name.\n"
+        visit: object = request.transport
+        if isinstance(visit, SecuredVisit) and (refusal := visit.refusal(request)):
+            return refusal[0], TEXT, refusal[1].encode()
         if request.method not in (b"GET", b"HEAD"):
             return 405, TEXT, b"Only GET and HEAD are answered here.\n"
         if request.path == b"/" and b"text/html" in (request.getHeader(b"Accept") or b""):
@@ -309,6 +318,11 @@ class _Limited(WrappingFactory[ProtocolWrapper]):
             staying[0].disconnecting = True
             staying[0].transport.abortConnection()
         return super().buildProtocol(addr)
+
+    def secure(self, tls: NodeTls) -> None:
+        """Speak HTTPS, and ask visitors for their names."""
+        self.protocol = partial(SecuredVisit, tls)  # type: ignore[assignment]
+        tls.reviews.append(lambda: [visit.review() for visit in list(self.protocols)])
 
     def abort(self) -> None:
         """Cut all connections."""

@@ -73,9 +73,10 @@ class RescueCalls:
 
     async def _restore(self, path: str, timeout: float, replace: bool) -> int:
         call = self.backups.snapshots.threads.call
-        found: Any = await call(verify, path)
+        keys = self.backups.context.settings.keys
+        found: Any = await call(verify, path, keys)
         id = secrets.token_bytes(ID_BYTES)
-        with BackupReader.open(path) as reader:
+        with BackupReader.open(path, keys) as reader:
             self.restorations.begin(id, reader.meta_bytes, replace)
             offset, content = 0, pieces(reader, PIECE_BYTES)
             while True:

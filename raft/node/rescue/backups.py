@@ -201,7 +201,7 @@ class Backups:
         call = self.snapshots.threads.call
         writer: Any = None
         try:
-            writer = await call(BackupWriter.open, path, meta_bytes)
+            writer = await call(BackupWriter.open, path, meta_bytes, self.context.settings.keys)
             number = 0
             while piece := await self.piece(name, number):
                 await call(writer.write, piece)

@@ -1,0 +1,85 @@
+"""HTTP beyond loopback on a node with TLS: HTTPS, and a name for all but the health pages."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.interfaces import IHandshakeListener
+from twisted.internet.protocol import connectionDone
+from twisted.protocols.policies import ProtocolWrapper
+from twisted.python.failure import Failure
+from twisted.web.server import Request
+from zope.interface import implementer
+
+from raft.errors import Unauthorized
+from raft.security.access import hashed
+from raft.transport.endpoints import parse_listen
+from raft.transport.tls.node_side import NodeTls
+from raft.transport.tls.session import FIRST_BYTE, TlsSession
+
+
+def needs_https(endpoint: str) -> bool:
+    """Tell whether other computers may reach `endpoint`."""
+    return not parse_listen(endpoint).is_private
+
+
+@implementer(IHandshakeListener)
+class SecuredVisit(ProtocolWrapper):
+    """One connection to the door. Its handshake shares the time of all others of the node."""
+
+    transport: Any
+
+    def __init__(self, tls: NodeTls, factory: Any, wrapped: Any) -> None:
+        super().__init__(factory, wrapped)
+        self._tls = tls
+        self._session: TlsSession | None = None
+        self._is_new = True
+        self._proved_by: str | None = None
+        """The hash of the token that was accepted last; empty for the certificate."""
+
+    def dataReceived(self, data: bytes) -> None:
+        """Begin TLS if the first byte asks for it."""
+        is_first, self._is_new = self._is_new, False
+        if is_first and data.startswith(FIRST_BYTE):
+            self._session = self._tls.client_session(for_anybody=True)
+            self._session.accept(self.transport, self._tls.turns, data)
+        else:
+            super().dataReceived(data)
+
+    def handshakeCompleted(self) -> None:
+        """See `IHandshakeListener`."""
+        if self._session is not None:
+            self._session.completed()
+
+    def refusal(self, request: Request) -> tuple[int, str] | None:
+        """Return the status and the text that refuse `request`, or None."""
+        if self._session is None:
+            return None if self._tls.allow_plaintext else (400, "This port takes HTTPS alone.\n")
+        if request.path == b"/health" or request.path.startswith(b"/health/"):
+            return None
+        scheme, _, given = (request.getHeader(b"Authorization") or b"").partition(b" ")
+        # A browser asks for a password, and the token is that.
+        token = given.strip() if scheme.lower() == b"bearer" else request.getPassword()
+        token_hash = hashed(token) if token else ""
+        try:
+            self._tls.identify(self._session, token_hash)
+        except Unauthorized as error:
+            self._tls.note_refusal("HTTP", error)
+            request.setHeader("WWW-Authenticate", 'Basic realm="raft", Bearer')
+            return 401, f"This page needs the role reader: {error.args[0]}.\n"
+        self._proved_by = token_hash
+        return None
+
+    def review(self) -> None:
+        """End a stream of events whose reader counts no longer."""
+        if self._proved_by is not None:
+            try:
+                self._tls.identify(self._session, self._proved_by)
+            except Unauthorized:
+                self.transport.abortConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Give up the place among the handshakes."""
+        if self._session is not None:
+            self._session.lost(reason)
+        super().connectionLost(reason)
