@@ -83,8 +83,9 @@ machines            codec errors interfaces
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security
-coordination        client errors interfaces machines transport
-blocking            client codec errors interfaces numbering security transport
+coordination        client clock errors interfaces machines transport
+aio                 client coordination errors
+blocking            client codec coordination errors interfaces numbering security transport
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
@@ -92,7 +93,7 @@ testing             node.turn numbering replica storage transport security
 chaos               client codec config errors interfaces testing transport
 bench               client codec config errors node.service ops storage tap testing transport
 bench               security
-cli                 blocking codec core node.log release security
+cli                 blocking codec coordination core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
 cli                 transport security
 """

@@ -4,11 +4,24 @@
         client.write(["set", "a", 1])
 
 `sockets` connects, `channel` asks one node, `walk` goes from node to node, and `client` has the
-public calls. None of them imports Twisted.
+public calls. None of them imports Twisted. `BlockingCoordination` does, when it is first used.
 """
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from raft.blocking.client import BlockingClient
 
-__all__ = ["BlockingClient"]
+if TYPE_CHECKING:
+    from raft.blocking.coordination import BlockingCoordination
+
+__all__ = ["BlockingClient", "BlockingCoordination"]
+
+
+def __getattr__(name: str) -> object:
+    if name != "BlockingCoordination":
+        raise AttributeError(f"module 'raft.blocking' has no attribute {name!r}")
+    from raft.blocking.coordination import BlockingCoordination
+
+    return BlockingCoordination

@@ -27,6 +27,7 @@ from raft.errors import RaftError
 from raft.security.credentials import Credentials, read_token
 
 if TYPE_CHECKING:
+    from raft.blocking.coordination import BlockingCoordination
     from raft.client import RaftClient
 
 DEFAULT_ENDPOINTS = ("tcp:127.0.0.1:8001", "tcp:127.0.0.1:8002", "tcp:127.0.0.1:8003")
@@ -114,6 +115,12 @@ class Cluster:
     def blocking(self, **options: Any) -> BlockingClient:
         """Return a blocking client of the cluster; close it."""
         return BlockingClient(self.endpoints, **self._settings() | options)
+
+    def coordination(self) -> BlockingCoordination:
+        """Return the cluster's locks and watches; close them."""
+        from raft.blocking.coordination import BlockingCoordination
+
+        return BlockingCoordination(self.endpoints, **self._settings() | {"sessions": True})
 
     @contextlib.contextmanager
     def connect(self, **options: Any) -> Iterator[BlockingClient]:

@@ -11,6 +11,7 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, reason
+from raft.cli.coordination import usage_of
 from raft.cli.json_output import from_json, to_json
 from raft.errors import Timeout
 from raft.interfaces import CONSISTENCIES
@@ -76,7 +77,7 @@ def _command(function: Callable[..., int]) -> click.Command:
 
 @click.group()
 def kv() -> None:
-    """Read and write the built-in key-value store.
+    """Read and write keys of the key-value store or the coordination machine.
 
     Values are text, or JSON with --json. Reads see every write that was answered before.
     """
@@ -98,6 +99,8 @@ def get(context: Context, key: str, consistency: str | None, max_age: float | No
         if value is None:
             click.echo(f"raft: there is no key {key!r}", err=True)
             return NOT_THERE
+        if isinstance(value, list) and _coordinates(client):
+            value = value[0]
         click.echo(context.text(value))
         return 0
 
@@ -132,7 +135,7 @@ def cas(context: Context, key: str, values: tuple[str, ...], absent: bool) -> in
     new = context.value(values[-1], "NEW")
     expected = None if absent else context.value(values[0], "EXPECTED")
     with context.connect() as client:
-        if client.write(["cas", key, expected, new]):
+        if _swapped(client, key, expected, new):
             return 0
         click.echo(f"raft: {key!r} holds another value; nothing was changed", err=True)
         return NOT_THERE
@@ -154,11 +157,23 @@ def scan(context: Context, prefix: str, limit: int | None, after: str | None) ->
             pairs: Any = client.read(query)
             if not pairs:
                 break
-            for key, value in pairs:
+            for key, value, *_ in pairs:
                 click.echo(_line(context, key, value))
             last = pairs[-1][0]
             left = None if left is None else left - len(pairs)
         return 0
+
+
+def _coordinates(client: BlockingClient) -> bool:
+    """Tell whether the machine is the coordination machine, whose keys have revisions."""
+    return usage_of(client) is not None
+
+
+def _swapped(client: BlockingClient, key: str, expected: Any, new: Any) -> bool:
+    if not _coordinates(client):
+        return bool(client.write(["cas", key, expected, new]))
+    answer: Any = client.write(["commit", [["value", key, "==", expected]], [["set", key, new]]])
+    return bool(answer[0])
 
 
 def _line(context: Context, key: Any, value: Any) -> str:
@@ -170,7 +185,8 @@ def _line(context: Context, key: Any, value: Any) -> str:
 def count(context: Context) -> int:
     """Print the number of keys."""
     with context.connect() as client:
-        click.echo(context.text(client.read(["count"])))
+        found: Any = client.read(["usage"] if _coordinates(client) else ["count"])
+        click.echo(context.text(found["used"]["keys"] if isinstance(found, dict) else found))
         return 0
 
 

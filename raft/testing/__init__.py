@@ -4,7 +4,9 @@ For applications, and imported when they are first used:
 
 - `SimCluster`: a whole cluster in one object and in simulated time, for a machine of your own;
 - `check_determinism`: the same commands on several instances and in several processes;
-- `MachineFault`: what both raise.
+- `MachineFault`: what both raise;
+- `InProcessCluster`: real nodes and clients whose time a test moves, for programs that use a
+  cluster. It is the pytest fixture `raft_cluster`; `RaftClusterMixin` gives it to `unittest`.
 
 Beside them:
 
@@ -20,13 +22,22 @@ import importlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from raft.testing.cluster.in_process import InProcessCluster, RaftClusterMixin
     from raft.testing.cluster.sim_cluster import SimCluster
     from raft.testing.determinism import check_determinism
     from raft.testing.machine_fault import MachineFault
 
-__all__ = ["MachineFault", "SimCluster", "check_determinism"]
+__all__ = [
+    "InProcessCluster",
+    "MachineFault",
+    "RaftClusterMixin",
+    "SimCluster",
+    "check_determinism",
+]
 
 _ROOM_OF = {
+    "InProcessCluster": "raft.testing.cluster.in_process",
+    "RaftClusterMixin": "raft.testing.cluster.in_process",
     "MachineFault": "raft.testing.machine_fault",
     "SimCluster": "raft.testing.cluster.sim_cluster",
     "check_determinism": "raft.testing.determinism",

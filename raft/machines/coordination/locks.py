@@ -84,7 +84,7 @@ def tell(state: Tables, lease: int, name: str, place: bytes, value: object) -> b
 
 
 def held(state: Tables, name: str, token: int, place: bytes | None = None) -> bool:
-    """Be true if a place, or the given one, holds `name` with this token."""
+    """Tell whether a place, or the given one, holds `name` with this token."""
     checks.whole("token", token, 1)
     if place is not None:
         # Shares that are granted together have one token.

@@ -87,7 +87,7 @@ def _is_at(state: Tables, queue: str, item: int, stage: str) -> bool:
 
 
 def is_given(state: Tables, queue: str, item: int, token: int) -> bool:
-    """Be true if the delivery with this token has not ended."""
+    """Tell whether the delivery with this token has not ended."""
     return _is_at(state, queue, item, "given") and state.items[item].token == token
 
 

@@ -1,0 +1,171 @@
+"""raft coordination and raft watch: look into the coordination machine, and end what is stuck."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+
+from raft.blocking import BlockingClient
+from raft.cli.cluster_options import Cluster, cluster_options, interruptible
+from raft.cli.json_output import moment, tell, to_json
+from raft.cli.tables import print_table
+from raft.errors import CommandError, CommandFailed, HistoryGone
+
+PAGE: Final = 1000
+GAP: Final = 4
+NUMBER: Final = click.IntRange(0, (1 << 63) - 1)
+
+
+def usage_of(client: BlockingClient) -> dict[Any, Any] | None:
+    """Return what the coordination machine uses, or None if the cluster has another machine."""
+    try:
+        found = client.read(["usage"], consistency="local")
+    except (CommandError, CommandFailed) as error:
+        if getattr(error, "reason", "") == "not-ready":
+            raise
+        return None
+    return found if isinstance(found, dict) and "limits" in found else None
+
+
+@contextmanager
+def connect(cluster: Cluster) -> Iterator[BlockingClient]:
+    """Yield a client of a cluster that has the coordination machine."""
+    with cluster.connect() as client:
+        if usage_of(client) is None:
+            raise click.ClickException('this needs a cluster with machine = "coordination"')
+        yield client
+
+
+@click.command()
+@click.argument("key")
+@click.option("--after", type=NUMBER, metavar="REVISION", help="Go on after this revision.")
+@click.option("--reload", is_flag=True, help="Print all keys at the start, and after a gap.")
+@cluster_options
+def watch(cluster: Cluster, as_json: bool, key: str, after: int | None, reload: bool) -> int:
+    """Print a line of JSON for each revision that changes KEY, until Ctrl-C.
+
+    A KEY that is empty or ends in / is a directory. Exit with 4 if changes were missed.
+    """
+    from raft.coordination import GONE
+
+    del as_json
+    with connect(cluster):
+        pass
+    with interruptible(), cluster.coordination() as door:
+        try:
+            for change in door.watch(key, after=after, reload=reload):
+                stored = {name: value for name, value in change.items if value is not GONE}
+                gone = [name for name, value in change.items if value is GONE]
+                line = {"revision": change.revision, "set": stored, "deleted": gone}
+                click.echo(to_json(line | {"reset": change.reset}))
+        except HistoryGone as error:
+            click.echo(f"raft: changes up to {error.oldest} are forgotten; use --reload", err=True)
+    return GAP
+
+
+@click.group()
+def coordination() -> None:
+    """List leases, locks, queues and timers, and end what is stuck."""
+
+
+def _list(cluster: Cluster, as_json: bool, query: list[str], columns: str) -> None:
+    heads, rows = columns.split(), list[Any]()
+    with connect(cluster) as client:
+        page: Any = client.read([*query, PAGE])
+        while page:
+            rows += page
+            page = client.read([*query, PAGE, rows[-1][0]])
+    if as_json:
+        click.echo(to_json([dict(zip(heads, row, strict=False)) for row in rows], indent=2))
+    else:
+        print_table(heads, [list(map(_cell, heads, row)) for row in rows])
+
+
+def _cell(head: str, value: Any) -> object:
+    if value is None:
+        return ""
+    if head in ("next", "last"):
+        return moment(int(value))
+    # Names come from clients, and must not steer a terminal.
+    is_plain = type(value) is int or (type(value) is str and value.isprintable())
+    return value if is_plain else to_json(value)
+
+
+@coordination.command()
+@cluster_options
+def leases(cluster: Cluster, as_json: bool) -> None:
+    """List the leases, with the host and process of each owner."""
+    _list(cluster, as_json, ["leases"], "lease owner ttl left owned revoked")
+
+
+@coordination.command()
+@cluster_options
+def locks(cluster: Cluster, as_json: bool) -> None:
+    """List the locks, with the tokens and leases of their holders."""
+    _list(cluster, as_json, ["locks"], "name size tokens leases waiting")
+
+
+@coordination.command()
+@cluster_options
+def queues(cluster: Cluster, as_json: bool) -> None:
+    """Count the items of each queue, and its idle workers."""
+    _list(cluster, as_json, ["queues"], "name ready delayed given failed waiting")
+
+
+@coordination.command()
+@click.argument("queue")
+@cluster_options
+def failed(cluster: Cluster, as_json: bool, queue: str) -> None:
+    """List the items of QUEUE that have no attempt left."""
+    _list(cluster, as_json, ["failed", queue], "item value")
+
+
+@coordination.command()
+@cluster_options
+def timers(cluster: Cluster, as_json: bool) -> None:
+    """List the timers, with the last run of each."""
+    _list(cluster, as_json, ["timers"], "name next every operation last error")
+
+
+def _write(cluster: Cluster, command: list[object], missing: str) -> None:
+    with connect(cluster) as client:
+        if not client.write(command):
+            raise click.ClickException(missing)
+
+
+@coordination.command()
+@click.argument("lease", type=NUMBER)
+@click.option("--now", is_flag=True, help="End it at once, though its owner may still be at work.")
+@cluster_options
+def revoke(cluster: Cluster, as_json: bool, lease: int, now: bool) -> None:
+    """End LEASE, and so free its locks and items. With TLS only an admin may.
+
+    The owner hears of it at its next renewal. The lease ends when its time is over, so two
+    processes never hold one lock.
+    """
+    _write(cluster, ["revoke", lease, now], f"there is no lease {lease}")
+    line = "has ended" if now else "ends within its ttl"
+    tell(as_json, f"Lease {lease} {line}.", lease=lease, ended=now)
+
+
+@coordination.command()
+@click.argument("queue")
+@click.argument("item", type=NUMBER)
+@cluster_options
+def retry(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
+    """Offer a failed ITEM of QUEUE again."""
+    _write(cluster, ["retry", queue, item], f"{queue} has no failed item {item}")
+    tell(as_json, "", queue=queue, item=item)
+
+
+@coordination.command()
+@click.argument("queue")
+@click.argument("item", type=NUMBER)
+@cluster_options
+def drop(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
+    """Remove a failed ITEM of QUEUE."""
+    _write(cluster, ["drop", queue, item], f"{queue} has no failed item {item}")
+    tell(as_json, "", queue=queue, item=item)

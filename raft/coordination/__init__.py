@@ -1,0 +1,42 @@
+"""Locks, elections, watches, queues and timers, on a cluster with `machine = "coordination"`.
+
+    coordination = Coordination(RaftClient(addresses))
+    async with coordination.lock("report") as hold:
+        await write_report(hold.token)
+
+`SingletonService` runs a service in one of several processes.
+"""
+
+from raft.coordination.door import Coordination
+from raft.coordination.elections import Elected, Election
+from raft.coordination.keys import KeyEntry, SharedCounter
+from raft.coordination.leases import Lease
+from raft.coordination.locks import Hold, Lock
+from raft.coordination.queues import Item, WorkQueue
+from raft.coordination.singleton import SingletonService
+from raft.coordination.watches import GONE, KeyChange, Watch
+from raft.errors import AlreadyHeld, HistoryGone, LeaseInDoubt, LeaseLost, LimitReached
+from raft.machines.coordination import CoordinationMachine
+
+__all__ = [
+    "GONE",
+    "AlreadyHeld",
+    "Coordination",
+    "CoordinationMachine",
+    "Elected",
+    "Election",
+    "HistoryGone",
+    "Hold",
+    "Item",
+    "KeyChange",
+    "KeyEntry",
+    "Lease",
+    "LeaseInDoubt",
+    "LeaseLost",
+    "LimitReached",
+    "Lock",
+    "SharedCounter",
+    "SingletonService",
+    "Watch",
+    "WorkQueue",
+]

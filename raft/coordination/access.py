@@ -1,0 +1,152 @@
+"""How the recipes reach the machine: two clients, typed refusals, and tasks that end together."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raft.client import RaftClient
+from raft.client.checks import checked_timeout
+from raft.errors import (
+    BadCommand,
+    CommandError,
+    HistoryGone,
+    LeaseLost,
+    LimitReached,
+    NotAppended,
+    RaftError,
+    Refused,
+    SessionExpired,
+    Timeout,
+)
+from raft.transport.rate_limited_log import RateLimitedLog
+
+_log = Logger()
+
+T = TypeVar("T")
+Work = Coroutine[Deferred[Any], Any, T]
+
+PAUSE_SECONDS: Final = 0.1
+"""The pause before a request is repeated."""
+
+READY_TRIES: Final = 50
+"""How often a request is repeated that a cluster refuses because it was just restored."""
+
+
+def typed(error: CommandError) -> RaftError:
+    """Return the error that stands for a refusal of the machine."""
+    if error.reason == "no-lease":
+        return LeaseLost(error.detail)
+    if error.reason == "history-gone":
+        return HistoryGone(int(error.detail))
+    return LimitReached(error.detail) if error.reason == "full" else error
+
+
+class Access:
+    """The way to one cluster.
+
+    Attributes:
+        client: the application's. Its session keeps commands in order, and applies each once.
+        express: a second client. Renewals would wait behind all earlier writes of the first.
+        clock: provides `IReactorTime`.
+        opens_leases: false once closing has begun.
+    """
+
+    def __init__(self, client: RaftClient, clock: Any) -> None:
+        self.client = client
+        self.express = client.twin(PAUSE_SECONDS)
+        self.clock = clock
+        self.opens_leases = True
+        self._tasks: dict[Deferred[Any], None] = {}
+        self._complaints = RateLimitedLog(_log, clock.seconds)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether this, or the application's client, was closed."""
+        return self.express.is_closed
+
+    def write(self, *command: object, timeout: float | None = None) -> Deferred[Any]:
+        """Apply a command once."""
+        return self.ask(lambda: self.client.write(list(command), timeout))
+
+    def read(self, *query: object) -> Deferred[Any]:
+        """Answer a query from the present state."""
+        return self.ask(lambda: self.client.read(list(query)))
+
+    def ask(self, request: Callable[[], Deferred[T]], tries: int = READY_TRIES) -> Deferred[T]:
+        """Make a request, and give its refusal a type."""
+
+        def refused(failure: Failure) -> Deferred[T]:
+            failure.trap(CommandError)
+            error: Any = failure.value
+            if error.reason != "not-ready" or not tries:
+                raise typed(error)
+            return self.sleep(PAUSE_SECONDS).addCallback(lambda _: self.ask(request, tries - 1))
+
+        return fail(closed_error()) if self.is_closed else request().addErrback(refused)
+
+    async def insist(
+        self, request: Callable[[], Deferred[T]], is_wanted: Callable[[], bool] = lambda: True
+    ) -> T:
+        """Repeat a request that may take effect twice, until it is answered or refused."""
+        while True:
+            try:
+                return await request()
+            except RaftError as error:
+                if self.is_closed or not is_wanted() or not _may_pass(error):
+                    raise typed(error) if isinstance(error, CommandError) else error from None
+                self._complaints.warn("Coordination waits for the cluster: {error}", error=error)
+            await self.sleep(PAUSE_SECONDS)
+
+    def sleep(self, seconds: float) -> Deferred[None]:
+        """Fire after `seconds`."""
+        return deferLater(self.clock, max(0.0, seconds))
+
+    def run(self, work: Work[T], timeout: float | None = None) -> Deferred[T]:
+        """Run a coroutine that `close` ends; after `timeout` it fails with `Timeout`."""
+        try:
+            if timeout is not None:
+                checked_timeout(timeout)
+        except BadCommand as error:
+            work.close()
+            return fail(error)
+        task = Deferred.fromCoroutine(work)
+        self._tasks[task] = None
+        task.addBoth(self._ended, task)
+        return task if timeout is None else task.addTimeout(timeout, self.clock, _too_late)
+
+    def _ended(self, result: Any, task: Deferred[Any]) -> Any:
+        del self._tasks[task]
+        if isinstance(result, Failure) and result.check(CancelledError) and self.is_closed:
+            raise closed_error()
+        return result
+
+    def close(self) -> Deferred[None]:
+        """End all tasks, and close the second client."""
+        closed = self.express.close()
+        for task in list(self._tasks):
+            if task in self._tasks:
+                task.cancel()
+        return closed
+
+
+def closed_error() -> NotAppended:
+    """Return the error of a call that comes too late."""
+    return NotAppended("the Coordination or its client is closed")
+
+
+def _may_pass(error: RaftError) -> bool:
+    if isinstance(error, CommandError):
+        return error.reason == "not-ready"
+    return isinstance(error, SessionExpired) or not isinstance(error, Refused)
+
+
+def _too_late(result: Any, seconds: float) -> Any:
+    if isinstance(result, Failure) and result.check(CancelledError):
+        raise Timeout(False, f"nothing was granted within {seconds:g} s")
+    return result

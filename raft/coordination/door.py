@@ -1,0 +1,195 @@
+"""`Coordination`: the one object from which a program gets all recipes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from twisted.internet.defer import Deferred, fail, gatherResults
+from twisted.internet.interfaces import IReactorTime
+
+from raft.client import RaftClient
+from raft.coordination.access import Access
+from raft.coordination.elections import Election
+from raft.coordination.keys import KeyEntry, SharedCounter
+from raft.coordination.leases import Lease, checked_ttl
+from raft.coordination.locks import Lock
+from raft.coordination.queues import Item, WorkQueue
+from raft.coordination.watches import Watch
+from raft.errors import BadCommand, BadConfiguration
+from raft.interfaces import Value
+from raft.transport.steady_reactor import steady
+
+READERS: Final = 1_000_000
+"""The size of a read-write lock: a reader takes one share, a writer all."""
+
+Clauses = Sequence[Sequence[object]]
+
+
+class Coordination:
+    """Locks, keys, watches, queues and timers of one cluster. `async with` closes it.
+
+    Its locks and items share one lease, unless they are given another. That lease is opened when it
+    is first needed, and again after it was lost. Calls fail as those of `RaftClient` do, or with
+    `LimitReached`.
+
+    Attributes:
+        clock: by which leases are counted.
+        before_close: functions that `close` calls and waits for, before it ends the leases.
+    """
+
+    def __init__(
+        self, client: RaftClient, *, lease_seconds: float = 10.0, clock: IReactorTime | None = None
+    ) -> None:
+        """Connect to nothing yet.
+
+        Args:
+            client: of a cluster with the coordination machine. It stays yours to close.
+            lease_seconds: for how long the locks of a dead process stay.
+            clock: the client's reactor by default.
+
+        Raises:
+            BadConfiguration: the client has no sessions, or `lease_seconds` is out of range.
+        """
+        if not isinstance(client, RaftClient) or not client.has_sessions:
+            raise BadConfiguration("client: give a RaftClient with sessions, as it has by default")
+        self._lease_seconds = checked_ttl("lease_seconds", lease_seconds)
+        self.clock: IReactorTime = client.reactor if clock is None else steady(clock)
+        self.before_close: list[Callable[[], Deferred[None]]] = []
+        self._access = Access(client, self.clock)
+        self._leases: dict[Lease, None] = {}
+        self._shared = self.lease()
+        self._given: WeakValueDictionary[tuple[int, int], Item] = WeakValueDictionary()
+
+    def close(self) -> Deferred[None]:
+        """Stop singletons, end all leases, and fail what waits."""
+
+        async def close() -> None:
+            await gatherResults([stop() for stop in list(self.before_close)])
+            # A caller that hears of the loss may ask again at once.
+            self._access.opens_leases = False
+            await gatherResults([lease.end() for lease in list(self._leases)])
+            await self._access.close()
+
+        return Deferred.fromCoroutine(close())
+
+    async def __aenter__(self) -> Coordination:
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
+        if kind is not GeneratorExit:
+            await self.close()
+
+    def lease(self, seconds: float | None = None) -> Lease:
+        """Return a lease of its own, for things that shall end together."""
+        ttl = self._lease_seconds if seconds is None else seconds
+        return Lease(self._access, ttl, self._leases)
+
+    def _shared_lease(self) -> Lease:
+        if self._shared.is_lost:
+            self._shared = self.lease()
+        return self._shared
+
+    def _owner(self, lease: Lease | None) -> Callable[[], Lease]:
+        return self._shared_lease if lease is None else lambda: lease
+
+    def lock(self, name: str, *, lease: Lease | None = None) -> Lock:
+        """Return a lock for one holder at a time."""
+        return Lock(self._access, self._owner(lease), name)
+
+    def read_lock(self, name: str, *, lease: Lease | None = None) -> Lock:
+        """Return a lock that readers share while no writer holds or waits before them."""
+        return Lock(self._access, self._owner(lease), name, 1, READERS)
+
+    def write_lock(self, name: str, *, lease: Lease | None = None) -> Lock:
+        """Return a lock that excludes readers and other writers."""
+        return Lock(self._access, self._owner(lease), name, READERS, READERS)
+
+    def semaphore(self, name: str, size: int, *, lease: Lease | None = None) -> Lock:
+        """Return a lock for up to `size` holders."""
+        return Lock(self._access, self._owner(lease), name, 1, size)
+
+    def barrier(self, name: str, parties: int, *, lease: Lease | None = None) -> Lock:
+        """Return a lock that `parties` get together; the next round opens when all have left."""
+        return Lock(self._access, self._owner(lease), name, 1, parties, {"together": True})
+
+    def election(self, name: str, *, lease: Lease | None = None) -> Election:
+        """Return an election, to lead or to follow."""
+        return Election(self._access, self._owner(lease), name)
+
+    def queue(self, name: str, *, lease: Lease | None = None) -> WorkQueue:
+        """Return a queue, to put items or to get them."""
+        return WorkQueue(self._access, self._owner(lease), self._given, name)
+
+    def counter(self, key: str) -> SharedCounter:
+        """Return the counter under a key."""
+        return SharedCounter(self._access, key)
+
+    def get(self, key: str) -> Deferred[KeyEntry | None]:
+        """Fire with a key's `value`, `revision`, `created` and `lease`, or with None."""
+        return self._access.read("get", key).addCallback(lambda found: found and KeyEntry(*found))
+
+    def set(
+        self, key: str, value: object, *, lease: Lease | None = None, ttl: float | None = None
+    ) -> Deferred[int]:
+        """Store a value that ends with `lease`, or after `ttl` seconds; fire with the revision."""
+        options = {} if ttl is None else {"ttl": ttl}
+        if lease is None:
+            return self._access.write("set", key, value, options)
+        return lease.open().addCallback(
+            lambda _: self._access.write("set", key, value, {**options, "lease": lease.id})
+        )
+
+    def delete(self, key: str) -> Deferred[bool]:
+        """Remove a key; fire with whether it was there."""
+        return self._access.write("delete", key)
+
+    def scan(
+        self, prefix: str = "", limit: int = 1000, after: str | None = None
+    ) -> Deferred[list[list[Value]]]:
+        """Fire with a page of `[key, value, revision]`; go on `after` its last key until empty."""
+        return self._access.read("scan", prefix, limit, after)
+
+    def commit(
+        self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
+    ) -> Deferred[tuple[bool, list[Value]]]:
+        """Do `then` if all conditions are true, else `otherwise`; fire with which, and results."""
+
+        def committed(answer: Any) -> tuple[bool, list[Value]]:
+            is_true, results = answer
+            operations: Any = then if is_true else otherwise
+            for (verb, _, *words), result in zip(operations, results, strict=False):
+                if verb == "done" and result and (item := self._given.get(tuple(words))):
+                    item.is_settled = True
+            return is_true, results
+
+        return self._access.write("commit", conditions, then, otherwise).addCallback(committed)
+
+    def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> Watch:
+        """Return the changes of a key, or of a directory: a name that is empty or ends in `/`.
+
+        Args:
+            key: what to watch.
+            after: the last revision that the program knows; from now on if it is None.
+            reload: give the whole content as one change with `reset`: at first if `after` is None,
+                and whenever the watch would fail with `HistoryGone`.
+        """
+        return Watch(self._access, key, after, reload)
+
+    def schedule(
+        self, name: str, *, at: datetime, every: int | None = None, operation: Sequence[object]
+    ) -> Deferred[int]:
+        """Let the cluster do an operation `at` a date, and then `every` number of seconds.
+
+        It replaces the timer of that name. With the same dates a repeating timer goes on where it
+        was, so each process may schedule it at its start. Fires with the revision.
+        """
+        if not isinstance(at, datetime) or at.utcoffset() is None:
+            return fail(BadCommand(f"at is {at!r}; give a datetime with a time zone"))
+        return self._access.write("schedule", name, at.timestamp(), every, operation)
+
+    def unschedule(self, name: str) -> Deferred[bool]:
+        """Remove a timer; fire with whether it was there."""
+        return self._access.write("unschedule", name)

@@ -1,0 +1,44 @@
+"""What is stored under a key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from attrs import define, field, frozen
+from twisted.internet.defer import Deferred
+
+from raft.coordination.access import Access
+from raft.errors import CommandError
+from raft.interfaces import Value
+
+
+@frozen
+class KeyEntry:
+    """A key's value, the revisions of its last change and of its creation, and its lease."""
+
+    value: Value
+    revision: int
+    created: int
+    lease: int | None
+
+
+@define(eq=False)
+class SharedCounter:
+    """An int of 64 bits under a key; 0 while the key is absent."""
+
+    _access: Access = field(repr=False)
+    key: str
+
+    def add(self, amount: int = 1) -> Deferred[int]:
+        """Add once; fire with the new number."""
+        return self._access.write("add", self.key, amount)
+
+    def get(self) -> Deferred[int]:
+        """Fire with the number."""
+        return self._access.read("get", self.key).addCallback(self._number)
+
+    def _number(self, found: Any) -> int:
+        number = 0 if found is None else found[0]
+        if type(number) is not int:
+            raise CommandError("not-a-number", f"{self.key} holds something else than an int")
+        return number

@@ -1,0 +1,212 @@
+"""A lease as its owner sees it: opening, then held or in doubt, and in the end lost.
+
+A broken connection changes nothing. The owner's clock decides: it reads it before it sends a
+renewal, and a yes lets it rely on the lease for a little less than the ttl from that reading.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+from typing import Final, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.python.failure import Failure
+
+from raft.client import RaftClient
+from raft.coordination.access import PAUSE_SECONDS, Access, Work, closed_error
+from raft.coordination.signals import Signal, shielded, unheard
+from raft.errors import BadConfiguration, CommandError, LeaseInDoubt, LeaseLost, RaftError
+from raft.machines.coordination.leases import LONGEST_TTL
+
+T = TypeVar("T")
+
+DRIFT: Final = 1.1
+"""How much faster than the owner's the leader's clock may run."""
+
+RENEWALS: Final = 5
+"""Renewals within one ttl."""
+
+TRY_SECONDS: Final = 3.0
+"""The longest wait for the answer to a renewal, or to the end of a lease."""
+
+
+def checked_ttl(name: str, seconds: float) -> float:
+    """Return the time to live of a lease; raise `BadConfiguration` if it is none."""
+    if isinstance(seconds, int | float) and 1 <= seconds <= LONGEST_TTL:
+        return float(seconds)
+    raise BadConfiguration(f"{name} is {seconds!r}; give seconds from 1 to {LONGEST_TTL}")
+
+
+class Lease:
+    """A sign of life that is renewed in the background. Locks, keys and items end with it.
+
+    `async with` opens it and ends it.
+
+    Attributes:
+        id: its number in the cluster; 0 until it is open.
+        seconds: its time to live.
+        is_lost: whether the cluster or its owner has ended it. It never comes back.
+    """
+
+    def __init__(self, access: Access, seconds: float, open_leases: dict[Lease, None]) -> None:
+        """Open nothing yet; `Coordination.lease` makes leases."""
+        self.id = 0
+        self.seconds = checked_ttl("seconds", seconds)
+        self.is_lost = False
+        self._access = access
+        self._open_leases = open_leases
+        self._sent_at = -math.inf
+        self._opened, self._renewed, self._lost = Signal(), Signal(), Signal()
+        self._is_renewing_slowly = False
+
+    def open(self) -> Deferred[None]:
+        """Fire when the lease is open. Fails as a write does, and the lease is lost then."""
+        if self.is_lost:
+            return fail(self._loss())
+        if self.id:
+            return succeed(None)
+        if not self._access.opens_leases:
+            return fail(closed_error())
+        opened = self._opened.wait()
+        if self not in self._open_leases:
+            self._open_leases[self] = None
+            self._access.run(self._open()).addErrback(self._lose)
+        return opened
+
+    async def _open(self) -> None:
+        sent_at, owner = self._access.clock.seconds(), f"{socket.gethostname()}:{os.getpid()}"
+        try:
+            self.id = await self._access.write("lease", self.seconds, owner)
+        except CommandError as error:
+            text = (
+                f'the cluster refused a lease; do its nodes have machine = "coordination"? {error}'
+            )
+            raise BadConfiguration(text) from error
+        if self.is_lost:
+            await self.end()
+            return
+        self._sent_at = sent_at
+        unheard(self._access.run(self.guard(self._keep())))
+        self._opened.fire()
+
+    @property
+    def seconds_left(self) -> float:
+        """For how long the last renewal still counts; 0 or less if the lease is in doubt."""
+        return float(self._sent_at + self.seconds / DRIFT - self._access.clock.seconds())
+
+    @property
+    def lost(self) -> Deferred[None]:
+        """A new Deferred that fires when the lease is lost. It does not fire at a doubt."""
+        return succeed(None) if self.is_lost else self._lost.wait()
+
+    @property
+    def renewed(self) -> Deferred[None]:
+        """A new Deferred that fires at the next renewal, or fails with `LeaseLost`."""
+        return fail(self._loss()) if self.is_lost else self._renewed.wait()
+
+    def check(self) -> None:
+        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless the lease is certain."""
+        if self.is_lost:
+            raise self._loss()
+        if self.seconds_left <= 0:
+            raise LeaseInDoubt(f"lease {self.id}")
+
+    def when_uncertain(self, margin: float = 0.0) -> Deferred[None]:
+        """Fire when the lease is lost, or `margin` seconds before it is in doubt."""
+
+        async def count_down() -> None:
+            while (left := self.seconds_left - margin) > 0.001:
+                await self._access.sleep(left)
+
+        counting = Deferred.fromCoroutine(self.guard(count_down()))
+        return counting.addErrback(lambda failure: failure.trap(LeaseLost) and None)
+
+    def end(self) -> Deferred[bool]:
+        """Release all that the lease owns; fire with whether the cluster confirmed that.
+
+        It never fails: a lease that is not renewed ends by itself.
+        """
+        self._lose()
+        if not self.id:
+            return succeed(False)
+        ending = self._access.write("end", self.id, timeout=min(self.seconds, TRY_SECONDS))
+        return shielded(unheard(ending).addCallback(bool))
+
+    def abandon(self) -> None:
+        """Count the lease as lost and renew it no more; the cluster ends it after its ttl."""
+        self._lose()
+
+    async def __aenter__(self) -> Lease:
+        try:
+            await self.open()
+        except CancelledError:
+            self.abandon()
+            raise
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
+        if kind is not GeneratorExit:
+            await self.end()
+
+    async def guard(self, work: Work[T]) -> T:
+        """Run a coroutine; if the lease is lost, cancel it and raise `LeaseLost`."""
+        if self.is_lost:
+            work.close()
+            raise self._loss()
+        task = Deferred.fromCoroutine(work)
+        losing = self.lost.addCallback(lambda _: task.cancel())
+        try:
+            return await task
+        except CancelledError:
+            if losing.called:
+                raise self._loss() from None
+            raise
+        finally:
+            self._lost.forget(losing)
+
+    def _loss(self) -> LeaseLost:
+        return LeaseLost(f"lease {self.id}")
+
+    def _lose(self, failure: Failure | None = None) -> None:
+        self.is_lost = True
+        self._open_leases.pop(self, None)
+        self._opened.fire(failure or Failure(self._loss()))
+        self._lost.fire()
+        self._renewed.fire(Failure(self._loss()))
+
+    async def _keep(self) -> None:
+        access, interval = self._access, self.seconds / RENEWALS
+        while not self.is_lost:
+            await access.sleep(self._sent_at + interval - access.clock.seconds())
+            # Short tries: only an expired call makes a client leave a leader that hangs.
+            if await self._renew(access.express, min(interval / 2, TRY_SECONDS)):
+                continue
+            if not self._is_renewing_slowly:
+                unheard(access.run(self._renew_slowly(max(self.seconds_left, interval))))
+            await access.sleep(PAUSE_SECONDS / 2)
+
+    async def _renew_slowly(self, seconds: float) -> None:
+        """Try with all the time that is left: a busy leader or a slow disk may need it."""
+        self._is_renewing_slowly = True
+        try:
+            await self._renew(self._access.client, seconds)
+        finally:
+            self._is_renewing_slowly = False
+
+    async def _renew(self, client: RaftClient, seconds: float) -> bool:
+        """Try once; tell whether the fate of the lease is known."""
+        sent_at = self._access.clock.seconds()
+        try:
+            answer = await shielded(client.write(["renew", [self.id]], seconds))
+        except RaftError:
+            if not self._access.is_closed:
+                return False
+            answer = None
+        if answer == [True]:
+            self._sent_at = max(self._sent_at, sent_at)
+            self._renewed.fire()
+        else:
+            self._lose()
+        return True

@@ -1,0 +1,73 @@
+"""A place in the line of a lock or queue: it is taken once, and never left behind."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Any, Final
+
+from attrs import Factory, define
+from twisted.internet.defer import Deferred
+
+from raft.coordination.access import Access
+from raft.coordination.leases import Lease
+from raft.coordination.signals import shielded, unheard
+from raft.errors import LeaseLost
+from raft.machines.coordination.checks import PLACE_BYTES
+
+AT_LOCK: Final = ("acquire", "place", "release")
+AT_QUEUE: Final = ("take", "given", "leave")
+"""The verbs that take a place, ask for it, and remove it."""
+
+
+@define(eq=False)
+class PlaceInLine:
+    """One request. Its random id lets the machine recognise a command that is repeated."""
+
+    access: Access
+    lease: Lease
+    verbs: tuple[str, str, str]
+    name: str
+    id: bytes = Factory(lambda: secrets.token_bytes(PLACE_BYTES))
+
+    async def take(self, *words: object) -> Any:
+        """Stand in line; return the grant, or None if there is no place (any more)."""
+        if not self.lease.id:
+            await self.lease.open()
+        try:
+            return await self.lease.guard(self._granted(words))
+        except Exception as error:
+            if isinstance(error, LeaseLost):
+                self.lease.abandon()
+            unheard(self.leave())
+            raise
+
+    async def _granted(self, words: tuple[object, ...]) -> Any:
+        access = self.access
+        command = [self.verbs[0], self.lease.id, self.name, self.id, *words]
+        # In the session, so that it cannot arrive after the command that removes the place.
+        # Shielded, for a cancelled write fails as a lost one does, and would be repeated.
+        placed = await access.insist(lambda: shielded(access.client.write_indexed(command)))
+        answer, query = placed.value, [self.verbs[1], self.name, self.id]
+        while answer == 0:
+            answer = await access.insist(lambda: access.express.wait(query, min_index=placed.index))
+        # The grant may be old news: the lease may have ended since.
+        while answer and self.lease.seconds_left <= 0:
+            await self.lease.renewed
+        return answer
+
+    def leave(self) -> Deferred[Any]:
+        """Remove the place; fire with the outcome of the first try.
+
+        If that fails, more follow for as long as the lease lives: the place would block others.
+        """
+        access, lease = self.access, self.lease
+
+        def write() -> Deferred[Any]:
+            return access.write(self.verbs[2], lease.id, self.name, self.id, timeout=lease.seconds)
+
+        def go_on(failure: Any) -> Any:
+            if not lease.is_lost:
+                unheard(access.run(access.insist(write, lambda: not lease.is_lost)))
+            return failure
+
+        return shielded(write().addErrback(go_on))

@@ -1,0 +1,220 @@
+"""`SingletonService`: a service that runs in one of several processes.
+
+With a lease of L seconds, counted from the sending of the last renewal that was answered:
+
+    L/1.1 - stop_seconds    the child is told to stop
+    L/1.1                   it must have stopped
+    L, or later             the cluster ends the lease, and the next in line starts
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+
+from twisted.application.service import IService, Service
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from raft.coordination.door import Coordination
+from raft.coordination.leases import Lease, checked_ttl
+from raft.coordination.locks import Hold
+from raft.coordination.signals import Signal, unheard
+from raft.errors import BadConfiguration, LeaseLost, RaftError, Refused
+from raft.machines.coordination.checks import NAME_BYTES
+from raft.transport.steady_reactor import LOOK_SECONDS, SteadyReactor
+
+_log = Logger()
+
+STOP_SHARE: Final = 0.3
+"""The most of a lease that a stop may take: the rest must bear the loss of a leader."""
+
+RETRY_SECONDS: Final = 0.25
+LONGEST_PAUSE_SECONDS: Final = 60.0
+
+
+class SingletonService(Service):
+    """Runs its child while this process holds a lock, and stands in line otherwise.
+
+    At most one child runs, unless a process stands still or a child is slow to stop. Then only the
+    token protects: call `hold.check()` before each effect, and pass `hold.token` with it.
+
+    Attributes:
+        hold: while the child runs here; else None.
+    """
+
+    def __init__(
+        self,
+        child: IService | Callable[[Hold], IService],
+        coordination: Coordination,
+        name: str,
+        lease_seconds: float = 10.0,
+        stop_seconds: float | None = None,
+        overdue: Callable[[], object] | None = None,
+    ) -> None:
+        """Start nothing yet.
+
+        Args:
+            child: a service, or a function that makes one for each `Hold`.
+            coordination: of the cluster.
+            name: of the lock; the same in all processes.
+            lease_seconds: after this time another process replaces a dead one. 3 is the least
+                that bears the loss of a leader.
+            stop_seconds: the time that the child has to stop; a fifth of the lease by default.
+            overdue: called if the child has not stopped in time; it may end the process. It runs in
+                a thread of its own, for the reactor may be blocked.
+
+        Raises:
+            BadConfiguration: an argument is wrong; the text names it.
+        """
+        self._lease_seconds = checked_ttl("lease_seconds", lease_seconds)
+        self._stop_seconds = lease_seconds / 5 if stop_seconds is None else stop_seconds
+        most = round(STOP_SHARE * lease_seconds, 6)
+        if not isinstance(self._stop_seconds, int | float) or not 0 < self._stop_seconds <= most:
+            raise BadConfiguration(
+                f"stop_seconds is {stop_seconds!r}; give more than 0 and at most {most:g}, "
+                "or raise lease_seconds"
+            )
+        if not IService.providedBy(child) and not callable(child):
+            raise BadConfiguration("child: give a service, or a function from a hold to a service")
+        if not isinstance(name, str) or not 1 <= len(name.encode()) <= NAME_BYTES:
+            raise BadConfiguration(f"name is {name!r}; give a str of 1 to {NAME_BYTES} bytes")
+        self.hold: Hold | None = None
+        self._child: Any = child
+        self._coordination = coordination
+        self._name = name
+        self._overdue = overdue
+        self._waiting: Deferred[Any] | None = None
+        self._stopped: Signal | None = None
+
+    def startService(self) -> None:
+        """Stand in line."""
+        self.running = 1
+        if self._stopped is None:
+            self._stopped = Signal()
+            Deferred.fromCoroutine(self._serve(self._stopped))
+
+    def stopService(self) -> Deferred[None]:
+        """Stop the child, however long that takes; then let the next in line start."""
+        self.running = 0
+        stopped = succeed(None) if self._stopped is None else self._stopped.wait()
+        if self._waiting is not None:
+            self._waiting.cancel()
+        return stopped
+
+    async def _unless_stopped(self, waiting: Deferred[Any]) -> Any:
+        """Wait; a stop raises `CancelledError`. It interrupts nothing else."""
+        self._waiting = waiting
+        if not self.running:
+            waiting.cancel()
+        try:
+            return await waiting
+        finally:
+            self._waiting = None
+
+    async def _serve(self, stopped: Signal) -> None:
+        coordination, pause = self._coordination, 0.0
+        coordination.before_close.append(self.stopService)
+        while self.running:
+            # One life of the child has one lease and one token.
+            lease = coordination.lease(self._lease_seconds)
+            is_well = await self._term(lease)
+            await lease.end()
+            pause = RETRY_SECONDS if is_well else min(max(1.0, 2 * pause), LONGEST_PAUSE_SECONDS)
+            await self._unless_stopped(unheard(deferLater(coordination.clock, pause)))
+        coordination.before_close.remove(self.stopService)
+        self._stopped = None
+        stopped.fire()
+
+    async def _term(self, lease: Lease) -> bool:
+        """Wait for the lock and run the child; tell whether to try again soon."""
+        try:
+            lock = self._coordination.lock(self._name, lease=lease)
+            hold = await self._unless_stopped(lock.acquire())
+            while lease.seconds_left <= self._stop_seconds:
+                await self._unless_stopped(lease.renewed)
+        except CancelledError:
+            return True
+        except RaftError as error:
+            _log.warn("{name} cannot stand in line: {error}", name=self._name, error=error)
+            return isinstance(error, LeaseLost) or not isinstance(error, Refused)
+        self.hold, deadline = hold, StopDeadline(self._coordination.clock, lease, self._is_late)
+        is_well = True
+        try:
+            await self._run_child(hold)
+        except Exception:
+            _log.failure("{name} has failed here; another process may try", name=self._name)
+            is_well = False
+        self.hold = None
+        deadline.cancel()
+        return is_well
+
+    async def _run_child(self, hold: Hold) -> None:
+        child = self._child if IService.providedBy(self._child) else self._child(hold)
+        _log.info("{name} starts here with token {token}", name=self._name, token=hold.token)
+        uncertain = unheard(hold.lease.when_uncertain(self._stop_seconds))
+        try:
+            child.privilegedStartService()
+            await maybeDeferred(child.startService)
+        except Exception:
+            if child.running:
+                await maybeDeferred(child.stopService)
+            raise
+        await self._unless_stopped(uncertain)
+        if self.running:
+            why = "is lost" if hold.lease.is_lost else "could not be renewed"
+            _log.warn("{name} stops here: its lease {why}", name=self._name, why=why)
+        await maybeDeferred(child.stopService)
+
+    def _is_late(self, seconds: float) -> None:
+        _log.critical(
+            "{name} still runs here {seconds:.1f} s after its lease, and may run elsewhere too: "
+            "the process stood still, or the child is slow to stop",
+            name=self._name,
+            seconds=seconds,
+        )
+        if self._overdue is not None:
+            self._overdue()
+
+
+class StopDeadline:
+    """Calls `late` once, with the delay, if a lease's time runs out before `cancel`."""
+
+    def __init__(self, clock: Any, lease: Lease, late: Callable[[float], None]) -> None:
+        self._clock, self._lease, self._late = clock, lease, late
+        self._cancelled = threading.Event()
+        self._left_at_end = 1.0
+        self._call: Any = None
+        if isinstance(clock, SteadyReactor):
+            threading.Thread(target=self._watch, name="raft singleton", daemon=True).start()
+        else:
+            self._look()
+
+    def cancel(self) -> None:
+        """Note that the child has stopped. After a stall that may be late already."""
+        self._left_at_end = self._lease.seconds_left
+        self._cancelled.set()
+        if self._call is not None and self._call.active():
+            self._call.cancel()
+            if self._left_at_end <= 0:
+                self._late(-self._left_at_end)
+
+    def _watch(self) -> None:
+        # In short steps: a thread's sleep does not count while the computer sleeps.
+        while (left := self._lease.seconds_left) > 0:
+            if self._cancelled.wait(min(left, LOOK_SECONDS)):
+                break
+        if self._cancelled.is_set():
+            left = self._left_at_end
+        if left <= 0:
+            self._late(-left)
+
+    def _look(self) -> None:
+        """Do as `_watch` does, by a test's clock."""
+        left = self._lease.seconds_left
+        if left > 0:
+            self._call = self._clock.callLater(max(left, 0.001), self._look)
+        else:
+            self._late(-left)

@@ -1,0 +1,145 @@
+"""Watches. One asks again when its program has taken what it has: a slow one costs nothing."""
+
+from __future__ import annotations
+
+import enum
+from collections import deque
+from typing import Any, Final
+
+from attrs import frozen
+from twisted.internet.defer import CancelledError, Deferred
+
+from raft.coordination.access import Access
+from raft.errors import BadCommand, HistoryGone
+from raft.interfaces import Value
+
+PAGE: Final = 1000
+
+
+class Gone(enum.Enum):
+    """The type of `GONE`."""
+
+    GONE = "GONE"
+
+    def __repr__(self) -> str:
+        return "GONE"
+
+
+GONE: Final = Gone.GONE
+"""The value of a key that was deleted."""
+
+
+@frozen
+class KeyChange:
+    """The keys that one revision changed, each with its value or `GONE`.
+
+    With `reset`, `items` is all that the watch covers: forget what you had.
+    """
+
+    revision: int
+    items: list[tuple[str, Value | Gone]]
+    reset: bool = False
+
+
+class Watch:
+    """An async iterator of `KeyChange`: each revision once, in order and whole.
+
+    It goes on through outages. It begins with `async with`, or else with its first step.
+    """
+
+    def __init__(self, access: Access, key: str, after: int | None, reload: bool) -> None:
+        """Ask nothing yet; `Coordination.watch` makes watches."""
+        self.key = key
+        self._access = access
+        self._after = after
+        self._reloads = reload
+        self._ready: deque[KeyChange] = deque()
+        self._asking: Deferred[None] | None = None
+        self._is_closed = False
+
+    def close(self) -> None:
+        """End the iteration, also a step that waits."""
+        self._is_closed = True
+        if self._asking is not None:
+            self._asking.cancel()
+
+    def put_back(self, change: KeyChange) -> None:
+        """Let the next step give `change` again."""
+        self._ready.appendleft(change)
+
+    async def __aenter__(self) -> Watch:
+        if self._after is None:
+            await self._access.run(self._fetch())
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> Watch:
+        return self
+
+    async def __anext__(self) -> KeyChange:
+        """Return the next change. A step that is cancelled loses none."""
+        if self._asking is not None:
+            raise BadCommand(f"the watch of {self.key!r} is being read; make one for each reader")
+        while not (self._ready or self._is_closed):
+            self._asking = self._access.run(self._fetch())
+            try:
+                await self._asking
+            except CancelledError:
+                if not self._is_closed:
+                    raise
+            finally:
+                self._asking = None
+        if self._is_closed:
+            raise StopAsyncIteration
+        return self._ready.popleft()
+
+    async def _fetch(self) -> None:
+        access = self._access
+        try:
+            if self._after is not None:
+                query = ["changes", self.key, self._after, PAGE]
+                answer: Any = await access.insist(lambda: access.client.wait(query, anywhere=True))
+                self._after, found = answer
+                self._ready += [KeyChange(revision, _pairs(items)) for revision, items in found]
+            elif self._reloads:
+                await self._load()
+            else:
+                self._after = await self._revision()
+        except HistoryGone:
+            if not self._reloads:
+                raise
+            self._after = None
+
+    async def _load(self) -> None:
+        """Read everything. Pages are of different revisions, so the changes between are added."""
+        after = await self._revision()
+        values = await self._values()
+        end = await self._revision()
+        while after < end:
+            after, found = await self._read("changes", self.key, after, PAGE)
+            for _, items in found:
+                values.update(_pairs(items))
+        present = [(key, values[key]) for key in sorted(values) if values[key] is not GONE]
+        self._after = after
+        self._ready.append(KeyChange(after, present, reset=True))
+
+    async def _values(self) -> dict[str, Value | Gone]:
+        if self.key != "" and not str(self.key).endswith("/"):
+            found = await self._read("get", self.key)
+            return {} if found is None else {self.key: found[0]}
+        values: dict[str, Value | Gone] = {}
+        while page := await self._read("scan", self.key, PAGE, next(reversed(values), None)):
+            values |= {key: value for key, value, _ in page}
+        return values
+
+    async def _revision(self) -> int:
+        return int((await self._read("usage"))["revision"])
+
+    async def _read(self, *query: object) -> Any:
+        return await self._access.insist(lambda: self._access.read(*query))
+
+
+def _pairs(items: list[list[Any]]) -> list[tuple[str, Value | Gone]]:
+    return [(item[0], item[1] if len(item) > 1 else GONE) for item in items]

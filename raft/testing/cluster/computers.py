@@ -1,0 +1,249 @@
+"""Computers in memory: each is a reactor with TCP, and all share one time that moves by hand."""
+
+from __future__ import annotations
+
+import heapq
+from collections import deque
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final
+
+from attrs import Factory, define
+from twisted.internet import error
+from twisted.internet.address import IPv4Address
+from twisted.internet.base import DelayedCall
+from twisted.python.failure import Failure
+
+from raft.testing.cluster.world import Pool
+
+TURN_SECONDS: Final = 0.00001
+"""The least time that a delayed call takes: time passes even for a program that spins."""
+
+
+@define(eq=False)
+class Room:
+    """The time and the network of some computers."""
+
+    now: float = 0.0
+    ports: dict[int, MemoryPort] = Factory(dict)
+    _calls: list[tuple[float, int, Computer, DelayedCall]] = Factory(list)
+    _numbers: count[int] = Factory(count)
+
+    def plan(self, computer: Computer, call: DelayedCall) -> None:
+        """Let `computer` make `call` at its time."""
+        heapq.heappush(self._calls, (call.getTime(), next(self._numbers), computer, call))
+
+    def run(self, seconds: float, until: Callable[[], object]) -> bool:
+        """Let up to `seconds` pass; tell whether `until` came true."""
+        end = self.now + seconds
+        while not until():
+            if not self._calls or self._calls[0][0] > end:
+                self.now = end
+                return False
+            due, _, computer, call = heapq.heappop(self._calls)
+            self.now = max(self.now, due)
+            if not call.active() or not computer.is_alive:
+                continue
+            if call.getTime() > self.now:
+                self.plan(computer, call)
+            elif computer.is_paused:
+                computer.overdue.append(call)
+            else:
+                call.called = 1
+                call.func(*call.args, **call.kw)
+        return True
+
+
+@define(eq=False)
+class Computer:
+    """A reactor for one process.
+
+    Attributes:
+        delay_seconds: how long bytes take to arrive here.
+    """
+
+    room: Room
+    is_alive: bool = True
+    is_paused: bool = False
+    is_cut_off: bool = False
+    delay_seconds: float = 0.0002
+    overdue: list[DelayedCall] = Factory(list)
+    sockets: dict[MemorySocket, None] = Factory(dict)
+
+    def seconds(self) -> float:
+        """See `IReactorTime`."""
+        return self.room.now
+
+    def callLater(self, delay: float, call: Any, *args: Any, **named: Any) -> DelayedCall:
+        """See `IReactorTime`."""
+        due = self.room.now + max(delay, TURN_SECONDS)
+        delayed = DelayedCall(due, call, args, named, lambda _: None, self._plan, self.seconds)
+        self._plan(delayed)
+        return delayed
+
+    def _plan(self, call: DelayedCall) -> None:
+        self.room.plan(self, call)
+
+    def callFromThread(self, call: Any, *args: Any, **named: Any) -> None:
+        """Call in the next turn."""
+        self.callLater(0, call, *args, **named)
+
+    def getThreadPool(self) -> Pool:
+        """Return what stands in for threads."""
+        return Pool()
+
+    def listenTCP(self, port: int, factory: Any, **_: object) -> MemoryPort:
+        """See `IReactorTCP`."""
+        self.room.ports[port] = MemoryPort(self, port, factory)
+        return self.room.ports[port]
+
+    def connectTCP(self, host: str, port: int, factory: Any, timeout: float, **_: object) -> None:
+        """See `IReactorTCP`. A computer that is cut off refuses nothing: the try takes its time."""
+
+        def connect() -> None:
+            found = self.room.ports.get(port)
+            if found is None or not found.computer.is_alive or is_cut:
+                factory.clientConnectionFailed(None, Failure(error.ConnectError()))
+            else:
+                found.accept(self, factory)
+
+        found = self.room.ports.get(port)
+        is_cut = self.is_cut_off or (found is not None and found.computer.is_cut_off)
+        call = self.callLater(timeout if is_cut else self.delay_seconds, connect)
+        factory.startedConnecting(MemoryConnector(call))
+
+    def resume(self) -> None:
+        """Go on after a pause."""
+        self.is_paused = False
+        for call in self.overdue:
+            self._plan(call)
+        self.overdue.clear()
+
+    def reconnect(self) -> None:
+        """Let the bytes pass that a cut has held up."""
+        self.is_cut_off = False
+        for socket in self.sockets:
+            socket.wake()
+
+    def kill(self) -> None:
+        """End the process; the system closes its connections."""
+        self.is_alive = False
+        for socket in list(self.sockets):
+            socket.loseConnection()
+
+
+@define(eq=False)
+class MemoryConnector:
+    """A connect that is under way."""
+
+    call: DelayedCall
+
+    def stopConnecting(self) -> None:
+        """Give up."""
+        if self.call.active():
+            self.call.cancel()
+
+
+@define(eq=False)
+class MemoryPort:
+    """A port that listens."""
+
+    computer: Computer
+    number: int
+    factory: Any
+
+    def getHost(self) -> IPv4Address:
+        """See `IListeningPort`."""
+        return IPv4Address("TCP", "127.0.0.1", self.number)
+
+    def stopListening(self) -> None:
+        """See `IListeningPort`."""
+        self.computer.room.ports.pop(self.number, None)
+
+    def accept(self, caller: Computer, factory: Any) -> None:
+        """Connect a protocol of `factory` with one of this port."""
+        here = MemorySocket(self.computer, self.getHost())
+        there = MemorySocket(caller, self.getHost(), here)
+        here.other = there
+        self.computer.callLater(0, here.open, self.factory)
+        there.open(factory)
+
+
+@define(eq=False, slots=False)
+class MemorySocket:
+    """One end of a connection: the transport of its protocol."""
+
+    computer: Computer
+    address: IPv4Address
+    other: Any = None
+    disconnecting: bool = False
+    _protocol: Any = None
+    _is_reading: bool = True
+    _arrived: deque[tuple[float, bytes | None]] = Factory(deque)
+    """When which bytes are there; None is the end."""
+
+    def open(self, factory: Any) -> None:
+        """Make the protocol."""
+        self.computer.sockets[self] = None
+        self._protocol = factory.buildProtocol(self.address)
+        if self._protocol is None:
+            self.loseConnection()
+        else:
+            self._protocol.makeConnection(self)
+
+    def write(self, data: bytes | None) -> None:
+        """See `ITransport`."""
+        if not self.disconnecting:
+            self.other.arrive(data)
+
+    def arrive(self, piece: bytes | None) -> None:
+        """Take what the other end has written."""
+        self._arrived.append((self.wake().getTime(), piece))
+
+    def wake(self) -> DelayedCall:
+        """Read what has arrived, a little later."""
+        return self.computer.callLater(self.computer.delay_seconds, self._read)
+
+    def _read(self) -> None:
+        arrived, computer = self._arrived, self.computer
+        if computer.is_cut_off or self.other.computer.is_cut_off:
+            return
+        while self._is_reading and arrived and arrived[0][0] <= computer.seconds():
+            _, piece = arrived.popleft()
+            if piece is None:
+                self.loseConnection()
+            elif not self.disconnecting:
+                self._protocol.dataReceived(piece)
+
+    def loseConnection(self) -> None:
+        """See `ITransport`."""
+        if not self.disconnecting:
+            self.write(None)
+            self.disconnecting = True
+            del self.computer.sockets[self]
+            if self._protocol is not None:
+                reason = Failure(error.ConnectionDone())
+                self.computer.callLater(0, self._protocol.connectionLost, reason)
+
+    abortConnection = loseConnection
+
+    def getPeer(self) -> IPv4Address:
+        """See `ITransport`."""
+        return self.address
+
+    getHost = getPeer
+
+    def pauseProducing(self) -> None:
+        """Read nothing."""
+        self._is_reading = False
+
+    def resumeProducing(self) -> None:
+        """Read again."""
+        self._is_reading = True
+        self.wake()
+
+    def registerProducer(self, producer: object, streaming: bool) -> None:
+        """Do nothing: this transport is never full."""
+
+    def unregisterProducer(self) -> None:
+        """Do nothing."""

@@ -1,0 +1,218 @@
+"""Real nodes and real clients in the process of a test, which moves their time."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from raft.client import RaftClient
+from raft.codec import PLAIN, Codec
+from raft.coordination import Coordination, CoordinationMachine
+from raft.core.configuration import Member
+from raft.errors import BadConfiguration
+from raft.node.service import RaftService
+from raft.node.settings import NodeSettings
+from raft.storage.directory import DataDirectory
+from raft.storage.memory import MemoryStorage
+from raft.storage.scratch import make_scratch, remove_scratch
+from raft.testing.cluster.computers import Computer, Room
+from raft.testing.cluster.world import NeverHappened
+
+T = TypeVar("T")
+
+WAIT_SECONDS: Final = 60.0
+
+Party = str | RaftClient | Coordination | None
+"""A node's id, or a client that the cluster has made."""
+
+
+class InProcessCluster:
+    """A cluster for tests of the programs that use one. It needs no reactor and opens no socket.
+
+    Nodes are `RaftService`s named n1, n2, ..., with logs in memory. Time passes only within `run`,
+    `until` and `advance`. Each client has a computer of its own, which can fail as a node does. Its
+    reactor is `client.reactor` or `coordination.clock`: give that to your timed calls.
+
+    Attributes:
+        nodes: those that run, by id.
+    """
+
+    def __init__(
+        self,
+        machine: Callable[[], object] = CoordinationMachine,
+        *,
+        nodes: int = 3,
+        codec: Codec = PLAIN,
+        **settings: Any,
+    ) -> None:
+        """Start `nodes` with a new `machine` each, and wait for a leader.
+
+        `settings` are fields of `NodeSettings`.
+        """
+        if not 1 <= nodes <= 9:
+            raise BadConfiguration(f"nodes is {nodes}; give 1 to 9")
+        self.nodes: dict[str, RaftService] = {}
+        self._machine, self._codec, self._settings = machine, codec, settings
+        self._room = Room()
+        self._epoch = datetime.now(UTC).timestamp()
+        self._members = tuple(
+            Member(f"n{n}", "", f"tcp:127.0.0.1:700{n}", f"tcp:127.0.0.1:710{n}")
+            for n in range(1, nodes + 1)
+        )
+        self._computers: dict[Party, Computer] = {}
+        self._disks = {member.id: MemoryStorage() for member in self._members}
+        self._directories: dict[str, DataDirectory] = {}
+        self._path = make_scratch("raft-in-process-")
+        try:
+            for member in self._members:
+                self.restart(member.id)
+            self.until(lambda: all(node.replica.last_applied > 1 for node in self.nodes.values()))
+        except BaseException:
+            self.close()
+            raise
+
+    def client(self, **options: Any) -> RaftClient:
+        """Return a new client; `options` are those of `RaftClient`."""
+        computer, addresses = Computer(self._room), [each.client_address for each in self._members]
+        given = {"codec": self._codec, "chance": random.Random(len(self._computers)), **options}
+        client = RaftClient(addresses, reactor=computer, **given)
+        self._computers[client] = computer
+        return client
+
+    def coordination(self, lease_seconds: float = 10.0) -> Coordination:
+        """Return a `Coordination` with a new client."""
+        client = self.client()
+        coordination = Coordination(client, lease_seconds=lease_seconds)
+        self._computers[coordination] = self._computers[client]
+        return coordination
+
+    @property
+    def leader(self) -> str | None:
+        """The node that leads in the latest term, or None."""
+        leaders = [id for id, node in self.nodes.items() if node.leader() == id]
+        return max(leaders, key=lambda id: self.nodes[id].context.server.current_term, default=None)
+
+    @property
+    def seconds(self) -> float:
+        """The time that has passed."""
+        return self._room.now
+
+    @property
+    def date(self) -> datetime:
+        """What the nodes' wall clocks show. Set it to make timers run; leases do not notice."""
+        return datetime.fromtimestamp(self._epoch + self.seconds, UTC)
+
+    @date.setter
+    def date(self, date: datetime) -> None:
+        self._epoch = date.timestamp() - self.seconds
+
+    def run(self, work: Awaitable[T], timeout: float = WAIT_SECONDS) -> T:
+        """Let time pass until a Deferred or coroutine has a result; return it, or raise."""
+
+        async def awaited() -> T:
+            return await work
+
+        results: list[T | Failure] = []
+        Deferred.fromCoroutine(awaited()).addBoth(results.append)
+        self.until(lambda: results, timeout)
+        if isinstance(results[0], Failure):
+            results[0].raiseException()
+        return results[0]
+
+    def until(self, condition: Callable[[], object], timeout: float = WAIT_SECONDS) -> None:
+        """Let time pass until `condition` is true; raise an `AssertionError` after `timeout`."""
+        if not self._room.run(timeout, condition):
+            raise NeverHappened(f"did not happen within {timeout:g} s of the cluster's time")
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass."""
+        self._room.run(seconds, lambda: False)
+
+    def crash(self, party: Party) -> None:
+        """End the process of a node or client at once."""
+        self._computer(party).kill()
+        if isinstance(party, str):
+            del self._computers[party]
+            self._disks[party] = self._disks[party].crash()
+            self.nodes.pop(party).replica.close()
+            self._directories[party].release()
+
+    def restart(self, id: str) -> None:
+        """Start a node that has crashed."""
+        if id in self.nodes or id not in self._disks:
+            raise BadConfiguration(f"{id!r} is no node that has crashed")
+        endpoints = (f"tcp:{port}{id[1:]}:interface=127.0.0.1" for port in (700, 710))
+        given: Any = {"first_members": self._members, "cluster_id": "test", **self._settings}
+        computer = Computer(self._room)
+        node = RaftService(
+            NodeSettings(
+                id, os.path.join(self._path, id), next(endpoints), next(endpoints), **given
+            ),
+            self._machine(),
+            reactor=computer,
+            codec=self._codec,
+            clock=computer.seconds,
+            make_storage=lambda *_: self._disks[id],
+            open_directory=self._open_directory,
+        )
+        node.date = lambda: self._epoch + self.seconds
+        node.startService()
+        self.nodes[id], self._computers[id] = node, computer
+
+    def _open_directory(self, path: str, id: str, cluster_id: str) -> DataDirectory:
+        self._directories[id] = DataDirectory.open(path, id, cluster_id)
+        return self._directories[id]
+
+    def pause(self, party: Party) -> None:
+        """Let a node or client stand still, as SIGSTOP does, until `heal`."""
+        self._computer(party).is_paused = True
+
+    def cut_off(self, party: Party) -> None:
+        """Let nothing reach or leave a node or client, until `heal`."""
+        self._computer(party).is_cut_off = True
+
+    def heal(self) -> None:
+        """End all pauses and cuts."""
+        for computer in self._computers.values():
+            computer.resume()
+            computer.reconnect()
+
+    def _computer(self, party: Party) -> Computer:
+        if party not in self._computers:
+            raise BadConfiguration(f"{party!r} is no running node, and no client of this cluster")
+        return self._computers[party]
+
+    def close(self) -> None:
+        """End all nodes and clients, and remove their files."""
+        for party in list(self._computers):
+            self.crash(party)
+        remove_scratch(self._path)
+
+    def __enter__(self) -> InProcessCluster:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class RaftClusterMixin:
+    """Gives each test of a `unittest` or trial case its own `raft_cluster`; name it first."""
+
+    raft_cluster: InProcessCluster
+    addCleanup: Callable[..., Any]
+
+    def make_raft_cluster(self) -> InProcessCluster:
+        """Return the cluster of a test; override it for another machine or size."""
+        return InProcessCluster()
+
+    def setUp(self) -> Any:
+        """Start the cluster."""
+        self.raft_cluster = self.make_raft_cluster()
+        self.addCleanup(self.raft_cluster.close)
+        return super().setUp()  # type: ignore[misc]
