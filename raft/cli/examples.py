@@ -35,6 +35,18 @@ raft member replace node2 node4 10.0.0.4:7001 10.0.0.4:8001
 raft member move node2 10.0.1.2:7001 10.0.1.2:8001
 raft join --config node4.toml --endpoint 127.0.0.1:8001
 raft join --config node4.toml --context prod --replace node2
+raft lock report -- make report
+raft lock report --no-wait --ttl 30 -- ./nightly.sh
+raft watch config/ --reload
+raft watch config/colour --after 1234
+raft coordination leases
+raft coordination locks --json
+raft coordination queues
+raft coordination failed mail
+raft coordination timers
+raft coordination revoke 1234
+raft coordination retry mail 1234
+raft coordination drop mail 1234
 raft transfer
 raft transfer node2
 raft snapshot

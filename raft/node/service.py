@@ -59,6 +59,7 @@ from raft.node.members.known_members import KnownMembers
 from raft.node.members.known_starts import KnownStarts
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.members.transfer import hand_over
+from raft.node.parked_queries import ParkedQueries
 from raft.node.pulse import Pulse
 from raft.node.requests.waiters import Waiters, following
 from raft.node.rescue.backups import Backups
@@ -66,6 +67,7 @@ from raft.node.rescue.restorations import Restorations
 from raft.node.rescue.skipping import Skipping
 from raft.node.settings import NodeSettings, check_settings, client_limits, peer_limits
 from raft.node.status import Parts, status_of, stopped_status
+from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.ops.histogram import Histogram
 from raft.replica import Replica, digest
@@ -119,6 +121,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         tls: its certificates, from the start on; None without TLS.
         usage: returns what the process has used, for the status; a process that is a node and
             nothing else sets it, and an application's own would tell of the application.
+        date: returns the wall clock for the ticks of a machine; a test may set it before the start.
         ended: fires with None after a stop, or with the exception that stopped the node. A node
             with a diverged state still tells its status, and ends when it is stopped.
     """
@@ -158,6 +161,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.reactor: Any = steady(reactor)
         self.replica = Replica(machine, self.codec, clock=clock)
         self.usage: Callable[[], Mapping[str, object]] = dict
+        self.date: Callable[[], float] = time.time
         self.ended: Deferred[BaseException | None] = Deferred()
         self.turns = TurnQueue(self.reactor)
         self.serving = Serving(self.turns, settings.timeout_seconds)
@@ -303,6 +307,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         context, serving, pending, log = self.context, self.serving, self.pending, self.turn.log
         self.writes = LocalWrites(context, pending, self.codec)
         self.reads = LocalReads(self.codec)
+        self.ticks, self.parked = Ticks.of(self.turn, self.date), ParkedQueries.of(self.turn)
         self.forwarder = Forwarder(context, self.connections.client_address, self.tls)
         self.session_entries = SessionEntries(context, pending, self.forwarder, log.encoding.now_us)
         self._once = WriteOnce(
@@ -462,6 +467,8 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.log_repair.stop()
         self.turn.stop()
         self.divergence.stop()
+        if self.parked is not None:
+            self.parked.stop()
         self.backups.close()
         self.restorations.close()
         self.forwarder.close()
@@ -643,6 +650,10 @@ class RaftService(Service, RequestCalls, NodeCalls):
                 self.divergence.turned()
             if (now := self.clock()) >= self.slowness.due:
                 self.slowness.look(now - self.context.server.now)
+            if self.ticks is not None:
+                self.ticks.follow()
+            if self.parked is not None:
+                self.parked.follow()
         if self.waiters.waiting:
             self.waiters.look()
 
