@@ -11,10 +11,15 @@ from pydoctor import model
 from pydoctor.driver import main
 
 import raft
+import raft.blocking
 import raft.testing
 from raft import errors, interfaces
 
-EXPORTS = {"raft": raft.__all__, "raft.testing": raft.testing.__all__}
+EXPORTS = {
+    "raft": raft.__all__,
+    "raft.blocking": raft.blocking.__all__,
+    "raft.testing": raft.testing.__all__,
+}
 WHOLE = ("raft.errors", "raft.interfaces")
 NAMES = {*raft.__all__, *raft.testing.__all__, *vars(errors), *vars(interfaces)}
 CODE = re.compile(r"(?<!`)`([^`]+)`(?!`)")

@@ -19,9 +19,9 @@ class RetryPauses:
     """Pauses with full jitter: drawn from [0, base * 2**n), at most from [0, cap), in seconds."""
 
     def __init__(
-        self, chance: random.Random, base_seconds: float = 0.05, cap_seconds: float = 0.25
+        self, chance: random.Random, base_seconds: float = 0.0125, cap_seconds: float = 0.25
     ) -> None:
-        """Start with the shortest pause."""
+        """Start with the shortest pause, which is about as long as a handover."""
         self._chance = chance
         self._base_seconds = base_seconds
         self._cap_seconds = cap_seconds

@@ -47,6 +47,8 @@ class Pulse:
         self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
         self.election_count = 0
         self._call: Any = None
+        self._leader: str | None = None
+        self._lost_at = self._found_at = context.clock()
         self._started_at = self._beaten_at = context.clock()
         network.take_reports(self.reports.heard)
 
@@ -66,6 +68,22 @@ class Pulse:
         """Take note of a new role."""
         self.election_count += change.role is Role.CANDIDATE
         self.slow_leader.role_changed(change)
+        before, self._leader = self._leader, change.leader
+        if before != change.leader:
+            now = self._found_at = self._context.clock()
+            if before is not None:
+                # The leader was gone before this node gave up waiting for it.
+                most = 2 * self._context.server.options.election_timeout_seconds
+                self._lost_at = now if before == self._context.id else now - min(self._age(), most)
+
+    @property
+    def leaderless_seconds(self) -> float:
+        """The length of the present time without a leader, or of the last one."""
+        return round((self._found_at if self._leader else self._context.clock()) - self._lost_at, 3)
+
+    def _age(self) -> float:
+        context = self._context
+        return self._turn.staleness.age_seconds(context.server, context.replica, context.clock())
 
     def unready(self) -> str:
         """Return why the node does not serve clients as promised, or nothing."""
@@ -78,8 +96,7 @@ class Pulse:
             return "it is no member of a cluster"
         if server.leader_id is None:
             return "it knows no leader"
-        age = self._turn.staleness.age_seconds(server, context.replica, context.clock())
-        is_old = age > CURRENT_TIMEOUTS * server.options.election_timeout_seconds
+        is_old = self._age() > CURRENT_TIMEOUTS * server.options.election_timeout_seconds
         is_busy = self._turn.snapshots.installing.is_active or server.is_repairing
         return "it catches up with the cluster" if is_old or is_busy else ""
 

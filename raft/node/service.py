@@ -19,6 +19,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -92,7 +93,7 @@ if TYPE_CHECKING:
 _log = Logger()
 
 STOP_SECONDS = 1.0
-"""How long a stop waits for the leadership to be handed over."""
+"""How long a stop waits for the leadership to be handed over, and then for results."""
 CLOSE_SECONDS = 10.0
 """How long it then waits for the disk."""
 
@@ -445,10 +446,20 @@ class RaftService(Service, RequestCalls, NodeCalls):
                 await self._hand_over(None, STOP_SECONDS, heirs)
             except RaftError as error:
                 _log.info("{id} stops without a successor: {error}", id=self.id, error=error)
+        if self.turns.is_open:
+            with suppress(RaftError):
+                await self.waiters.wait(self._has_answered, STOP_SECONDS, "answers are missing")
         await self._close_ops()
         await self._close()
         await self.listener.stop()
         self._end(None if self.is_set_aside else self.failure)
+
+    def _has_answered(self) -> bool:
+        """Tell whether no write is under way that a leader could still bring to its end."""
+        server = self.context.server
+        if not self.forwarder.follows and server.configuration.voters != {self.id}:
+            return True
+        return not self.pending.writes.appended and self.forwarder.is_idle
 
     def _close_ops(self) -> Deferred[None]:
         """Close the HTTP door, which stays open when the node fails, to say so."""

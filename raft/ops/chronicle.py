@@ -35,6 +35,7 @@ TEXTS: Final = {
 
 Matter = tuple[str, str, int]
 """Something that lasts: its kind, its node, and the term of a leader."""
+LEADERLESS: Final = ("leaderless", "", 0)
 Told = dict[str, Any]
 
 
@@ -74,10 +75,13 @@ class Chronicle:
         # A node that has just started has not heard the leader yet; that is no time without one.
         knows = all(each["state"] != "unknown" for each in self._members)
         self._has_begun |= bool(leader) or (is_told and knows and now > self.since + 2)
-        lead = ("leads", leader, status["term"]) if leader else ("leaderless", "", 0)
+        lead = ("leads", leader, status["term"]) if leader else LEADERLESS
         if is_told and self._has_begun:
             matters.append(lead)
-        changed = self._follow(matters, now)
+        changed = (
+            self._lose_leader(lead, now - status.get("leaderless_seconds", 0)) if is_told else []
+        )
+        changed += self._follow(matters, now)
         if not status.get("unready") or role == "removed":
             changed += self._follow_members(now)
         self.state = self._state(status, now) | {"role": role, "leader": leader}
@@ -86,6 +90,16 @@ class Chronicle:
             self._samples.append(self.state["load"])
         self._forget(now)
         return changed
+
+    def _lose_leader(self, lead: Matter, at: float) -> list[Told]:
+        """If the lead has changed, begin a time without a leader, seen or not, in the past."""
+        old = next((each for each in self._lasting if each[0] == "leads" and each != lead), None)
+        if old is None:
+            return []
+        ended = self._lasting.pop(old)
+        ended["until"] = max(at, ended["at"])
+        self._lasting[LEADERLESS] = self._add(LEADERLESS, ended["until"])
+        return [ended, self._lasting[LEADERLESS]]
 
     def _follow(self, matters: list[Matter], now: float) -> list[Told]:
         is_first = not any(each["kind"] in ("leads", "leaderless") for each in self._events)

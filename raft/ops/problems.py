@@ -16,6 +16,7 @@ Facts = Mapping[str, Any]
 Problem = dict[str, Any]
 
 BEHIND_SECONDS: Final = 2.0
+NEW_NODE: Final = "a new node (raft init --join) to take its place:"
 GONE: Final = ("unreachable", "set-aside")
 
 KINDS: Final = {
@@ -161,7 +162,7 @@ def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _problem(
             *("unreachable", id, _going_on(status)),
             ("See on its machine whether the process runs. Start it again:", _started(id)),
-            ("If the machine is lost for good, replace the node:", _replaced(status, id)),
+            (f"If the machine is lost for good, start {NEW_NODE}", _replaced(status, id)),
         )
 
 
@@ -185,7 +186,7 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _problem(
             *("slow-disk", id, f"{took} {_waiting(status, member)}"),
             ("See what keeps the disk busy, and whether it is failing:", "iostat -x 1"),
-            ("If it stays slow, replace the node:", _replaced(status, id)),
+            (f"If it stays slow, start {NEW_NODE}", _replaced(status, id)),
         )
     elif member["slow"] == "slow-reactor":
         took = f"It stands still for {1000 * (member['stall_seconds'] or 0):,.0f} ms at a time."
@@ -213,7 +214,7 @@ def _diverged(status: Facts, id: str, index: int, others: str) -> Problem:
         *("diverged", id),
         f"It differs from the majority since entry {index:,}, and was set aside. {others}".strip(),
         ("Keep its data directory, and find out why: docs/howto/refused-node.md.", ""),
-        ("Replace the node:", _replaced(status, id)),
+        (f"Start {NEW_NODE}", _replaced(status, id)),
     )
 
 

@@ -25,6 +25,7 @@ from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.node.status import KEYS as STATUS_KEYS
 from raft.ops import http
+from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage
 from tests.node.running import until
 
@@ -409,3 +410,45 @@ def test_plaintext_beyond_this_machine_needs_leave(make_node: Callable[..., Raft
 
 def test_a_node_without_the_setting_has_no_door(make_node: Callable[..., RaftService]) -> None:
     assert make_node(http_endpoint="").ops is None
+
+
+async def test_a_node_is_live_before_it_is_ready_and_neither_after_it_failed(
+    make_node: Callable[..., RaftService],
+) -> None:
+    async def codes() -> list[int]:
+        return [(await fetch(node, f"/health/{word}")).status for word in ("live", "ready")]
+
+    node = make_node(first_members=(), cluster_id="")
+    assert await codes() == [200, 503]
+    await node.set_configuration([Member("n1", "", node.identity.address)])
+    await node.write(["set", "a", 1])
+    assert await codes() == [200, 200]
+    node.turn.fail(StorageFailed("a sync failed"))
+    assert await codes() == [503, 503]
+
+
+@pytest.mark.deadline(60)
+async def test_streams_are_few_outlast_a_crowd_and_hold_no_value(node: RaftService) -> None:
+    request = b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    streams = [await connected(node, request) for _ in range(http.MOST_STREAMS)]
+    await until(lambda: all(b"event: history" in each.received for each in streams))
+    assert (await fetch(node, "/events")).status == 503
+    crowd = [await connected(node, b"") for _ in range(http.MOST_CONNECTIONS + 1)]
+    await crowd[0].ended
+    count = streams[0].received.count(b"event: state")
+    await until(lambda: streams[0].received.count(b"event: state") > count)
+    assert SECRET.encode() not in streams[0].received
+    for each in (*streams, *crowd[1:]):
+        each.transport.abortConnection()
+    while (await fetch(node, "/events", "HEAD")).status != 200:
+        pass
+
+
+async def test_every_metric_of_the_tables_is_served_with_what_was_measured(
+    node: RaftService,
+) -> None:
+    await until(lambda: all(each.count for each in node.histograms.values()))
+    text = (await fetch(node, "/metrics")).body.decode()
+    for name in (*HISTOGRAMS, *(row[0] for row in (*GAUGES, *DERIVED))):
+        assert (f"# TYPE raft_{name} " in text) != name.startswith(("tls_", "unauthorized")), name
+    assert 0 < node.histograms["commit_seconds"].total <= node.status()["uptime_seconds"]

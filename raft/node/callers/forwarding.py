@@ -75,6 +75,11 @@ class Forwarder:
         return self.context.settings.forward and self.follows
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no question waits for the leader's answer."""
+        return not self._waiting and not (self._connection and self._connection.outstanding)
+
+    @property
     def leader_address(self) -> str:
         """The leader's client address, or nothing if it is not known."""
         leader = self.context.server.leader_id

@@ -16,7 +16,6 @@ from attrs import Factory, define
 
 from raft.codec import UNREADABLE
 from raft.core.outputs import Role
-from raft.core.roles import Leader
 from raft.node.context import NodeContext
 from raft.node.health.figures import Load
 from raft.transport.peers import PeerNetwork
@@ -106,19 +105,15 @@ class Reports:
         server, now = self.context.server, self.context.clock()
         behind = {}
         for id in server.configuration.ids - {server.id}:
-            # 0 stands for a member that has not answered this leader yet.
-            if (match := server.match_index(id)) or (self.is_near(id) and self._has_answered(id)):
+            match = server.match_index(id)
+            if match or self.is_near(id):
+                # Until its log is found to match, it lacks this leader's entries at least.
+                match = match or getattr(server.state, "first_index", 1) - 1
                 at = bisect_right(self._marks, match, key=itemgetter(0))
                 seconds = now - self._marks[at][1] if at < len(self._marks) else 0.0
                 behind[id] = max(0, server.commit_index - match), round(seconds, 3)
         away = tuple(id for id in sorted(server.configuration.ids) if not self.is_near(id))
         return msgspec.structs.replace(report, role="leader", behind=behind, away=away)
-
-    def _has_answered(self, id: str) -> bool:
-        state = self.context.server.state
-        return (
-            isinstance(state, Leader) and id in state.progress and state.progress[id].has_answered
-        )
 
     def of_leader(self) -> NodeReport | None:
         """Return the leader's view, if this node has a current one."""

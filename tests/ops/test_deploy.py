@@ -1,0 +1,93 @@
+"""The files of examples/deploy fit the code, and the tools that read them."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from raft.config import read_config
+from raft.node.service import CLOSE_SECONDS, STOP_SECONDS
+from raft.ops.http import ROUTES
+from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
+
+DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"
+NAMES = {
+    *(f"raft_{row[0]}" for row in (*GAUGES, *DERIVED)),
+    *(f"raft_{row[0]}_total" for row in COUNTERS),
+    *(f"raft_{name}_bucket" for name in HISTOGRAMS),
+}
+
+
+def run(program: str, *words: object) -> str:
+    if not shutil.which(program):
+        pytest.skip(f"{program} is not installed")
+    done = subprocess.run([program, *map(str, words)], capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stderr
+
+
+@pytest.mark.parametrize("name", ["alerts.yaml", "dashboard.json"])
+def test_every_metric_that_a_file_names_exists(name: str) -> None:
+    used = set(re.findall(r"raft_\w+", (DEPLOY / name).read_text()))
+    assert len(used) > 10
+    assert used - NAMES == set()
+
+
+@pytest.mark.integration
+def test_promtool_takes_the_rules_and_the_queries_and_sees_alerts_fire(tmp_path: Path) -> None:
+    dashboard = json.loads(
+        (DEPLOY / "dashboard.json").read_text().replace("$__rate_interval", "1m")
+    )
+    queries = [each["expr"] for panel in dashboard["panels"] for each in panel["targets"]]
+    rules = [{"record": f"q{at}", "expr": query} for at, query in enumerate(queries)]
+    (tmp_path / "q").write_text(yaml.dump({"groups": [{"name": "q", "rules": rules}]}))
+    run("promtool", "check", "rules", DEPLOY / "alerts.yaml", tmp_path / "q")
+    series = {"up": "1x5 0x9", "raft_ready": "1x5", "raft_leader_known": "1x5 0x9"}
+    firing = 'count(ALERTS{alertstate="firing"}) or vector(0)'
+    case = {
+        "interval": "1m",
+        "input_series": [
+            {"series": name + '{job="a",instance="b"}', "values": values}
+            for name, values in series.items()
+        ],
+        "promql_expr_test": [
+            {"expr": firing, "eval_time": at, "exp_samples": [{"labels": "{}", "value": count}]}
+            for at, count in (("5m", 0), ("14m", 2))
+        ],
+    }
+    (tmp_path / "t").write_text(
+        yaml.dump({"rule_files": [str(DEPLOY / "alerts.yaml")], "tests": [case]})
+    )
+    run("promtool", "test", "rules", tmp_path / "t")
+
+
+@pytest.mark.integration
+def test_systemd_takes_the_unit(tmp_path: Path) -> None:
+    text = (DEPLOY / "raft@.service").read_text()
+    assert int(re.findall(r"TimeoutStopSec=(\d+)", text)[0]) > CLOSE_SECONDS + 2 * STOP_SECONDS
+    unit = tmp_path / "raft@node1.service"
+    unit.write_text(re.sub(r"(?m)^(Exec\w+=)\S+", lambda to: to[1] + sys.executable, text))
+    assert "raft@" not in run("systemd-analyze", "verify", "--man=no", unit)
+
+
+def test_each_pod_makes_its_own_file_and_is_probed_at_real_routes(tmp_path: Path) -> None:
+    files, _, _, pods = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    (container,) = pods["spec"]["template"]["spec"]["containers"]
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+        assert container[probe]["httpGet"]["path"] in ROUTES
+    (tmp_path / "model").write_text(files["data"]["node.toml"])
+    *shell, script = container["command"]
+    script = script.replace("/etc/raft/node.toml", "model").partition("exec ")[0]
+    for number in range(pods["spec"]["replicas"]):
+        environment = {**os.environ, "POD": f"raft-{number}", "RAFT_CONFIG": "made"}
+        subprocess.run([*shell, script], env=environment, cwd=tmp_path, check=True)
+        config = read_config(tmp_path / "made")
+        assert (config.node.id, config.warnings) == (f"node{number + 1}", ())

@@ -1,0 +1,45 @@
+"""A log file that is moved, emptied, left alone, or cannot be rotated."""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+
+import pytest
+
+from raft.ops import log_file
+from raft.ops.log_file import LogFile
+
+
+def test_it_follows_a_move_and_leaves_no_hole_after_copytruncate(tmp_path: Path) -> None:
+    log = LogFile(str(path := tmp_path / "log"))
+    log.write("one\n")
+    moved = path.rename(tmp_path / "moved")
+    log.write("two\n")
+    assert (moved.read_text(), path.read_text()) == ("one\n", "two\n")
+    path.write_text("")
+    log.write("three\n")
+    assert path.read_text() == "three\n"
+
+
+def test_old_files_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log_file, "ROTATE_BYTES", 1)
+    log = LogFile(str(tmp_path / "log"))
+    for number in range(10):
+        log.write(str(number))
+    assert "".join(each.read_text() for each in sorted(tmp_path.iterdir())) == "987654"
+
+
+def test_a_rotation_that_fails_is_told_once_and_loses_no_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(log_file, "ROTATE_BYTES", 1)
+    monkeypatch.setattr("os.replace", refuse)
+    log = LogFile(str(tmp_path / "log"))
+    for _ in range(4):
+        log.write("LINE\n")
+    text = (tmp_path / "log").read_text()
+    assert (text.count("LINE"), text.count("Permission denied")) == (4, 1)
