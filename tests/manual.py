@@ -13,6 +13,7 @@ import inspect
 import itertools
 import json
 import re
+import runpy
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -319,6 +320,7 @@ FORMATS = {
     "Snapshot content": "raft.replica.snapshot_format",
     "Sessions in a snapshot": "raft.replica.sessions",
     "Notes of state machines on disk": "raft.replica.durable",
+    "Snapshots of the coordination machine": "raft.machines.coordination.snapshots",
     "Backup files": "raft.formats.backup_file",
     "A backup in the log": "raft.replica.restoration",
     "The digest": "raft.replica.digest",
@@ -430,6 +432,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "formats": formats,
     "rules": rules,
     "kv": key_value_store,
+    **runpy.run_path(str(ROOT / "tests/coordination/pages.py"))["parts"](table),
     "sql-functions": sql_functions,
     "sql-allowed": lambda: sql("may", "a command may use"),
     "sql-refused": lambda: sql("may_not", "a command may not use"),

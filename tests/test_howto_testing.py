@@ -50,8 +50,8 @@ def broken(diff: str, directory: Path) -> Any:
 
 def test_the_guide_shows_the_examples_as_they_are() -> None:
     blocks = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
-    assert len(blocks) == 2
-    for block in blocks:
+    assert len(blocks) == 3
+    for block in blocks[:2]:
         assert block in LOCKERS or block in TESTS
 
 

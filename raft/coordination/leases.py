@@ -39,6 +39,11 @@ def checked_ttl(name: str, seconds: float) -> float:
     raise BadConfiguration(f"{name} is {seconds!r}; give seconds from 1 to {LONGEST_TTL}")
 
 
+def owner_name() -> str:
+    """Return the text by which an operator finds this process."""
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
 class Lease:
     """A sign of life that is renewed in the background. Locks, keys and items end with it.
 
@@ -60,6 +65,7 @@ class Lease:
         self._sent_at = -math.inf
         self._opened, self._renewed, self._lost = Signal(), Signal(), Signal()
         self._is_renewing_slowly = False
+        self._doubts = 0
 
     def open(self) -> Deferred[None]:
         """Fire when the lease is open. Fails as a write does, and the lease is lost then."""
@@ -76,7 +82,7 @@ class Lease:
         return opened
 
     async def _open(self) -> None:
-        sent_at, owner = self._access.clock.seconds(), f"{socket.gethostname()}:{os.getpid()}"
+        sent_at, owner = self._access.clock.seconds(), owner_name()
         try:
             self.id = await self._access.write("lease", self.seconds, owner)
         except CommandError as error:
@@ -117,7 +123,9 @@ class Lease:
         """Fire when the lease is lost, or `margin` seconds before it is in doubt."""
 
         async def count_down() -> None:
-            while (left := self.seconds_left - margin) > 0.001:
+            # After a stall a renewal may end the doubt before this wakes. It counts all the same.
+            doubts = self._doubts
+            while (left := self.seconds_left - margin) > 0.001 and doubts == self._doubts:
                 await self._access.sleep(left)
 
         counting = Deferred.fromCoroutine(self.guard(count_down()))
@@ -205,6 +213,7 @@ class Lease:
                 return False
             answer = None
         if answer == [True]:
+            self._doubts += self.seconds_left <= 0
             self._sent_at = max(self._sent_at, sent_at)
             self._renewed.fire()
         else:

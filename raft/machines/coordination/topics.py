@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Collection
 from typing import Final
 
 from attrs import Factory, define
@@ -21,20 +22,20 @@ class ChangedTopics:
     lets it go on all the same, and spares it the search through those revisions.
     """
 
-    _changed: set[str] | None = Factory(lambda: {ANY_REVISION})
+    _changed: dict[str, None] | None = Factory(lambda: {ANY_REVISION: None})
     _quiet: OrderedDict[str, tuple[int, int | None]] = Factory(OrderedDict)
     """A name had no change after the first revision, up to the second one; None is up to now."""
 
     def touch(self, topic: str) -> None:
         """Note that `topic` has changed."""
         if self._changed is not None:
-            self._changed.add(topic)
+            self._changed[topic] = None
             if len(self._changed) > MOST_TOPICS:
                 self._changed = None
 
-    def taken(self) -> set[str] | None:
+    def taken(self) -> Collection[str] | None:
         """Return the topics that have changed since the last call; None for all."""
-        changed, self._changed = self._changed, {ANY_REVISION}
+        changed, self._changed = self._changed, {ANY_REVISION: None}
         return changed
 
     def forget(self) -> None:

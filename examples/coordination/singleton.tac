@@ -1,0 +1,23 @@
+import os
+
+from twisted.application.internet import TimerService
+from twisted.application.service import Application
+
+from raft import RaftClient
+from raft.coordination import Coordination, SingletonService
+
+NODES = os.environ.get("RAFT_ENDPOINTS", "127.0.0.1:8001 127.0.0.1:8002 127.0.0.1:8003")
+
+
+def send_reminders(hold):
+    hold.check()  # raises if another process may be in charge
+    print(f"reminders sent with token {hold.token}")
+
+
+def reminders(hold):
+    return TimerService(1, send_reminders, hold)
+
+
+application = Application("reminders")
+coordination = Coordination(RaftClient(NODES.split()))
+SingletonService(reminders, coordination, "reminders").setServiceParent(application)

@@ -1,0 +1,62 @@
+"""Tests with a cluster in the process: pytest test_recipes.py"""
+
+import sqlite3
+import unittest
+from datetime import timedelta
+
+import recipes
+from twisted.internet.defer import Deferred, ensureDeferred, succeed
+
+from raft.testing import RaftClusterMixin
+
+
+def test_the_lock_of_a_dead_process_is_free_after_its_lease(raft_cluster):
+    one, other = raft_cluster.coordination(), raft_cluster.coordination()
+    raft_cluster.run(one.lock("report").acquire())
+    raft_cluster.crash(one)
+    raft_cluster.advance(11)
+    assert raft_cluster.run(other.lock("report").try_acquire())
+
+
+def test_the_report_is_fenced(raft_cluster):
+    c, database = raft_cluster.coordination(), sqlite3.connect(":memory:")
+    database.execute("CREATE TABLE report AS SELECT 0 AS rows, 0 AS fence")
+    raft_cluster.run(recipes.report(c, lambda: succeed(7), database))
+    assert database.execute("SELECT rows, fence > 0 FROM report").fetchall() == [(7, 1)]
+    database.close()
+
+
+def test_a_worker_leads_and_is_listed_while_it_serves(raft_cluster):
+    c, serving, seen = raft_cluster.coordination(), Deferred(), []
+    ensureDeferred(recipes.follow(c, seen.append))
+    work = ensureDeferred(recipes.register(c, "a", lambda: recipes.lead(c, "a", lambda: serving)))
+    raft_cluster.until(lambda: "a" in seen)
+    assert raft_cluster.run(c.get("workers/a"))
+    serving.callback(None)
+    raft_cluster.until(lambda: work.called and seen[-1] is None)
+    assert not raft_cluster.run(c.get("workers/a"))
+
+
+def test_three_parties_double_a_setting(raft_cluster):
+    c, settings = raft_cluster.coordination(), {}
+    ensureDeferred(recipes.mirror(c, settings))
+    c.set("config/size", 1)
+    for size in (1, 1, 8):
+        ensureDeferred(recipes.load(c, lambda: recipes.double(c)))
+        raft_cluster.advance(1)
+        assert settings == {"config/size": size}
+
+
+class QueueTest(RaftClusterMixin, unittest.TestCase):
+    def test_mail_is_sent(self):
+        c, run = self.raft_cluster.coordination(), self.raft_cluster.run
+        id = run(c.queue("mail").put("hello"))
+        run(recipes.deliver(c, succeed))
+        assert run(c.get(f"sent/{id}")).value == "hello"
+
+    def test_a_job_comes_each_night(self):
+        c, run = self.raft_cluster.coordination(), self.raft_cluster.run
+        run(recipes.nightly(c))
+        first = run(c.queue("jobs").get())
+        self.raft_cluster.date = first.due + timedelta(days=1)
+        assert run(c.queue("jobs").get()).due == first.due + timedelta(days=1)

@@ -1,0 +1,81 @@
+"""The parts of the manual that come from the coordination machine and from the examples."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from raft import coordination
+from raft.machines.coordination.checks import Verbs
+from raft.machines.coordination.machine import COMMANDS, QUERIES
+from raft.machines.coordination.state import LIMITS
+from raft.machines.coordination.transactions import CONDITIONS
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+RECIPES = "coordination/recipes.py"
+EXCERPTS = {
+    "singleton": ("coordination/singleton.tac",),
+    "lock": (RECIPES, "report"),
+    "lease": (RECIPES, "register"),
+    "election": (RECIPES, "lead", "follow"),
+    "barrier": (RECIPES, "load"),
+    "keys": (RECIPES, "double"),
+    "watch": (RECIPES, "mirror"),
+    "queue": (RECIPES, "deliver"),
+    "timer": (RECIPES, "nightly"),
+    "asyncio": ("coordination/with_asyncio.py",),
+    "fixture": (
+        "coordination/test_recipes.py",
+        "test_the_lock_of_a_dead_process_is_free_after_its_lease",
+    ),
+    "lockers-test": ("test_lockers.py", "LockersTest"),
+    "lockers-commands": ("lockers.py", "commands"),
+    "upgrade": ("upgraded_counter.py", "UpgradedCounter"),
+}
+CLASSES = "Coordination Lease Lock Hold Election SharedCounter Watch WorkQueue Item".split()
+
+
+def excerpt(path: str, *names: str) -> str:
+    """Return an example, or some of its definitions, as a block of code."""
+    text = (EXAMPLES / path).read_text("utf-8")
+    found: Any = [node for node in ast.parse(text).body if getattr(node, "name", "") in names]
+    assert len(found) == len(names), (path, names)
+    spans = [slice(node.lineno - 1 - len(node.decorator_list), node.end_lineno) for node in found]
+    code = "\n\n\n".join("\n".join(text.splitlines()[span]) for span in spans)
+    return f"```python\n{code or text.rstrip()}\n```"
+
+
+def calls() -> list[tuple[str, str]]:
+    rows = []
+    for kind in CLASSES:
+        for name, member in vars(getattr(coordination, kind)).items():
+            if name[0] != "_" and (inspect.isfunction(member) or isinstance(member, property)):
+                rows.append((f"`{kind}.{name}{words(member)}`", member.__doc__.split("\n")[0]))
+    return rows
+
+
+def words(member: Any) -> str:
+    if isinstance(member, property):
+        return ""
+    _, *parameters = inspect.signature(member).parameters.values()
+    return str(inspect.Signature([each.replace(annotation=each.empty) for each in parameters]))
+
+
+def parts(table: Callable[..., str]) -> dict[str, Callable[[], str]]:
+    def verbs(head: str, known: Verbs) -> str:
+        rows = ((f"`{known.shape(verb)}`", each.__doc__) for verb, each in known.functions.items())
+        return table((head, "meaning"), rows)
+
+    limits = [(f"`{name}`", f"{most:,}", text) for name, (most, text) in LIMITS.items()]
+    return {
+        **{f"recipe-{name}": partial(excerpt, *where) for name, where in EXCERPTS.items()},
+        "coordination-calls": lambda: table(("call", "meaning"), calls()),
+        "coordination-commands": partial(verbs, "command", COMMANDS),
+        "coordination-conditions": partial(verbs, "condition", CONDITIONS),
+        "coordination-queries": partial(verbs, "query", QUERIES),
+        "coordination-limits": lambda: table(("limit", "default", "counts"), limits),
+    }

@@ -1,0 +1,104 @@
+"""For each invariant a fault that breaks it: a function, some of its text, and what replaces it."""
+
+from __future__ import annotations
+
+import inspect
+import textwrap
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import CodeType
+from typing import Any
+
+from raft.coordination import Coordination, Lease, SingletonService, Watch
+from raft.coordination.access import Access
+from raft.coordination.elections import Succession
+from raft.coordination.places import PlaceInLine
+from raft.machines.coordination import history, leases, locks, queues, snapshots, ticking, timers
+from raft.machines.coordination.state import Tables
+from raft.machines.coordination.topics import ChangedTopics
+from raft.node.log.record_encoding import RecordEncoding
+from raft.node.parked_queries import ParkedQueries
+from raft.node.ticks import Ticks
+
+FAULTS: dict[str, tuple[Any, str, str]] = {
+    "time-not-faster": (
+        RecordEncoding.lead_from,
+        "self.log_time_us = time_us",
+        "time_us = max(time_us, self.log_time_us)",
+    ),
+    "one-holder": (locks.grant, "line.shares + row.share > line.size", "line.shares >= line.size"),
+    "token-grows": (locks.grant, "token=state.revision", "token=row.lease"),
+    "token-across-lives": (ticking._begin_life, "int(date * 1_000_000), ", ""),
+    "no-early-end": (Lease._renew, "max(self._sent_at, sent_at)", "self._access.clock.seconds()"),
+    "fenced-effects": (locks.held, "token_of(state, name, place) == token", "name in state.locks"),
+    "dead-not-granted": (
+        leases.remove,
+        "state.places.put(key, None)",
+        "state.places[key].token and state.places.put(key, None)",
+    ),
+    "line-kept": (Tables._index_place, "(row.asked, key)", "(0, key)"),
+    "no-ghost": (PlaceInLine._granted, "client.write_indexed", "express.write_indexed"),
+    "cancel-leaves-nothing": (PlaceInLine.leave, "if not lease.is_lost:", "if False:"),
+    "elections-cost-nothing": (Ticks.follow, "is_new or has_stalled", "has_stalled and not is_new"),
+    "elections-do-not-feed": (ticking.is_wanted, " or time - state.head.time > silence", ""),
+    "stall-forgiven": (Ticks.follow, "is_new or has_stalled", "is_new"),
+    "one-revision": (history.changes, "[row.revision, items]", "[row.revision, items[:limit]]"),
+    "watch-complete": (
+        Watch.__anext__,
+        "self._ready.popleft()",
+        "(self._ready.popleft(), self._ready.clear())[0]",
+    ),
+    "watch-any-replica": (history.changes, "[start, []]", "[head.revision, []]"),
+    "watch-after-snapshot": (ParkedQueries.follow, " or before != self._replaced", ""),
+    "gap-told": (history.changes, "start < head.cut", "start < head.first_change"),
+    "quiet-watch-lives": (ChangedTopics.quiet_until, "if after < since", "if True"),
+    "leader-not-older": (Succession._next, "= mark, revision", "= mark, 0"),
+    "item-kept": (
+        queues.dismiss,
+        "offer_again(state, item, counts=counts)",
+        "state.takers.put(key, None)",
+    ),
+    "done-once": (queues.is_given, " and state.items[item].token == token", ""),
+    "attempts-end": (ticking.tick, "counts=True", "counts=False"),
+    "no-herd": (
+        locks.awaited_place,
+        '"place " + checks.place_key(name, place)',
+        '"holders " + name',
+    ),
+    "timer-once": (timers._run, "date + row.every", "state.head.date + row.every"),
+    "date-never-back": (timers._reach, "head.dated_at is None", "True"),
+    "same-everywhere": (
+        snapshots.TablesView.__init__,
+        "packed([FORMAT, encode(state.head)])",
+        "packed(each if each is FORMAT else encode(each) for each in (FORMAT, state.head))",
+    ),
+    "refused-unchanged": (
+        Tables.atomically,
+        "len(self.undo) > undone",
+        "len(self.undo) > undone + 1",
+    ),
+    "bounded": (Tables._index_key, "sign * (", "max(sign, 0) * ("),
+    "way-out-when-full": (Tables.atomically, "count > before[name]", "count != before[name]"),
+    "one-singleton": (SingletonService._run_child, "(self._stop_seconds)", "(0)"),
+    "stops-by-real-time": (Coordination.__init__, "client.reactor", "client.reactor.reactor"),
+    "singleton-returns": (Access.__init__, "twin(PAUSE_SECONDS)", "twin(60)"),
+    "idle-is-free": (ticking.is_wanted, "not state.head.is_ready", "time > state.head.time + 1"),
+}
+
+
+@contextmanager
+def planted(name: str | None = None) -> Iterator[None]:
+    """Let the function of a fault have other code, wherever it is referred to."""
+    if name is None:
+        yield
+        return
+    function, old, new = FAULTS[name]
+    source, original = textwrap.dedent(inspect.getsource(function)), function.__code__
+    assert source.count(old) == 1, f"{function.__qualname__} has changed: mend the fault {name}"
+    module = compile(source.replace(old, new), original.co_filename, "exec")
+    codes = [each for each in module.co_consts if isinstance(each, CodeType)]
+    (function.__code__,) = [each for each in codes if each.co_name == original.co_name]
+    try:
+        yield
+    finally:
+        function.__code__ = original

@@ -1,0 +1,206 @@
+"""Programs that use all recipes, in the simulator of whole nodes and under all of its troubles.
+
+The programs are killed, paused and cut off too. `python -m tests.coordination.storm 0 100` runs
+more seeds than the tests do.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections import Counter
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any
+from unittest.mock import patch
+
+from attrs import evolve
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from raft import RaftClient, RaftError, RaftService
+from raft.coordination import Coordination, Hold, SingletonService
+from raft.formats.records import SessionLimits
+from raft.node.bounds import Bounds
+from tests.coordination.audit import Audit
+from tests.coordination.scenes import Child, collected
+from tests.simulators.choices import Choices
+from tests.simulators.whole.process import Process
+from tests.simulators.whole.releases import Releases
+from tests.simulators.whole.scenes import SCENES
+from tests.simulators.whole.swarm import COPYING, TROUBLES, Swarm
+from tests.simulators.whole.troubles import Troubles
+from tests.simulators.whole.world import Parts, World
+
+LEASE_SECONDS = 3.0
+CHAOS_SECONDS = 25
+EPOCH = 1_700_000_000
+
+
+class Program:
+    """One life of an application."""
+
+    def __init__(self, storm: Storm, address: str) -> None:
+        world = storm.world
+        self.storm, self.audit, self.stalled_until = storm, storm.audit, 0.0
+        self.chance = random.Random(storm.chance.random())
+        world.network.host_started(address)
+        parts = world.timeline, world.network, address, self.chance, world.broke, world.entropy
+        self.process = Process(*parts, self.chance.uniform(0.96, 1.04))
+        self.process.enter(self._begin)
+
+    def _begin(self) -> None:
+        addresses = self.storm.world.client_addresses
+        client = RaftClient(addresses, reactor=self.process, chance=self.chance)
+        self.door = door = Coordination(client, lease_seconds=LEASE_SECONDS)
+        self.changes = collected(door.watch("a/", after=0))
+        self.leaders = collected(door.election("e").follow())
+        self.active: list[Any] = []
+        SingletonService(self._child, door, "s", LEASE_SECONDS).startService()
+        for work in (self._lock, self._share, self._lead, self._write, self._consume):
+            Deferred.fromCoroutine(self._repeat(work))
+
+    def _child(self, hold: Hold) -> Child:
+        now = self.storm.world.timeline.now
+        rivals = [each for each in self.storm.living if each.active and each.stalled_until < now]
+        self.audit.expect("one-singleton", not rivals, now)
+        self.audit.counts["singleton"] += 1
+        return Child(self.active, self.process, 0.5)
+
+    def _rest(self, most: float = 0.3) -> Deferred[None]:
+        return deferLater(self.process, self.chance.uniform(0, most))
+
+    async def _repeat(self, work: Any) -> None:
+        while not self.storm.is_over:
+            with suppress(RaftError):
+                await work()
+            await self._rest(1.5)
+
+    async def _lock(self) -> None:
+        async with await self.door.lock("l").acquire(self.chance.choice([0.002, 0.2, 2])) as hold:
+            for _ in range(2):
+                await self._rest()
+                await self.door.commit([hold.proof], [["set", "fence", hold.token]])
+                hold.check()
+                self.storm.effects.append(hold.token)
+
+    async def _share(self) -> None:
+        await self.chance.choice([self.door.read_lock, self.door.write_lock])("rw").run(self._rest)
+
+    async def _lead(self) -> None:
+        async with self.door.election("e").lead("me") as term:
+            await term.tell("still me")
+            await self._rest()
+
+    async def _write(self) -> None:
+        at = datetime.fromtimestamp(EPOCH, UTC)
+        await self.door.schedule("t", at=at, every=2, operation=["add", "runs", 1])
+        put = ["put", "q", 1, {"attempts": 2}]
+        await self.door.commit([], [["add", "a/n", 1], ["set", "a/t", 1, {"ttl": 1}], put])
+
+    async def _consume(self) -> None:
+        timeout = self.chance.choice([0.002, 2])
+        async with await self.door.queue("q").get(seconds=1, timeout=timeout):
+            await self._rest(1.3)
+
+
+class Storm:
+    def __init__(self, audit: Audit, seed: int) -> None:
+        self.audit, self.chance, self.is_over = audit, random.Random(seed), False
+        self.programs: list[Program] = []
+        self.effects: list[int] = []
+        drawn = Swarm.draw(seed)
+        swarm = Swarm(
+            seed=seed,
+            voters=self.chance.choice([3, 3, 5]),
+            bounds=Bounds(snapshot_entries=40, trailing_entries=2, trailing_bytes=0),
+            weather=drawn.weather,
+            forward=drawn.forward,
+            repair=drawn.repair,
+            clock_skew=0.04,
+            troubles=(*TROUBLES, *COPYING, *SCENES),
+            spares=seed % 2,
+            change_seconds=3 * (seed % 2),
+            trouble_seconds=self.chance.choice([0.4, 1.0]),
+        )
+        if seed % 3 == 0:
+            swarm = evolve(swarm, session_limits=SessionLimits(timeout_us=2_000_000))
+        self.world = World(swarm, Choices.drawing(seed), Parts(service=self._service))
+
+        class Audited(Releases):
+            def machine(self, host: Any, *, is_seen: bool = True) -> Any:
+                return audit.machine()
+
+        self.world.releases = Audited(self.world)
+        audit.owners = lambda: [lease for each in self.living for lease in each.door._leases]
+
+    def _service(self, *args: Any, **named: Any) -> RaftService:
+        service, error = RaftService(*args, **named), self.chance.uniform(-5, 5)
+        service.date = lambda: EPOCH + error + self.world.timeline.now
+        return service
+
+    @property
+    def living(self) -> list[Program]:
+        return [each for each in self.programs if each.process.is_alive]
+
+    def run(self) -> None:
+        world, troubles = self.world, Troubles(self.world)
+        with world.running(), patch("raft.coordination.leases.owner_name", lambda: "program"):
+            for host in world.hosts.values():
+                host.start()
+            self.programs += [Program(self, client.address) for client in world.clients]
+            world.operator.start()
+            troubles.begin()
+            for _ in range(CHAOS_SECONDS // 3):
+                world.run(3)
+                if world.swarm.change_seconds:
+                    world.operator.act()
+                self._strike(self.chance.choice(self.living), troubles)
+            troubles.end()
+            for program in self.living:
+                program.process.resume()
+            self.is_over = True
+            # Connections take four seconds to find that they are dead; an election, a few more.
+            world.run(8 + LEASE_SECONDS)
+            self.audit.expect("singleton-returns", any(each.active for each in self.living))
+            world.run(5)
+        self.audit.counts.update({f"trouble: {name}": n for name, n in world.fired.items()})
+        self._judge()
+
+    def _strike(self, program: Program, troubles: Troubles) -> None:
+        world, process, seconds = self.world, program.process, self.chance.uniform(1, 6)
+        how = self.chance.choice(["kill", "pause", "cut"])
+        if how == "kill":
+            process.kill()
+            self.programs.append(Program(self, process.host))
+        elif how == "pause":
+            process.pause()
+            program.stalled_until = max(program.stalled_until, world.timeline.now + seconds + 1)
+            world.timeline.after(seconds, process.resume)
+        else:
+            name = next(each.name for each in world.clients if each.address == process.host)
+            troubles._befall(["cut", [[name, id] for id in world.hosts], seconds])
+
+    def _judge(self) -> None:
+        audit = self.audit
+        fenced = [changed["fence"] for _, changed in audit.changes if "fence" in changed]
+        for tokens in (fenced, self.effects):
+            audit.expect("fenced-effects", tokens == sorted(tokens), tokens)
+        left = [row for row in audit.last.places.values() if row.name != "s"]
+        audit.expect("cancel-leaves-nothing", not left and not audit.last.takers, left)
+        for program in self.programs:
+            told = [(change.revision, change.items) for change in program.changes]
+            end = audit.last.head.revision if program in self.living else max(dict(told), default=0)
+            audit.watched("watch-complete", "a/", (0, end), told)
+            tokens = [leader.token for leader in program.leaders if leader]
+            audit.expect("leader-not-older", tokens == sorted(tokens), tokens)
+
+
+if __name__ == "__main__":
+    total: Counter[str] = Counter()
+    for number in range(*map(int, sys.argv[1:])):
+        Storm(found := Audit(), number).run()
+        total += found.counts
+        if found.broken:
+            sys.exit(f"seed {number}: {found.broken}")
+    print(dict(sorted(total.items())))

@@ -1,0 +1,57 @@
+"""The 34 invariants of coordination hold, and each one's planted fault is found by its name."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raft.machines.coordination.machine import COMMANDS
+from tests.coordination.audit import Audit
+from tests.coordination.drill import drill
+from tests.coordination.planted import FAULTS, planted
+from tests.coordination.scenes import SCENES
+from tests.coordination.storm import Storm
+from tests.coordination.wall_clock import STILL_RUNS
+
+REAL = "stops-by-real-time"
+
+
+@pytest.mark.parametrize("name", SCENES)
+def test_an_invariant_holds_in_its_scene(name: str) -> None:
+    SCENES[name](audit := Audit())
+    assert audit.broken == {}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_invariants_hold_under_random_commands(seed: int) -> None:
+    drill(audit := Audit(), seed)
+    assert audit.broken == {}
+    met = {*COMMANDS.functions, "grant", "expiry", "run", "full", "watched"} - {"unschedule"}
+    assert met <= set(+audit.counts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_the_invariants_hold_under_all_troubles(seed: int) -> None:
+    Storm(audit := Audit(), seed).run()
+    assert audit.broken == {}
+    assert {"grant", "singleton", "tick"} <= set(+audit.counts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [name for name in FAULTS if name != REAL])
+def test_a_planted_fault_breaks_its_invariant(name: str) -> None:
+    with planted(name):
+        SCENES.get(name, drill)(audit := Audit())
+    assert name in audit.broken
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.parametrize(("fault", "code"), [((), 0), ((REAL,), STILL_RUNS)])
+def test_a_singleton_stops_by_real_time(fault: tuple[str, ...], code: int) -> None:
+    program = [sys.executable, "-m", "tests.coordination.wall_clock", *fault]
+    assert subprocess.run(program, cwd=Path(__file__).parents[2], timeout=120).returncode == code
