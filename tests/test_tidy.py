@@ -66,13 +66,13 @@ node.members        core errors formats node.context node.requests storage trans
 node.health         codec core errors formats interfaces node.context ops storage transport
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
-node.pulse          core node.health node.turn transport
-node.status         node.pulse ops release
+node.self_check     core node.health node.turn transport
+node.status         node.self_check ops release
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport
 node.service        clock codec core errors interfaces node.callers node.context node.health
 node.service        node.client_service node.log node.members node.requests node.rescue
-node.service        node.pulse node.settings node.status node.turn ops
+node.service        node.self_check node.settings node.status node.turn ops
 node.service        replica storage transport security
 node.service        node.parked_queries node.ticks
 service             node.service

@@ -1,12 +1,17 @@
-"""Once a second a node takes its figures, tells the other members, and judges itself."""
+"""Once a second a node takes its figures, tells the other members, and judges itself.
+
+The check runs at the end of a turn, and has no timer. An idle node that is well skips most of it.
+"""
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from raft.core.outputs import Role, RoleChanged
@@ -14,20 +19,25 @@ from raft.node.health.figures import Figures, usual
 from raft.node.health.reports import Condition, NodeReport, Reports
 from raft.node.health.slow_leader import SlowLeader
 from raft.node.health.slowness import SlownessWatch
+from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
 from raft.transport.peers import PeerNetwork
 
-PULSE_SECONDS: Final = 1.0
+CHECK_SECONDS: Final = 1.0
+IDLE_CHECKS: Final = 30
+"""An idle node still reports at one of this number of checks."""
 CURRENT_TIMEOUTS: Final = 5
 """A state is current if it was so within this number of election timeouts."""
 ERROR_CHARACTERS: Final = 300
 
 
-class Pulse:
-    """The one slow timer of a node.
+class SelfCheck:
+    """Checks one node.
 
     Attributes:
         election_count: how often the node has stood for election.
+        due: the time of the next `run`.
+        has_news: called when the status may have changed.
     """
 
     def __init__(
@@ -46,23 +56,24 @@ class Pulse:
         self.reports = Reports(context, network)
         self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
         self.election_count = 0
-        self._call: Any = None
+        self.due = math.inf
+        self.has_news: Callable[[], object] = bool
+        self._seen: object = None
+        self._reports_at = 0
         self._leader: str | None = None
         self._lost_at = self._found_at = context.clock()
-        self._started_at = self._beaten_at = context.clock()
+        self._started_at = self._checked_at = context.clock()
         network.take_reports(self.reports.heard)
 
     def start(self) -> None:
-        """Beat in a second, unless the settings turn that off."""
-        if self._context.settings.reports and self._context.turns.is_open:
-            self._beaten_at = self._context.clock()
-            self._call = self._context.reactor.callLater(PULSE_SECONDS, self._beat)
+        """Let the first check come in a second, unless the settings turn checks off."""
+        if self._context.settings.reports:
+            self._plan(self._context.clock())
 
-    def stop(self) -> None:
-        """Beat no more."""
-        call, self._call = self._call, None
-        if call is not None:
-            call.cancel()
+    def _plan(self, now: float) -> None:
+        self._checked_at, self.due = now, now + CHECK_SECONDS
+        # As a rule a heartbeat brings a turn before that.
+        self._context.turns.wake_at = self.due + CHECK_SECONDS / 4
 
     def role_changed(self, change: RoleChanged) -> None:
         """Take note of a new role."""
@@ -100,25 +111,45 @@ class Pulse:
         is_busy = self._turn.snapshots.installing.is_active or server.is_repairing
         return "it catches up with the cluster" if is_old or is_busy else ""
 
-    def _beat(self) -> None:
-        self._call = None
-        now, server = self._context.clock(), self._context.server
-        seconds, log = max(now - self._beaten_at, PULSE_SECONDS), server.log
-        self.start()
-        stalled, self._slowness.recent_stall = self._slowness.recent_stall, 0.0
-        load = self.figures.take(
-            seconds,
-            max(stalled, seconds - PULSE_SECONDS),
-            self._slowness.save_seconds(now),
-            log.size_bytes(server.commit_index + 1, log.last_index + 1),
+    def run(self, now: float) -> None:
+        """Take the figures of the last second; report them if there is anything new."""
+        context, reports, alarm = self._context, self.reports, self._turn.alarm
+        server, seconds = context.server, now - self._checked_at
+        stalled = max(alarm.most_late, self._slowness.recent_stall)
+        alarm.most_late = self._slowness.recent_stall = 0.0
+        self._plan(now)
+        reports.tick()
+        unsaved = self._slowness.save_seconds(now)
+        seen = (
+            *(server.current_term, server.leader_id, server.commit_index, server.snapshot_index),
+            *(context.storage.full, self._turn.snapshots.last_error, reports.asked_count),
+            *(reports.network.counters.connected, reports.away()),
         )
-        is_fit = not self.slow_leader.slowness(times=2) and not self.unready()
-        own = server.role.value, is_fit, self._condition(now)
-        if server.role is Role.LEADER:
-            self.reports.send(self.reports.as_leader(NodeReport(*own, load=load)))
-            self.slow_leader.judge()
+        is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
+        if is_new or reports.ticks >= self._reports_at:
+            is_settled = self._report(now, seconds, stalled, unsaved) and not is_new
+            self._seen, self._reports_at = seen, reports.ticks + (IDLE_CHECKS if is_settled else 1)
         else:
-            self.reports.send(NodeReport(*own))
+            self.figures.rest(stalled)
+        if reports.is_news:
+            reports.is_news = False
+            self.has_news()
+
+    def _report(self, now: float, seconds: float, stalled: float, unsaved: float) -> bool:
+        """Send a report; return whether it stays true while nothing happens."""
+        server = self._context.server
+        uncommitted_bytes = server.log.size_bytes(
+            server.commit_index + 1, server.log.last_index + 1
+        )
+        load = self.figures.take(seconds, stalled, unsaved, uncommitted_bytes)
+        is_fit = not self.slow_leader.slowness(times=2) and not self.unready()
+        report = NodeReport(server.role.value, is_fit, self._condition(now), not server.leader_id)
+        if server.role is Role.LEADER:
+            report = self.reports.as_leader(replace(report, load=load))
+            self.slow_leader.judge()
+        self.reports.send(report)
+        lacking = [id for id, (entries, _) in report.behind.items() if entries]
+        return is_fit and set(lacking) <= set(report.away)
 
     def _condition(self, now: float) -> Condition:
         context, snapshots, log = self._context, self._turn.snapshots, self._context.server.log

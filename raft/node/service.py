@@ -61,11 +61,11 @@ from raft.node.members.known_starts import KnownStarts
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.members.transfer import hand_over
 from raft.node.parked_queries import ParkedQueries
-from raft.node.pulse import Pulse
 from raft.node.requests.waiters import Waiters, following
 from raft.node.rescue.backups import Backups
 from raft.node.rescue.restorations import Restorations
 from raft.node.rescue.skipping import Skipping
+from raft.node.self_check import SelfCheck
 from raft.node.settings import NodeSettings, check_settings, client_limits, peer_limits
 from raft.node.status import Parts, status_of, stopped_status
 from raft.node.ticks import Ticks
@@ -250,9 +250,9 @@ class RaftService(Service, RequestCalls, NodeCalls):
             *(self.context, self.turn, self.network, self.listener, self.forwarder),
             *(self.session_entries, self.members, self.founding, self.versions),
             *(self.divergence, self.slowness, self.log_repair, started_at),
-            pulse=self.pulse,
+            self_check=self.self_check,
         )
-        self.pulse.start()
+        self.self_check.start()
 
     def _peer_network(self, identity: Identity, chance: random.Random) -> PeerNetwork:
         """Return the network, which calls parts that are made after it."""
@@ -301,7 +301,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.full_disk = FullDisk(context, self._hand_over)
         saves = self.turn.log.saves
         self.slowness = SlownessWatch(context, self.serving, lambda: saves.oldest)
-        self.pulse = Pulse(self.turn, network, self.slowness, self._hand_over)
+        self.self_check = SelfCheck(self.turn, network, self.slowness, self._hand_over)
 
     def _serve_callers(self) -> None:
         """Make the parts that take what callers ask."""
@@ -358,7 +358,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         if isinstance(change, out.LogRepaired):
             self.log_repair.ended()
         elif isinstance(change, out.RoleChanged):
-            self.pulse.role_changed(change)
+            self.self_check.role_changed(change)
         self._observers.tell(change)
 
     def _receive(
@@ -403,6 +403,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
             from raft.ops.http import OpsDoor
 
             self.ops = OpsDoor(self, self.reactor)
+            self.self_check.has_news = self.ops.look_soon
             at_once(self.ops.listen(settings.http_endpoint, self.tls), "listen.http")
 
     def _found_address(self, address: str) -> None:
@@ -473,7 +474,6 @@ class RaftService(Service, RequestCalls, NodeCalls):
         return following(self._closing)
 
     async def _close_all(self) -> None:
-        self.pulse.stop()
         self.founding.stop()
         self.log_repair.stop()
         self.turn.stop()
@@ -595,7 +595,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
     @property
     def histograms(self) -> Mapping[str, Histogram]:
         """What the node has measured since its start, by the name of the metric."""
-        return self.pulse.figures.histograms if self._has_run else {}
+        return self.self_check.figures.histograms if self._has_run else {}
 
     def entry(self, index: int) -> dict[str, object]:
         """Return the committed entry at `index` as a dict of plain values.
@@ -661,6 +661,8 @@ class RaftService(Service, RequestCalls, NodeCalls):
                 self.divergence.turned()
             if (now := self.clock()) >= self.slowness.due:
                 self.slowness.look(now - self.context.server.now)
+            if now >= self.self_check.due:
+                self.self_check.run(now)
             if self.ticks is not None:
                 self.ticks.follow()
             if self.parked is not None:

@@ -23,7 +23,7 @@ from raft.node.health.slowness import SlownessWatch
 from raft.node.members.founding import FoundingWatch
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
-from raft.node.pulse import Pulse
+from raft.node.self_check import SelfCheck
 from raft.node.turn.turn import Turn
 from raft.ops.problems import GONE, problems
 from raft.release import VERSION
@@ -159,7 +159,7 @@ class Parts:
     slowness: SlownessWatch
     log_repair: LogRepair
     started_at: float
-    pulse: Pulse
+    self_check: SelfCheck
 
 
 def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> dict[str, object]:
@@ -188,13 +188,15 @@ def status_of(parts: Parts, usage: Mapping[str, object]) -> dict[str, object]:
 
 
 def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]:
-    pulse, pending, configuration = (
-        parts.pulse,
+    self_check, pending, configuration = (
+        parts.self_check,
         parts.turn.pending,
         parts.context.server.configuration,
     )
-    led, diverged = pulse.reports.of_leader(), parts.divergence.diverged
-    rows = [row | pulse.reports.member(row["id"], led, diverged.get(row["id"])) for row in members]
+    led, diverged = self_check.reports.of_leader(), parts.divergence.diverged
+    rows = [
+        row | self_check.reports.member(row["id"], led, diverged.get(row["id"])) for row in members
+    ]
     up = {row["id"] for row in rows if row["state"] not in GONE}
     sides = configuration.voters, configuration.outgoing or configuration.voters
     voters = min(sides, key=lambda side: len(side & up) - len(side) // 2)
@@ -203,16 +205,16 @@ def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]
         "cluster": parts.context.settings.cluster_name,
         "unready": "it was removed from the cluster"
         if parts.members.is_removed
-        else pulse.unready(),
+        else self_check.unready(),
         "members": rows,
         "voters": len(voters),
         "voters_up": len(voters & up),
         "voters_needed": len(voters) // 2 + 1,
         "load": asdict(led.load if led else Load()),
-        "leaderless_seconds": pulse.leaderless_seconds,
-        "election_count": pulse.election_count,
-        "handovers": dict(pulse.slow_leader.counts),
-        "handover_reason": pulse.slow_leader.last_reason,
+        "leaderless_seconds": self_check.leaderless_seconds,
+        "election_count": self_check.election_count,
+        "handovers": dict(self_check.slow_leader.counts),
+        "handover_reason": self_check.slow_leader.last_reason,
         "refusals": dict(parts.listener.counters.errors),
         "queued_write_bytes": pending.writes.queued_bytes,
         "queued_read_bytes": pending.reads.waiting_bytes,

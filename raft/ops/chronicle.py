@@ -86,6 +86,9 @@ class Chronicle:
             changed += self._follow_members(now)
         self.state = self._state(status, now) | {"role": role, "leader": leader}
         self.state["leader_since"] = self._began(lead)
+        if self._samples and now - self._samples[-1]["at"] > 2:
+            # An idle node is not looked at: nothing has changed until a moment ago.
+            self._samples.append({**self._samples[-1], "at": now - 1})
         if not self._samples or now - self._samples[-1]["at"] > 0.9:
             self._samples.append(self.state["load"])
         self._forget(now)

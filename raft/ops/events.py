@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -54,7 +55,7 @@ class EventStream:
 
 
 class EventStreams:
-    """Looks at a node once a second and after each change, and tells all readers."""
+    """Looks at a node after each change, and each second while there are readers to tell."""
 
     def __init__(self, node: ShownNode, reactor: Any) -> None:
         """Look at nothing yet."""
@@ -62,6 +63,7 @@ class EventStreams:
         self._node = node
         self._reactor = reactor
         self._call: Any = None
+        self._forget: Callable[[], None] | None = None
         self._is_hurried = False
         # A step of the wall clock must not put the end of an event before its beginning.
         self._offset = time.time() - reactor.seconds()
@@ -69,20 +71,20 @@ class EventStreams:
 
     def start(self) -> None:
         """Begin the record."""
-        self._forget = self._node.observe(self._changed)
-        self._call = self._reactor.callLater(SOON_SECONDS, self._look)
+        self._forget = self._node.observe(lambda _: self.look_soon())
 
     def stop(self) -> None:
         """End the record."""
-        call, self._call = self._call, None
-        if call is not None:
-            call.cancel()
+        self._look_in(None)
+        if self._forget is not None:
             self._forget()
+            self._forget = None
 
     def add(self, request: Request) -> None:
         """Let `request` be a stream until its connection ends."""
-        if not self._chronicle.state:
+        if not self.streams:
             self._chronicle.take(self._node.status(), self._now())
+            self.look_soon()
         stream = EventStream(request)
         self.streams.append(stream)
         request.notifyFinish().addBoth(lambda _: self.streams.remove(stream))
@@ -92,14 +94,20 @@ class EventStreams:
     def _now(self) -> float:
         return float(round(self._offset + self._reactor.seconds(), 3))
 
-    def _changed(self, _: object) -> None:
-        if self._call is not None and not self._is_hurried:
-            self._call.cancel()
-            self._call = self._reactor.callLater(SOON_SECONDS, self._look)
+    def look_soon(self) -> None:
+        """Look at the node after its present turn."""
+        if not self._is_hurried and self._forget is not None:
             self._is_hurried = True
+            self._look_in(SOON_SECONDS)
+
+    def _look_in(self, seconds: float | None) -> None:
+        if self._call is not None:
+            self._call.cancel()
+        self._call = None if seconds is None else self._reactor.callLater(seconds, self._look)
 
     def _look(self) -> None:
-        self._call = self._reactor.callLater(STATE_SECONDS, self._look)
+        self._call = None
+        self._look_in(STATE_SECONDS if self.streams else None)
         self._is_hurried = False
         events = self._chronicle.take(self._node.status(), self._now())
         if self.streams:

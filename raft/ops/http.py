@@ -103,6 +103,10 @@ class OpsDoor:
         listening = server_endpoint(self._reactor, endpoint).listen(self._door)
         return listening.addCallback(self._listening)
 
+    def look_soon(self) -> None:
+        """Let the page's record take the node's status: something has changed."""
+        self._events.look_soon()
+
     def _listening(self, port: IListeningPort) -> IListeningPort:
         self.port = port
         return port

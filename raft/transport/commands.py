@@ -378,7 +378,7 @@ class StateDigest(OneWay):
 
 
 class Report(OneWay):
-    """The sender's figures, once a second; only for servers whose answer to `Hello` allows it.
+    """The sender's figures, when they change; only for servers whose answer to `Hello` allows it.
 
     `report` is a MessagePack map, see `raft.node.health.reports.NodeReport`. Every key is optional,
     and unknown ones are ignored.

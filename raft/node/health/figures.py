@@ -47,13 +47,21 @@ class Figures:
     )
     disk: deque[float | None] = Factory(lambda: deque(maxlen=WINDOW))
     reactor: deque[float | None] = Factory(lambda: deque(maxlen=WINDOW))
+    _delays: deque[float] = Factory(deque)
+
+    def rest(self, stalled: float) -> None:
+        """End a second in which nothing was saved."""
+        self._delays.append(stalled)
+        self.disk.append(None)
+        self.reactor.append(stalled)
 
     def take(self, seconds: float, stalled: float, unsaved: float, uncommitted_bytes: int) -> Load:
         """End a span of `seconds`; a save has been under way for the last `unsaved` of them."""
         commits = self.histograms["commit_seconds"].drain(self.commits)
         syncs = self.histograms["disk_sync_seconds"].drain(self.syncs())
         entries = sum(self.histograms["batch_entries"].drain(self.batches))
-        self.histograms["reactor_delay_seconds"].drain(deque([stalled]))
+        self._delays.append(stalled)
+        self.histograms["reactor_delay_seconds"].drain(self._delays)
         self.disk.append(quantile(syncs, 0.5) if syncs else unsaved or None)
         self.reactor.append(stalled)
         return Load(

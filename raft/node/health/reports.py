@@ -1,4 +1,4 @@
-"""What the members tell each other once a second, so that each can show the whole cluster.
+"""What the members tell each other, so that each can show the whole cluster.
 
 The protocol never reads a report. Nodes of older releases send none and get none: what a report
 would tell of them is not known.
@@ -7,7 +7,9 @@ would tell of them is not known.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter, deque
+from collections import deque
+from collections.abc import Sequence
+from itertools import filterfalse
 from operator import itemgetter
 from typing import Final
 
@@ -16,12 +18,13 @@ from attrs import Factory, define
 
 from raft.codec import UNREADABLE
 from raft.core.outputs import Role
+from raft.core.roles import Leader
 from raft.node.context import NodeContext
 from raft.node.health.figures import Load
 from raft.transport.peers import PeerNetwork
 
 MISSED: Final = 3
-"""A connected member hangs if no report came during this number of the node's own."""
+"""A connected member hangs if nothing came of it for this number of seconds."""
 START_TICKS: Final = 2
 """Until then a member that is not connected may only not be dialled yet."""
 MARKS: Final = 3600
@@ -49,6 +52,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     is_fit: bool = False
     """Whether nothing speaks against this node as a leader."""
     condition: Condition = Condition()
+    asks: bool = False
+    """The sender knows no leader, and wants a report of everybody as a sign of life."""
     behind: dict[str, tuple[int, float]] = {}
     """For each member: how many committed entries it lacks, and the age of the oldest."""
     away: tuple[str, ...] = ()
@@ -62,23 +67,35 @@ _decode: Final = msgspec.msgpack.Decoder(NodeReport).decode
 class Reports:
     """The newest report of each member.
 
-    Silence is counted in own reports, not in seconds: a node that stood still blames nobody.
+    A leader knows by its heartbeats who hangs, and tells the others. Without a leader, missing
+    reports tell. They are counted in own checks: a node that stood still blames nobody.
+
+    Attributes:
+        ticks: the number of own checks.
+        asked_count: how often a report was asked for.
+        is_news: whether a report was sent or heard since its reader set this to False.
     """
 
     context: NodeContext
     network: PeerNetwork
     newest: dict[str, NodeReport] = Factory(dict)
-    _missed: Counter[str] = Factory(Counter)
-    _ticks: int = 0
+    ticks: int = 0
+    asked_count: int = 0
+    is_news: bool = False
+    _heard: dict[str, tuple[int, float]] = Factory(dict)
+    """The tick and the time of each member's newest report."""
+    _told: Sequence[str] = ()
+    _led_tick: int = 0
     _marks: deque[tuple[int, float]] = Factory(lambda: deque(maxlen=MARKS))
     """(a commit index, when it was first seen)."""
 
     def heard(self, sender: str, content: bytes) -> None:
         """Take a report; one that cannot be read is still a sign of life."""
         if self.context.server.configuration.member(sender) is not None:
-            self._missed[sender] = 0
+            self._heard[sender], self.is_news = (self.ticks, self.context.clock()), True
             try:
                 self.newest[sender] = _decode(content)
+                self.asked_count += self.newest[sender].asks
             except UNREADABLE:
                 self.newest.pop(sender, None)
 
@@ -86,19 +103,36 @@ class Reports:
         """Send this node's report to all members."""
         server, content = self.context.server, msgspec.msgpack.encode(report)
         ids = server.configuration.ids
-        told = [id for id in sorted(ids) if self.network.send_report(id, content)]
-        self._missed = Counter({id: self._missed[id] + 1 for id in told})
+        self._told = [id for id in sorted(ids) if self.network.send_report(id, content)]
+        self._heard = {id: at for id, at in self._heard.items() if id in ids}
         self.newest = {id: each for id, each in self.newest.items() if id in ids}
         self.newest[server.id] = report
-        self._ticks += 1
+        self._heard[server.id], self.is_news = (self.ticks, self.context.clock()), True
         if not self._marks or self._marks[-1][0] < server.commit_index:
             self._marks.append((server.commit_index, self.context.clock()))
 
+    def tick(self) -> None:
+        """Count an own check."""
+        self.ticks += 1
+        if self.context.server.leader_id is not None:
+            self._led_tick = self.ticks
+
     def is_near(self, id: str) -> bool:
         """Tell whether this node hears of a member."""
-        return id == self.context.id or (
-            self.network.is_connected(id) and self._missed[id] < MISSED
-        )
+        server = self.context.server
+        if not self.network.is_connected(id):
+            return id == server.id
+        if id in self._heard and self.ticks - self._heard[id][0] < MISSED:
+            return True
+        if isinstance(server.state, Leader) and id in server.state.progress:
+            seconds = max(MISSED, server.options.election_timeout_seconds)
+            return server.now - server.state.progress[id].heard_at < seconds
+        return id not in self._told or self.ticks - self._led_tick <= MISSED
+
+    def away(self) -> tuple[str, ...]:
+        """Return the members of which this node does not hear, if it leads."""
+        state = self.context.server.state
+        return tuple(filterfalse(self.is_near, state.progress)) if isinstance(state, Leader) else ()
 
     def as_leader(self, report: NodeReport) -> NodeReport:
         """Return `report` with what this node, which leads, knows of the others at this moment."""
@@ -112,8 +146,7 @@ class Reports:
                 at = bisect_right(self._marks, match, key=itemgetter(0))
                 seconds = now - self._marks[at][1] if at < len(self._marks) else 0.0
                 behind[id] = max(0, server.commit_index - match), round(seconds, 3)
-        away = tuple(id for id in sorted(server.configuration.ids) if not self.is_near(id))
-        return msgspec.structs.replace(report, role="leader", behind=behind, away=away)
+        return msgspec.structs.replace(report, role="leader", behind=behind, away=self.away())
 
     def of_leader(self) -> NodeReport | None:
         """Return the leader's view, if this node has a current one."""
@@ -127,19 +160,23 @@ class Reports:
         """Return the keys of a member in the status; `led` comes from `of_leader`."""
         entries, seconds = led.behind.get(id, (None, None)) if led else (None, None)
         report = self.newest.get(id, NodeReport())
+        uptime = report.condition.uptime_seconds
+        if uptime is not None:
+            uptime += int(self.context.clock() - self._heard[id][1])
         return {
             "state": "set-aside" if diverged is not None else self._state(id, report, led),
             "diverged_index": diverged,
             "behind_entries": entries,
             "behind_seconds": seconds,
             **msgspec.structs.asdict(report.condition),
+            "uptime_seconds": uptime,
         }
 
     def _state(self, id: str, report: NodeReport, led: NodeReport | None) -> str:
         server = self.context.server
         # A member counts if the leader reaches it, whether or not this node does.
         if id != server.id and (id in led.away if led else not self.is_near(id)):
-            is_early = self._ticks < START_TICKS and not led and id not in self.newest
+            is_early = self.ticks < START_TICKS and not led and id not in self.newest
             return "unknown" if is_early and self.context.settings.reports else "unreachable"
         if id == server.leader_id:
             return "leader"

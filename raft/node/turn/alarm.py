@@ -27,6 +27,8 @@ class Alarm:
     """When it is to ring; infinity for never."""
     stalled: Callable[[float], object] = float
     """Called with the seconds by which the timer came late, if the process stalled."""
+    most_late: float = 0.0
+    """The most seconds by which the timer came late, since their reader set them to 0."""
     _call: Any = None
     _call_at: float = math.inf
 
@@ -54,6 +56,8 @@ class Alarm:
     def _fire(self, drained: bool) -> None:
         now, planned = self.clock(), self._call_at
         self._call, self._call_at = None, math.inf
+        if now - planned > self.most_late:
+            self.most_late = now - planned
         if now - planned > LATE_SECONDS:
             self.stalled(now - planned)
         if now < self.deadline:

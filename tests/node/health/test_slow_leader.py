@@ -1,4 +1,4 @@
-"""Reports between real nodes, and a leader with a slow disk. A pulse takes a tenth of a second."""
+"""Reports between real nodes, and a leader with a slow disk. Checks come ten times a second."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest_twisted
 from twisted.internet.defer import gatherResults
 
 from raft.core.server import Options
-from raft.node import pulse
+from raft.node import self_check
 from raft.ops.metrics import Metrics
 from raft.storage.writer import LogWriter
 from tests.node.running import Nodes, outcome, until
@@ -24,7 +24,7 @@ CALM = {"options": Options(election_timeout_seconds=1.0), "slow_reactor_seconds"
 
 @pytest_twisted.async_yield_fixture
 async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Nodes]:
-    monkeypatch.setattr(pulse, "PULSE_SECONDS", 0.1)
+    monkeypatch.setattr(self_check, "CHECK_SECONDS", 0.1)
     made = Nodes(tmp_path)
     yield made
     await made.stop()
@@ -93,11 +93,12 @@ async def test_a_disk_that_hangs_is_named_and_its_node_is_seen_to_fall_behind(
 async def test_a_member_without_reports_gets_none_and_is_not_missed(nodes: Nodes) -> None:
     new, other, old = (nodes.start(id, reports=id != "c", **CALM) for id in "abc")
     await new.set_configuration([nodes.member(each) for each in (new, other, old)], 30)
-    new.pulse.reports.heard("b", b"\xc1")
-    goal = new.histograms["reactor_delay_seconds"].count + 10
-    await until(lambda: new.histograms["reactor_delay_seconds"].count > goal and not seen(new))
+    goal = new.self_check.reports.ticks + 10
+    await until(lambda: new.self_check.reports.ticks > goal and not seen(new))
     assert [each["log_bytes"] is None for each in new.status()["members"]] == [False, False, True]
-    assert old.pulse.reports.newest == {}
+    assert old.self_check.reports.newest == {}
+    new.self_check.reports.heard("b", b"\xc1")
+    assert new.status()["members"][1]["log_bytes"] is None
 
 
 @pytest.mark.parametrize("ids", ["a", "abc"])
