@@ -252,6 +252,14 @@ def questions_of_clients() -> str:
     return "\n\n".join(command_on_the_wire(each, each) for each in commands.QUESTIONS)
 
 
+def roles() -> str:
+    asked: dict[str, list[str]] = {"reader": [], "writer": [], "admin": []}
+    for each in commands.QUESTIONS:
+        if each is not commands.Hello:
+            asked[each.role].append(f"`{each.__name__}`")
+    return table(("role", "may ask"), ((role, ", ".join(names)) for role, names in asked.items()))
+
+
 def messages_of_nodes() -> str:
     return "\n\n".join(
         command_on_the_wire(each, getattr(messages, each.__name__, None))
@@ -278,7 +286,7 @@ def argument(declared: tuple[bytes, amp.Argument]) -> tuple[str, str]:
 
 def wire_bounds() -> str:
     box = table(
-        ("bound", "peers, before `Hello`", "peers, after", "clients"),
+        ("bound", "strangers", "peers", "clients"),
         (
             (
                 "box",
@@ -324,6 +332,8 @@ FORMATS = {
     "Backup files": "raft.formats.backup_file",
     "A backup in the log": "raft.replica.restoration",
     "The digest": "raft.replica.digest",
+    "Encrypted files": "raft.formats.encryption",
+    "rewrite.pending": "raft.storage.rewriting",
     "survivor.pending": "raft.storage.survivor",
     "diverged": "raft.storage.divergence",
     "repair": "raft.storage.repair",
@@ -410,6 +420,9 @@ def side_by_side() -> str:
 PARTS: Mapping[str, Callable[[], str]] = {
     "node": lambda: keys_of(config.NodeTable),
     "listen": lambda: keys_of(config.ListenTable),
+    "tls": lambda: keys_of(config.TlsTable),
+    "encryption": lambda: keys_of(config.EncryptionTable),
+    "roles": roles,
     "advertise": lambda: keys_of(config.AdvertiseTable),
     "members": lambda: keys_of(config.MemberTable),
     "timings": lambda: keys_of(config.TimingsTable),

@@ -11,6 +11,8 @@ import click
 from attrs import evolve
 
 from raft.cli.certs import authority_in
+from raft.cli.cluster_options import json_option
+from raft.cli.json_output import tell
 from raft.config import parse_config
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
 from raft.errors import BadConfiguration
@@ -73,6 +75,7 @@ def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
 @click.option(
     "--allow-plaintext", is_flag=True, help="Let nodes on several hosts talk without encryption."
 )
+@json_option
 def init(
     directory: Path,
     nodes: int,
@@ -83,6 +86,7 @@ def init(
     machine: str,
     tls: bool,
     allow_plaintext: bool,
+    as_json: bool,
 ) -> None:
     """Write the configuration files of a new cluster into DIRECTORY.
 
@@ -114,6 +118,9 @@ def init(
         _write_certificates(directory, cluster, everyone, joining is not None)
     for path, text in zip(paths, texts, strict=True):
         write_file(path, text)
+    if as_json:
+        tell(True, "", files=[str(path) for path in paths], commands=starts)
+        return
     _explain(directory, starts)
     if tls:
         _explain_tls(directory / TLS_DIRECTORY, founders)

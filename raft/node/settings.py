@@ -6,6 +6,7 @@ from typing import Final, cast
 
 from attrs import evolve, field, frozen
 
+import twisted
 from raft.codec import LARGEST_COMMAND_BYTES
 from raft.core.configuration import Member
 from raft.core.server import Options
@@ -18,6 +19,9 @@ from raft.storage.wal import SEGMENT_SIZE_BYTES
 from raft.transport.clients import ClientLimits
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
 from raft.transport.peers import PeerLimits
+
+OLDEST_TWISTED: Final = (24, 11)
+"""Older ones lack fixes for their web server, and TLS is not tested with them."""
 
 SESSION_RESULTS: Final = 4096
 """How many results each session keeps, if the settings do not say.
@@ -93,6 +97,10 @@ def check_settings(settings: NodeSettings) -> None:
     Raises:
         BadConfiguration: says what is wrong, and what would be right.
     """
+    if (twisted.version.major, twisted.version.minor) < OLDEST_TWISTED:
+        raise BadConfiguration(
+            f"Twisted {twisted.__version__} is too old; run: pip install --upgrade 'twisted[tls]'"
+        )
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)

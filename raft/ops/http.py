@@ -325,7 +325,7 @@ class _Limited(WrappingFactory[ProtocolWrapper]):
 
     def secure(self, tls: NodeTls) -> None:
         """Speak HTTPS, and ask visitors for their names."""
-        self.protocol = partial(SecuredVisit, tls)  # type: ignore[assignment]
+        self.protocol = partial(SecuredVisit, tls)
         tls.reviews.append(lambda: [visit.review() for visit in list(self.protocols)])
 
     def abort(self) -> None:

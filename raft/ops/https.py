@@ -44,7 +44,7 @@ class SecuredVisit(ProtocolWrapper):
             self._session = self._tls.client_session(for_anybody=True)
             self._session.accept(self.transport, self._tls.turns, data)
         else:
-            super().dataReceived(data)
+            super().dataReceived(data)  # type: ignore[no-untyped-call]
 
     def handshakeCompleted(self) -> None:
         """See `IHandshakeListener`."""
@@ -82,4 +82,4 @@ class SecuredVisit(ProtocolWrapper):
         """Give up the place among the handshakes."""
         if self._session is not None:
             self._session.lost(reason)
-        super().connectionLost(reason)
+        super().connectionLost(reason)  # type: ignore[no-untyped-call]

@@ -153,8 +153,9 @@ def _question(command: type[Question]) -> type[Question]:
 
 
 class OneWay(amp.Command):
-    """A command without an answer."""
+    """A command without an answer. Only the port for peers takes it, from the node that greeted."""
 
+    role: ClassVar = "peer"
     requiresAnswer = False
 
 

@@ -20,6 +20,6 @@ def test_each_test_that_the_list_names_is_there() -> None:
     assert missing == []
 
 
-def test_each_threat_is_held_by_a_test_or_says_why_not() -> None:
+def test_each_threat_is_held_by_a_test() -> None:
     assert sorted(number for threat in THREATS for number in threat["numbers"]) == [*range(1, 43)]
-    assert [each["is"] for each in THREATS if not (each.get("tests") or each.get("note"))] == []
+    assert [each["is"] for each in THREATS if not each.get("tests")] == []

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import os
 import stat
+from importlib.metadata import requires
+from types import SimpleNamespace
 
 import pytest
 
 from raft.cli.main import run
 from raft.config import read_config
 from raft.errors import BadConfiguration
+from raft.node.settings import OLDEST_TWISTED, NodeSettings, check_settings
 from raft.security.access import read_access
 from raft.security.certificates import read_certificates
 from raft.security.private_files import write_private
@@ -129,3 +132,10 @@ def test_a_planted_link_gets_no_key(demo):
     (demo / "tls/shop.pem").symlink_to(demo / "elsewhere")
     assert run("certs issue demo writer/shop".split()) == 1
     assert not (demo / "elsewhere").exists()
+
+
+def test_an_old_twisted_is_refused_by_pip_and_by_a_node(monkeypatch):
+    assert "twisted[tls]>={}.{}".format(*OLDEST_TWISTED) in requires("txraft")
+    monkeypatch.setattr("twisted.version", SimpleNamespace(major=24, minor=3))
+    with pytest.raises(BadConfiguration, match="too old; run: pip install"):
+        check_settings(NodeSettings("a", "a-data", "127.0.0.1:0"))

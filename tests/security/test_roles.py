@@ -13,7 +13,7 @@ from raft.machines.kv import KeyValueStore
 from raft.numbering import SessionCall
 from raft.security.access import AccessRules, hashed
 from raft.security.names import Principal
-from raft.transport.commands import QUESTIONS, Hello, Question
+from raft.transport.commands import MESSAGES, QUESTIONS, Hello, Question
 from tests.node.running import outcome, until
 from tests.security.secured import SECONDS, ask
 
@@ -63,6 +63,9 @@ async def test_each_question_needs_its_role(nodes):
             connection = await nodes.connect(node.client_port, nobody)
             assert isinstance(await ask(connection, question.__name__), PeerRefused)
     assert node.status()["tls"]["unauthorized"]["Write"] == 2
+    for message in MESSAGES:
+        assert message.role == "peer"
+        assert "does not know" in str(await ask(direct, message.__name__, term="9"))
 
 
 async def test_a_client_is_told_the_missing_role_and_does_not_repeat(nodes):

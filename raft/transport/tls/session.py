@@ -102,7 +102,7 @@ class TlsSession:
         transport.resumeProducing()
         if self._layer is None:
             transport.startTLS(self)
-            self._layer.dataReceived = partial(self.accept, transport, turns)
+            transport.protocol.dataReceived = partial(self.accept, transport, turns)
         type(self._layer).dataReceived(self._layer, octets)
         self._taken_bytes += len(octets)
         if not self.is_done and self._taken_bytes > HANDSHAKE_BYTES:

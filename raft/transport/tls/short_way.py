@@ -20,7 +20,8 @@ ADDED_BYTES: Final = 22
 """What TLS 1.3 adds to the plaintext of a record, its header of 5 bytes included."""
 PORTION_BYTES: Final = 4 * RECORD_BYTES
 """So much is encrypted at a time: OpenSSL's buffer keeps its largest size."""
-_ROOM_BYTES: Final = PORTION_BYTES + 1024
+_ROOM_BYTES: Final = PORTION_BYTES * 3 // 2
+"""Holds an encrypted portion, even if the other side has asked for tiny records."""
 
 
 class ShortWay:
@@ -71,8 +72,8 @@ class ShortWay:
         if layer.disconnecting or layer._lostTLSConnection or not plain:
             return
         try:
-            if len(plain) <= RECORD_BYTES:
-                tls.send(plain)
+            if len(plain) <= PORTION_BYTES:
+                tls.sendall(plain)
                 octets = tls.bio_read(_ROOM_BYTES)
             else:
                 octets = self._encrypt_much(plain)
