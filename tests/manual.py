@@ -156,7 +156,7 @@ def command_page(command: click.Command, path: str) -> Iterator[str]:
     kept = r"(?ms)^\x08\n(.*?)(?=\n\n|\Z)"
     yield re.sub(kept, r"```text\n\1\n```", inspect.cleandoc(command.help or ""))
     rows = [option_row(each) for each in command.params if isinstance(each, click.Option)]
-    asks_nodes = any("--context" in names for names, _ in rows)
+    asks_nodes = any("RAFT_CONTEXT" in help for _, help in rows)
     own = [row for row in rows if row not in COMMON or not asks_nodes]
     if own:
         yield table(("option", "meaning"), own)

@@ -235,7 +235,9 @@ class Session:
         environment = {**os.environ, **self.exported()}
         environment["PATH"] = f"{self.shims()}{os.pathsep}{os.environ['PATH']}"
         environment.pop("RAFT_ENDPOINTS", None)
-        if not CHOOSES_SERVERS.search(text):
+        environment["RAFT_CONTEXTS_FILE"] = str(contexts := self.directory / "contexts.toml")
+        has_context = contexts.exists() and 'current = ""' not in contexts.read_text()
+        if not CHOOSES_SERVERS.search(text) and not has_context:
             addresses = [f"tcp:127.0.0.1:{self.base_port + 1000 + n}" for n in (1, 2, 3)]
             environment["RAFT_ENDPOINTS"] = " ".join(addresses)
         script = f"exec 2>&1\n{self.to_ports(text)}\n"

@@ -27,12 +27,14 @@ class Channel:
 
     Attributes:
         command_bytes: the largest command that the node takes.
+        serves: whether the node has named a leader on this connection.
     """
 
     def __init__(self, address: str, connected: socket.socket) -> None:
         """Take over the socket."""
         self.address = address
         self.command_bytes = 0
+        self.serves = False
         self._socket = connected
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // PIECE_BYTES)
         self._count = 0

@@ -24,7 +24,6 @@ from raft.errors import (
     CommandError,
     CommandFailed,
     CommandTooLarge,
-    ElectionInProgress,
     NotAppended,
     NotLeader,
     OutcomeUnknown,
@@ -268,14 +267,7 @@ class BlockingClient:
 
     def leader(self, timeout: float | None = None) -> tuple[str, str]:
         """Return the leader's id and its client address, once a node knows them."""
-        return self._ask(self._leader, timeout)
-
-    def _leader(self, channel: Channel, seconds: float) -> tuple[str, str]:
-        box = channel.ask("Leader", {}, min(seconds, self._patience))
-        leader, address = text(box, b"leader"), text(box, b"address")
-        if not leader:
-            raise NotLeader(None, address) if address else ElectionInProgress()
-        return leader, address
+        return self._ask(self._walk.leader, timeout)
 
     def status(self, server: str | None = None, timeout: float | None = None) -> dict[str, object]:
         """Return the status of `server`, a member's id or an address, or of any node.
@@ -296,7 +288,7 @@ class BlockingClient:
         """Return the leader's status of itself and its cluster."""
 
         def step(channel: Channel, seconds: float) -> dict[str, object]:
-            leader, address = self._leader(channel, seconds)
+            leader, address = self._walk.leader(channel, seconds)
             status = self._status(channel, seconds)
             if address and status.get("id") != leader:
                 raise NotLeader(leader, address)

@@ -13,6 +13,8 @@ from raft.client.route import FoundCluster, RetryPauses, Route
 from raft.codec import COMMAND_LIMIT_BYTES
 from raft.errors import (
     BadConfiguration,
+    ElectionInProgress,
+    NodeFailed,
     NotAppended,
     NotLeader,
     OutcomeUnknown,
@@ -106,6 +108,8 @@ class Walk:
                 _pause(pauses.next(), deadline)
                 continue
             try:
+                if not repeats and not channel.serves:
+                    self._try_out(channel, left)
                 return step(channel, max(deadline - time.monotonic(), 0.001))
             except RaftError as error:
                 what = meaning(error)
@@ -115,6 +119,22 @@ class Walk:
                 self._refused(error, channel, deadline)
         why = f"; the last one: {last}" if last else ""
         raise Timeout(False, f"definitely not applied: no node gave an answer{why}") from last
+
+    def leader(self, channel: Channel, seconds: float) -> tuple[str, str]:
+        """Return the id and the address of the leader that a node knows."""
+        box = channel.ask("Leader", {}, min(seconds, self._connect_seconds))
+        leader, address = text(box, b"leader"), text(box, b"address")
+        if not leader:
+            raise NotLeader(None, address) if address else ElectionInProgress()
+        channel.serves = True
+        return leader, address
+
+    def _try_out(self, channel: Channel, seconds: float) -> None:
+        """Keep what is sent only once from a node that has failed: its error promises nothing."""
+        try:
+            self.leader(channel, seconds)
+        except (NodeFailed, OutcomeUnknown, Timeout) as error:
+            raise NotAppended(*error.args) from None
 
     def _next(self, seconds: float) -> Channel | None:
         if self.kept is None or not self.kept.usable:

@@ -154,6 +154,7 @@ def listed(flag: str) -> Decorator:
 )
 @click.option("--tls", is_flag=True, help="Start the nodes with mutual TLS.")
 @click.option("--encrypt", is_flag=True, help="Start them with encrypted logs and snapshots.")
+@click.option("--context", default="", metavar="NAME", help="Measure the cluster of this context.")
 @tls_options
 def bench(
     names: Sequence[str],
@@ -178,7 +179,7 @@ def bench(
     """
     workloads = chosen(names, outstanding, value_bytes)
     files = {name: figures.pop(name) for name in list(figures) if name.startswith("tls_")}
-    running = _running(endpoints, config, allow_plaintext, **files)
+    running = _running(endpoints, config, allow_plaintext, figures.pop("context"), **files)
     if running is not None:
         if figures["tls"] or figures["encrypt"]:
             raise click.UsageError("--tls and --encrypt are for nodes that are started here")
@@ -198,14 +199,18 @@ def bench(
 
 
 def _running(
-    endpoints: Sequence[str], config: Path | None, allow_plaintext: bool, **files: str | None
+    endpoints: Sequence[str],
+    config: Path | None,
+    allow_plaintext: bool,
+    context: str,
+    **files: str | None,
 ) -> Running | None:
     """Return the cluster that is named; None if one is to be started."""
-    if not endpoints and config is None:
+    if not endpoints and config is None and not context:
         if allow_plaintext:
             raise click.UsageError("--allow-plaintext is for a cluster named by --endpoint")
         return None
-    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, "", **files)
+    cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, context, **files)
     prefix = f"raft-bench-{secrets.token_hex(4)}/"
     return Running(cluster.endpoints, prefix, cluster.allow_plaintext, cluster.tls, cluster.token)
 

@@ -46,7 +46,8 @@ def set_(name: str, as_json: bool, **given: Any) -> None:
         token_file=os.path.abspath(token_file) if token_file else "",
     )
     found.save()
-    tell(as_json, f"Saved the context {name} in {contexts_path()}.", context=name)
+    said = f"Saved the context {name} in {contexts_path()}: {' '.join(cluster.endpoints)}"
+    tell(as_json, said, context=name)
 
 
 @context.command()

@@ -384,6 +384,12 @@ async def invite(cluster: ProcessCluster, story: Story) -> None:
     node = cluster.nodes[leader]
     config = shlex.quote(str(node.config_path))
     raft, twistd = _pasted("raft"), _pasted("twistd")
+    other = next(
+        (node for node in cluster.nodes.values() if node.id != leader), cluster.node(leader)
+    )
+    story.chapter(
+        f"The cluster's page is at http://{other.place.host}:{other.place.port + PORTS_ABOVE[-1]}/"
+    )
     story.chapter("The cluster runs on. In another terminal you may try:")
     commands = (
         f"{raft} status --config {config}",

@@ -198,6 +198,9 @@ def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]
         row | self_check.reports.member(row["id"], led, diverged.get(row["id"])) for row in members
     ]
     up = {row["id"] for row in rows if row["state"] not in GONE}
+    # A voter that leaves in a joint change has no row, and still counts.
+    leaving = configuration.outgoing - {row["id"] for row in rows}
+    up |= {id for id in leaving if (id not in led.away if led else self_check.reports.is_near(id))}
     sides = configuration.voters, configuration.outgoing or configuration.voters
     voters = min(sides, key=lambda side: len(side & up) - len(side) // 2)
     return {

@@ -126,11 +126,13 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
 def _no_majority(status: Facts) -> Problem:
     voting = [each for each in status["members"] if each["role"] == "voter"]
     id, gone = status["id"], [each["id"] for each in voting if each["state"] in GONE]
+    start = _started(gone[0]) if gone else ""
+    gone = gone or ["a voter that is being removed"]
     which = _names(gone, "or") if _spare(status) == -1 else f"{-_spare(status)} of {_names(gone)}"
     return _problem(
         *("no-majority", ""),
         f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing.",
-        (f"Start {which} again, with the data directory as it is:", _started(gone[0])),
+        (f"Start {which} again, with the data directory as it is:", start),
         (f"If they run, check the network: they may go on without {id}.", ""),
         (
             (

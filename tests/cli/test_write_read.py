@@ -36,9 +36,11 @@ from raft.cli.json_output import from_json, to_json
 from raft.codec import PLAIN
 from raft.interfaces import IClientService
 from raft.machines.kv import KeyValueStore
+from raft.ops.problems import problems
 from raft.transport.arguments import pack_results
 from raft.transport.clients import ClientListener
 from raft.transport.greeting import Identity
+from tests.ops.statuses import status_with
 
 pytestmark = pytest.mark.integration
 
@@ -486,3 +488,21 @@ def test_json_that_would_be_stored_as_something_else_is_refused(text: str) -> No
 def test_what_is_printed_is_json() -> None:
     """A program may have stored a number that JSON does not have."""
     assert json.loads(to_json([math.inf, 1.5])) == ["inf", 1.5]
+
+
+async def test_a_write_passes_a_node_that_is_set_aside(raft: Any, node: Node, other: Node) -> None:
+    other.error, other.leader = errors.Diverged(7), lambda: ("", "")
+    assert await raft("kv", "set", "k", "v", "-e", other.address, "-e", node.address) == (0, "", "")
+
+
+async def test_the_leader_s_problems_are_told_with_their_remedy(
+    raft: Any, node: Node, other: Node
+) -> None:
+    """A node that is cut off sees no majority, and is wrong about the cluster."""
+    for each, role, kind in ((node, "follower", "no-majority"), (other, "leader", "slow-disk")):
+        say(each, role, members(node, other))
+        each.said["problems"] = problems(status_with(kind, "\x1b[2J"))
+    _, out, _ = await raft("status", "-e", node.address)
+    assert "The disk of ?[2J is slow" in out
+    assert "    iostat -x 1" in out
+    assert "stopped" not in out

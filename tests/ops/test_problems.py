@@ -69,3 +69,8 @@ def test_a_histogram_counts_what_is_at_most_each_bound() -> None:
     histogram, queue = Histogram((1, 2, 4)), deque([9.0, 2, 1, 3])
     assert [histogram.drain(queue), histogram.drain(queue)] == [[1, 2, 3, 9], []]
     assert (histogram.counts, histogram.count, histogram.total) == ([1, 2, 3], 4, 15)
+
+
+def test_the_missing_voter_may_be_one_that_a_change_removes() -> None:
+    (found,) = problems(status_with() | {"voters_up": 1, "leader": ""})
+    assert "a voter that is being removed is missing" in found["effect"]

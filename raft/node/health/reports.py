@@ -91,7 +91,7 @@ class Reports:
 
     def heard(self, sender: str, content: bytes) -> None:
         """Take a report; one that cannot be read is still a sign of life."""
-        if self.context.server.configuration.member(sender) is not None:
+        if sender in self.context.server.configuration.ids:
             self._heard[sender], self.is_news = (self.ticks, self.context.clock()), True
             try:
                 self.newest[sender] = _decode(content)
