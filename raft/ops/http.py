@@ -298,7 +298,8 @@ class _QuietSite(Site):
         """Log nothing."""
 
 
-class _Limited(WrappingFactory[ProtocolWrapper]):
+# Twisted 24.11 takes no type argument here.
+class _Limited(WrappingFactory):  # type: ignore[type-arg]
     """Keeps account of the connections, and limits their number."""
 
     noisy = False
