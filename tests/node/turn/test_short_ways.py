@@ -1,0 +1,87 @@
+"""When a node takes a turn at once, and what an ordinary one leaves alone."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raft.errors import Timeout
+from raft.node.turn.turn import REVIEW_SECONDS
+from tests.node.turn.test_quick_disk import quick_cluster
+from tests.node.world import others
+
+
+def test_a_request_goes_at_once_if_nothing_is_under_way_and_others_gather() -> None:
+    world, _, leader = quick_cluster(3)
+    turns, saves = leader.context.turns, leader.turn.log.saves
+    before, told = saves.save_count, []
+    for _ in range(5):
+        turns.is_held = True
+        told.append(leader.write(["add", 1]))
+        turns.release()
+        assert saves.save_count == before + 1
+    world.run(0.05)
+    assert saves.save_count == before + 2
+    assert all(each.value for each in told)
+
+
+def test_a_sole_voter_gathers_always() -> None:
+    """Nothing is ever under way there, and each client would get a sync of its own."""
+    _, _, leader = quick_cluster(1)
+    leader.context.turns.is_held = True
+    told = leader.write(["add", 1])
+    leader.context.turns.release()
+    assert not told.fired
+    assert leader.context.turns.is_due
+
+
+@pytest.mark.parametrize(("is_alone", "saves"), [(True, 3), (False, 1)])
+def test_messages_that_were_read_together_share_one_save(is_alone: bool, saves: int) -> None:
+    world, wire, leader = quick_cluster(3)
+    follower, held = others(wire, leader)[0], []
+    wire.arrive = lambda sender, to, *rest: to == follower.id and held.append((sender, *rest))
+    for _ in range(3):
+        leader.write(["add", 1])
+        world.run(0.002)
+    before = follower.turn.log.saves.save_count
+    for each in held:
+        follower.turn.receive(*each, is_alone)
+    world.run()
+    assert follower.turn.log.saves.save_count == before + saves
+
+
+def test_an_idle_node_takes_a_general_turn_once_in_a_while_and_if_it_is_told() -> None:
+    world, _, leader = quick_cluster(3)
+    kinds = []
+    leader.turn.turned = lambda: kinds.append(leader.turn.is_ordinary)
+    world.run(10 * REVIEW_SECONDS)
+    assert 8 <= kinds.count(False) <= 10 < kinds.count(True)
+    kinds.clear()
+    leader.write(["add", 1])
+    leader.context.turns.review()
+    world.run()
+    assert kinds == [False]
+
+
+def test_a_deadline_before_the_next_heartbeat_is_kept() -> None:
+    world, wire, leader = quick_cluster(3)
+    wire.drop = lambda *_: True
+    told = leader.write(["add", 1], timeout=0.002)
+    world.run(0.003)
+    assert isinstance(told.value, Timeout)
+
+
+@pytest.mark.integration
+@pytest.mark.slow
+def test_a_lone_write_and_an_idle_cluster_cost_few_calls() -> None:
+    """The bounds are a tenth above the goals; an idle node has one timer."""
+    script = Path(__file__).parents[3] / "benchmarks" / "calls.py"
+    ended = subprocess.run([sys.executable, script], capture_output=True, timeout=120, check=True)
+    counted = json.loads(ended.stdout)
+    assert 100 < counted["write"] <= 495
+    assert 100 < counted["idle"] <= 3300
+    assert counted["timers"] == 3
