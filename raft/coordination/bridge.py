@@ -41,7 +41,7 @@ class PrivateReactor(PollReactor):
 
 @cache
 def _reactor_of(pid: int) -> PrivateReactor:
-    reactor = PrivateReactor()
+    reactor = PrivateReactor()  # type: ignore[no-untyped-call]
     reactor.pid = pid
     threading.Thread(target=reactor.run, args=(False,), name="raft reactor", daemon=True).start()
     return reactor

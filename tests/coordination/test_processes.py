@@ -23,7 +23,7 @@ from click.testing import CliRunner
 from raft.aio import AsyncClient, AsyncCoordination
 from raft.blocking import BlockingClient, BlockingCoordination
 from raft.cli.main import raft as command_line
-from raft.errors import BadConfiguration, LeaseLost, RaftError
+from raft.errors import BadConfiguration, LeaseLost, RaftError, Unauthorized
 from raft.testing.processes import ProcessCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -167,6 +167,30 @@ def test_a_survivor_gives_greater_tokens_than_the_lost_nodes(
     node.start()
     with BlockingCoordination(node.address, timeout_seconds=PATIENCE) as door:
         assert until(lambda: door.lock("l").try_acquire()).token > max(lost)
+
+
+def test_with_tls_a_reader_watches_a_writer_locks_and_an_admin_revokes(tmp_path: Path) -> None:
+    cluster = ProcessCluster(tmp_path, 1, machine="coordination", tls=True)
+
+    def connect(kind: Any, role: str) -> Any:
+        return kind(cluster.addresses, tls=cluster.credentials(role), timeout_seconds=PATIENCE)
+
+    try:
+        cluster.start_processes()
+        with connect(BlockingCoordination, "writer") as writer, writer.lease(5) as lease:
+            writer.set("k", 1, lease=lease)
+            with connect(BlockingCoordination, "reader") as reader:
+                assert next(reader.watch("k", after=0)).items == [("k", 1)]
+                with pytest.raises(Unauthorized):
+                    reader.lock("l").acquire()
+            lease.renewed.result(PATIENCE)
+            with connect(BlockingClient, "writer") as client, pytest.raises(Unauthorized):
+                client.write(["revoke", lease.id])
+            with connect(BlockingClient, "admin") as client:
+                assert client.write(["revoke", lease.id])
+            lease.lost.result(PATIENCE)
+    finally:
+        cluster.destroy()
 
 
 def test_raft_lock_passes_on_token_and_exit_code(python: Any, address: str, door: Any) -> None:

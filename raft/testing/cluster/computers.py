@@ -110,7 +110,7 @@ class Computer:
         found = self.room.ports.get(port)
         is_cut = self.is_cut_off or (found is not None and found.computer.is_cut_off)
         call = self.callLater(timeout if is_cut else self.delay_seconds, connect)
-        factory.startedConnecting(MemoryConnector(call))
+        factory.startedConnecting(MemoryConnector(call, IPv4Address("TCP", host, port)))
 
     def resume(self) -> None:
         """Go on after a pause."""
@@ -137,6 +137,11 @@ class MemoryConnector:
     """A connect that is under way."""
 
     call: DelayedCall
+    address: IPv4Address
+
+    def getDestination(self) -> IPv4Address:
+        """See `IConnector`."""
+        return self.address
 
     def stopConnecting(self) -> None:
         """Give up."""

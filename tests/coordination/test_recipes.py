@@ -1,0 +1,292 @@
+"""What a program sees of each recipe, above all when something goes wrong."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Any
+
+import pytest
+from twisted.application.service import Service
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, gatherResults
+
+from raft import errors
+from raft.coordination import GONE, Coordination, SingletonService, watches
+from raft.machines.kv import KeyValueStore
+from raft.testing import InProcessCluster
+from raft.testing.cluster.world import Outcome
+from tests.coordination.scenes import collected, singletons
+
+
+def used(cluster: Any) -> dict[str, int]:
+    return cluster.run(cluster.client().read(["usage"]))["used"]
+
+
+def test_a_lock_and_its_release_are_two_entries_and_the_token_is_an_index(cluster: Any) -> None:
+    lock = cluster.coordination().lock("l")
+    first = cluster.run(lock.acquire())
+    assert first.token == cluster.nodes[cluster.leader].replica.last_applied
+    with pytest.raises(errors.AlreadyHeld):
+        cluster.run(lock.acquire())
+    assert [cluster.run(first.release()), cluster.run(first.release())] == [True, False]
+    assert cluster.run(lock.acquire()).token == first.token + 2
+    with pytest.raises(errors.LeaseLost):
+        first.check()
+    with pytest.raises(errors.LeaseLost):
+        cluster.run(first.tell("late"))
+
+
+def test_readers_share_and_do_not_overtake_a_writer(cluster: Any) -> None:
+    c = cluster.coordination()
+    asked = [
+        Outcome(make("m").acquire())
+        for make in (c.read_lock, c.read_lock, c.write_lock, c.read_lock)
+    ]
+    cluster.advance(0.1)
+    assert [each.fired for each in asked] == [True, True, False, False]
+    asked[2].deferred.cancel()
+    assert isinstance(asked[2].value, CancelledError)
+    cluster.until(lambda: asked[3].fired, 0.1)
+    with pytest.raises(errors.CommandError, match="other-size"):
+        cluster.run(c.lock("m").acquire())
+
+
+def test_a_request_that_gives_up_leaves_no_place(cluster: Any) -> None:
+    c = cluster.coordination()
+    assert all(cluster.run(c.semaphore("s", 2).try_acquire()) for _ in range(2))
+    assert cluster.run(c.semaphore("s", 2).try_acquire()) is None
+    with pytest.raises(errors.Timeout):
+        cluster.run(c.semaphore("s", 2).acquire(0.5))
+    cluster.advance(0.1)
+    assert used(cluster)["places"] == 2
+
+
+def test_the_next_round_of_a_barrier_opens_when_all_have_left(cluster: Any) -> None:
+    c = cluster.coordination()
+    parties = [Outcome(c.barrier("b", 2).acquire()) for _ in range(4)]
+    cluster.advance(0.1)
+    assert parties[0].value.token == parties[1].value.token
+    for party in parties[:2]:
+        assert not parties[2].fired
+        party.value.release()
+        cluster.advance(0.1)
+    assert parties[2].value.token == parties[3].value.token
+
+
+def test_an_owner_that_is_cut_off_is_in_doubt_and_then_lost(cluster: Any) -> None:
+    c, work = cluster.coordination(2), Deferred[None]()
+    hold, unsure = cluster.run(c.lock("l").acquire()), cluster.run(c.lock("u").acquire())
+    lost, waiting = Outcome(hold.lost), Outcome(c.lock("l").acquire())
+    running = Outcome(c.lock("other").run(lambda: work))
+    cluster.advance(0.1)
+    cluster.cut_off(c)
+    cluster.advance(1.8)
+    with pytest.raises(errors.LeaseInDoubt):
+        hold.check()
+    assert work.called
+    with pytest.raises(errors.LeaseInDoubt):
+        cluster.run(unsure.__aexit__(None, None, None))
+    assert not lost.fired
+    assert isinstance(running.value, errors.LeaseInDoubt)
+    cluster.heal()
+    cluster.until(lambda: lost.fired)
+    assert isinstance(waiting.value, errors.LeaseLost)
+    with pytest.raises(errors.LeaseLost):
+        cluster.run(hold.__aexit__(None, None, None))
+    assert cluster.run(c.lock("l").acquire()).lease.id > hold.lease.id
+
+
+def test_a_grant_that_waited_in_a_stalled_process_is_not_handed_out(cluster: Any) -> None:
+    hold = cluster.run(cluster.coordination().lock("l").acquire())
+    waiting = Outcome((c := cluster.coordination(2)).lock("l").acquire())
+    cluster.advance(0.1)
+    cluster.pause(c)
+    hold.release()
+    cluster.advance(3)
+    cluster.heal()
+    cluster.until(lambda: waiting.fired)
+    assert isinstance(waiting.value, errors.LeaseLost)
+
+
+def test_a_lease_lives_on_a_network_that_is_slower_than_a_short_try(cluster: Any) -> None:
+    c = cluster.coordination(2)
+    hold = cluster.run(c.lock("l").acquire())
+    c.clock.delay_seconds = 0.3
+    cluster.advance(6)
+    hold.check()
+
+
+def test_a_revoked_lease_ends_after_its_owner_knows(cluster: Any) -> None:
+    hold = cluster.run(cluster.coordination(3).lock("l").acquire())
+    cluster.run(cluster.client().write(["revoke", hold.lease.id]))
+    cluster.run(cluster.coordination().lock("l").acquire(), 3.5)
+    assert hold.lease.is_lost
+    assert hold.lease.seconds_left < 0
+
+
+def test_close_releases_everything_and_ends_what_waits(cluster: Any) -> None:
+    c = cluster.coordination()
+    cluster.run(c.lock("l").acquire())
+    waiting = [c.lock("l").acquire(), c.queue("q").get(), ensureDeferred(anext(c.watch("k")))]
+    told = list(map(Outcome, waiting))
+    cluster.advance(0.1)
+    cluster.run(c.close())
+    told += [Outcome(c.get("k")), Outcome(c.lock("l").acquire())]
+    assert all(isinstance(each.value, errors.RaftError) for each in told)
+    assert not any(used(cluster).values())
+
+
+def test_a_closed_client_loses_its_leases(cluster: Any) -> None:
+    client = cluster.client()
+    hold = cluster.run(Coordination(client).lock("l").acquire())
+    cluster.run(client.close())
+    cluster.run(hold.lost, 3)
+    assert not client.reactor.sockets
+
+
+def test_a_time_to_live_counts_from_the_last_set(cluster: Any) -> None:
+    c = cluster.coordination()
+    told = collected(c.watch("k", after=0))
+    for value in (1, 2):
+        cluster.run(c.set("k", value, ttl=2))
+        cluster.advance(1.8)
+    entry = cluster.run(c.get("k"))
+    cluster.advance(0.6)
+    assert [each.items for each in told] == [[("k", 1)], [("k", 2)], [("k", GONE)]]
+    assert (entry.created, entry.revision) == (told[0].revision, told[1].revision)
+
+
+def test_a_gap_is_told_or_mended_and_a_limit_is_named(cluster: Any) -> None:
+    c = cluster.coordination()
+    cluster.run(cluster.client().write(["limits", {"history": 1, "keys": 3}]))
+    revisions = [cluster.run(c.set(key, 1)) for key in ("d/a", "d/b", "e")]
+    with pytest.raises(errors.LimitReached, match="keys"):
+        cluster.run(c.set("f", 1))
+    cluster.advance(0.2)
+    with pytest.raises(errors.HistoryGone) as gap:
+        cluster.run(anext(c.watch("d/", after=0)))
+    assert gap.value.oldest == revisions[1]
+    change = cluster.run(anext(c.watch("d/", after=0, reload=True)))
+    assert (change.reset, change.items) == (True, [("d/a", 1), ("d/b", 1)])
+
+
+def test_a_reload_shows_one_revision(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watches, "PAGE", 1)
+    writer, adding = cluster.coordination(), [["add", key, 1] for key in "abc"]
+    cluster.run(writer.commit([], adding))
+    told = collected(cluster.coordination().watch("", reload=True))
+    for _ in range(30):
+        cluster.run(writer.commit([], adding))
+    cluster.advance(0.5)
+    first = told[0].items[0][1]
+    assert [dict(each.items) for each in told] == [
+        dict.fromkeys("abc", n) for n in range(first, 32)
+    ]
+
+
+def test_a_restored_backup_ends_leases_and_watches(cluster: Any, tmp_path: Any) -> None:
+    c, client = cluster.coordination(), cluster.client()
+    c.queue("q").put("work")
+    item, told = cluster.run(c.queue("q").get()), collected(c.watch("k"))
+    hold = cluster.run(c.lock("l").acquire())
+    cluster.run(client.backup(tmp_path / "b"))
+    cluster.run(client.restore(tmp_path / "b", replace=True))
+    cluster.run(hold.lost, 3)
+    again = cluster.run(c.queue("q").get())
+    assert (again.id, again.attempt) == (item.id, 1)
+    assert not cluster.run(item.done())
+    assert isinstance(told[0], errors.HistoryGone)
+
+
+def test_an_item_that_fails_is_kept_until_it_is_retried(cluster: Any) -> None:
+    queue = cluster.coordination().queue("q")
+    id = cluster.run(queue.put("x", attempts=2, delay=1))
+    assert cluster.run(queue.counts())["delayed"] == 1
+    cluster.run(cluster.run(queue.get()).__aexit__(KeyError, KeyError(), None))
+    slow = cluster.run(queue.get(seconds=1))
+    assert cluster.run(slow.extend(2))
+    cluster.advance(1.5)
+    assert cluster.run(queue.failed()) == []
+    cluster.advance(1)
+    with pytest.raises(errors.LeaseLost):
+        cluster.run(slow.__aexit__(None, None, None))
+    assert cluster.run(queue.failed()) == [[id, "x"]]
+    assert cluster.run(gatherResults([queue.retry(id), queue.drop(id)])) == [True, False]
+    Outcome(queue.get()).deferred.cancel()
+    assert cluster.run(anext(queue)).attempt == 1
+
+
+def test_missed_dates_are_one_run_and_a_restart_repeats_none(
+    cluster: Any, logged_texts: list[str]
+) -> None:
+    c, at = cluster.coordination(), cluster.date
+    for _ in range(2):
+        cluster.run(c.schedule("t", at=at, every=600, operation=["add", "runs", 1]))
+        cluster.advance(1.5)
+    cluster.date += timedelta(hours=5)
+    cluster.advance(2)
+    assert cluster.run(c.counter("runs").get()) == 1
+    assert any("Timers wait" in text for text in logged_texts)
+    cluster.advance(4)
+    assert cluster.run(c.counter("runs").get()) == 2
+    assert cluster.run(c.unschedule("t"))
+    with pytest.raises(errors.BadCommand, match="time zone"):
+        cluster.run(c.schedule("t", at=datetime.fromisoformat("2030-01-01"), operation=[]))
+
+
+@pytest.mark.parametrize("by_close", [False, True])
+def test_a_clean_stop_keeps_the_lease_until_the_child_has_stopped(
+    cluster: Any, by_close: bool
+) -> None:
+    active, first, services = singletons(cluster, 5, lease_seconds=3)
+    stopping = first.close() if by_close else services[0].stopService()
+    cluster.until(lambda: services[1].hold, 5.05)
+    assert len(active) == 1
+    cluster.run(stopping)
+
+
+@pytest.mark.parametrize("fault", ["crash", "pause", "cut_off"])
+def test_a_lost_leader_stops_no_child(cluster: Any, fault: str) -> None:
+    _, _, services = singletons(cluster, 0, lease_seconds=3)
+    hold = services[0].hold
+    cluster.advance(0.75)
+    getattr(cluster, fault)(cluster.leader)
+    cluster.advance(5)
+    assert services[0].hold is hold
+
+
+def test_a_slow_child_is_overdue_once_and_gets_a_new_token(cluster: Any) -> None:
+    late: list[int] = []
+    _, first, services = singletons(cluster, 2, lease_seconds=3, overdue=lambda: late.append(1))
+    token = services[0].hold.token
+    cluster.run(services[1].stopService())
+    cluster.cut_off(first)
+    cluster.advance(5)
+    cluster.heal()
+    cluster.until(lambda: services[0].hold)
+    assert late == [1]
+    assert services[0].hold.token > token
+
+
+def test_a_child_that_cannot_start_is_tried_less_often(cluster: Any, logged_errors: Any) -> None:
+    SingletonService(lambda hold: 1 / 0, cluster.coordination(), "s").startService()
+    cluster.advance(6)
+    assert len(logged_errors.flush(ZeroDivisionError)) == 3
+    assert used(cluster)["leases"] == 0
+
+
+def test_wrong_arguments_are_named(cluster: Any) -> None:
+    c = cluster.coordination()
+    for name, make in {
+        "sessions": lambda: Coordination(cluster.client(sessions=False)),
+        "lease_seconds": lambda: cluster.coordination(float("nan")),
+        "stop_seconds": lambda: SingletonService(Service(), c, "s", 3, 1),
+        "child": lambda: SingletonService(None, c, "s"),
+        "name": lambda: SingletonService(Service(), c, ""),
+    }.items():
+        with pytest.raises(errors.BadConfiguration, match=name):
+            make()
+    with (
+        InProcessCluster(KeyValueStore, nodes=1) as other,
+        pytest.raises(errors.BadConfiguration, match='machine = "coordination"'),
+    ):
+        other.run(other.coordination().lock("l").acquire())
