@@ -13,6 +13,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import gc
+import importlib
 import os
 import resource
 import signal
@@ -108,6 +109,9 @@ class NodeProcess(MultiService):
         self._failed = False
         self.node = make_node(config, reactor, hold=hold)
         self.node.usage = own_usage
+        if config.listen.http:
+            # After --uid or --chroot, Python's files may be out of reach.
+            importlib.import_module("raft.ops.http")
         self.node.setServiceParent(self)  # type: ignore[no-untyped-call]
         self.node.ended.addCallback(self._ended)
         self.log: ProcessLog | None = None

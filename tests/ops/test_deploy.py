@@ -22,7 +22,7 @@ DEPLOY = Path(__file__).parents[2] / "examples" / "deploy"
 NAMES = {
     *(f"raft_{row[0]}" for row in (*GAUGES, *DERIVED)),
     *(f"raft_{row[0]}_total" for row in COUNTERS),
-    *(f"raft_{name}_bucket" for name in HISTOGRAMS),
+    *(f"raft_{name}_{part}" for name in HISTOGRAMS for part in ("bucket", "sum", "count")),
 }
 
 
