@@ -9,7 +9,8 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.planted import BUGS
-from tests.simulation.planted_seeds import seen
+from tests.simulation.planted_nodes import NODE_BUGS
+from tests.simulation.planted_seeds import WHOLE, seeds_for, seen
 from tests.simulators.cores.simulator import first_failure
 
 pytestmark = pytest.mark.slow
@@ -26,11 +27,10 @@ def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> N
     """The failure names a rule that the bug breaks."""
     bug = BUGS[name]
     bug.plant(monkeypatch)
-    known = seen().get(name)
-    failure = first_failure([*([known] if known is not None else []), *range(SEEDS)])
+    failure = first_failure(seeds_for(name, SEEDS))
     assert failure is not None, f"not found in {SEEDS} seeds"
     assert failure.rule in bug.rules, str(failure)
 
 
 def test_the_seeds_of_bugs_that_were_seen_are_those_of_bugs_there_are() -> None:
-    assert set(seen()) <= set(BUGS)
+    assert set(seen()) <= {*BUGS, *(WHOLE + name for name in NODE_BUGS)}
