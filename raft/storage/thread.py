@@ -85,9 +85,9 @@ class WriterThread:
     def _turn(self) -> bool:
         """Write all that is queued, or take one step of tidying; False at the end."""
         drained, writer = self._drain(), self.writer
-        if len(drained) == 1 and type(save := drained[0]) is tuple and writer.spare is not None:
+        if len(drained) == 1 and type(save := drained[0]) is tuple and not self._untidy:
             began = self.seconds()
-            if not (self._untidy or writer.full) and writer.append(save):
+            if not writer.full and writer.append(save):
                 self._untidy = writer.spare is None
                 # The report comes last: the waiting thread wakes up when this one sleeps.
                 if not self.wait.is_taken(save[0], self.seconds() - began):

@@ -48,6 +48,7 @@ from raft.transport.retry_rules import Meaning, meaning
 from tests.simulation import planted_leases
 from tests.simulation.planted import Bug, Patch
 from tests.simulators import twin
+from tests.simulators.disk import ImaginedDisk
 from tests.simulators.whole.scenes import SCENES
 from tests.simulators.whole.swarm import Swarm
 from tests.simulators.whole.writer import ClockedWriter
@@ -97,6 +98,7 @@ def where_some_stay_sick(swarm: Swarm) -> object:
 @planted("I11")
 def frames_are_not_synced(patch: pytest.MonkeyPatch) -> None:
     """[D5]: what is acknowledged stands in the page cache alone."""
+    patch.setattr(ImaginedDisk, "pwrite_synced", ImaginedDisk.pwrite)
     patch.setattr(raft.storage.writer, "sync", lambda *_: None)
 
 
@@ -108,6 +110,7 @@ def a_failed_sync_passes_for_done(patch: pytest.MonkeyPatch) -> None:
         with contextlib.suppress(OSError):
             sync(files, fd)
 
+    patch.setattr(ImaginedDisk, "pwrite_synced", lambda *_: 0)
     patch.setattr(raft.storage.writer, "sync", forgiving)
 
 
@@ -141,11 +144,11 @@ def recovery_drops_the_last_frame(patch: pytest.MonkeyPatch) -> None:
     """[D1]: a valid frame passes for a torn one."""
     replay = Recovery._replay_entries
 
-    def forgetful(recovery: Recovery, *arguments: Any) -> None:
-        _, _, frame, content, _ = arguments
-        ends = not any(content[frame.end : frame.end + 64])
-        if not (ends and recovery.ledger.next_index > recovery.ledger.first):
-            replay(recovery, *arguments)
+    def forgetful(recovery: Recovery, content: bytes, position: int, end: int) -> int:
+        ledger = recovery.ledger
+        if not any(content[end : end + 64]) and ledger.next_index > ledger.first:
+            return ledger.next_index
+        return replay(recovery, content, position, end)
 
     patch.setattr(Recovery, "_replay_entries", forgetful)
 
