@@ -36,7 +36,7 @@ def test_the_code_that_a_page_names_is_there(page: Path) -> None:
     text = page.read_text("utf-8")
     named = [package / path for path in re.findall(r"`(raft/[\w/.]+)`", text)]
     named += [
-        ROOT / path for path in re.findall(r"\b((?:tests|benchmarks|examples)/[\w/.]+\w)", text)
+        ROOT / path for path in re.findall(r"\b((?:tests|benchmarks|examples)/[\w/.@]+\w)", text)
     ]
     assert [str(path) for path in named if not path.exists()] == []
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
+import re
 import socket
 import ssl
 from collections.abc import Callable
@@ -10,9 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused
-from raft.security.certificates import read_certificates
 from raft.security.credentials import Credentials
-from raft.security.names import node_objection, principal_in
+from raft.security.names import Principal, node_objection, principal_in
 from raft.security.private_files import change_marks, read_guarded
 from raft.transport.endpoints import parse_dial, words_of
 
@@ -38,10 +39,14 @@ class SocketTls:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # The name of a node is a URI, and `wrap` checks it.
         context.check_hostname = self._by_host
-        read_certificates(authorities)
-        context.load_verify_locations(authorities)
+        try:
+            context.load_verify_locations(cadata=b"".join(_certificates(authorities)))
+        except OSError as error:
+            raise BadConfiguration(
+                f"{authorities}: a certificate is damaged; copy it again"
+            ) from error
         if certificate:
-            own = read_certificates(certificate)[0].principal
+            own = own_name(certificate)
             read_guarded(key, secret=True)
             try:
                 context.load_cert_chain(certificate, key, password="")
@@ -82,6 +87,25 @@ class SocketTls:
             raise PeerRefused(f"{address}: {objection}")
         self._cluster = found.cluster
         return secured
+
+
+def _certificates(path: str) -> list[bytes]:
+    blocks = re.findall(rb"-BEGIN CERTIFICATE-+([^-]+)-", read_guarded(path, secret=False))
+    with contextlib.suppress(ValueError):
+        if blocks:
+            return [base64.b64decode(block) for block in blocks]
+    raise BadConfiguration(f"{path}: holds no certificate in PEM form; check the path")
+
+
+def own_name(path: str) -> Principal | None:
+    """Return the name in this client's own certificate. Those of others are OpenSSL's to read.
+
+    `ssl` does not show it, and importing a parser would make a command half as long again. In DER a
+    URI follows the byte 0x86 and its length.
+    """
+    content = _certificates(path)[0]
+    heads = re.finditer(rb"\x86\x81?(.)(?=raft://)", content, re.DOTALL)
+    return principal_in(content[at.end() : at.end() + at[1][0]].decode("latin-1") for at in heads)
 
 
 def described(address: str) -> tuple[ssl.SSLContext, str, int]:

@@ -7,13 +7,18 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from raft import errors
+from raft import Credentials, errors
 from raft.blocking import BlockingClient, walk
 from raft.blocking.channel import Channel
+from raft.blocking.tls import own_name
+from raft.cli.certs import authority_in
+from raft.security.names import Principal
+from raft.security.private_files import write_private
 from raft.testing.processes import ProcessCluster
 from raft.transport import commands
 
@@ -69,6 +74,9 @@ def test_refusals_are_those_of_the_other_client(shared: ProcessCluster) -> None:
                 client.write(command)
         with pytest.raises(errors.NotFound, match="members are node1"):
             client.status("nobody")
+        with pytest.raises(errors.BadConfiguration):
+            client.transfer_leadership("nobody")
+        assert client.status()["refusals"]["BAD_CONFIGURATION"]
         assert client.write(["cas", "after refusals", None, 1])
     with client_of(shared, cluster_id="f" * 32) as client, pytest.raises(errors.Timeout) as caught:
         client.write(["set", "a", 1], 1)
@@ -170,3 +178,22 @@ def test_what_is_no_node_gets_no_command(said: bytes) -> None:
             assert b"secret" not in connection.recv(4096)
     assert isinstance(error, errors.Timeout)
     assert not error.appended
+
+
+def test_a_node_of_another_cluster_under_the_same_authority_is_told_nothing(
+    make_cluster: Any,
+) -> None:
+    cluster = make_cluster(size=1, tls=True)
+    cluster.start_processes()
+    with client_of(cluster, tls=cluster.credentials("admin")) as client:
+        client.leader()
+    _, authority = authority_in(cluster.directory)
+    path = Path(cluster.credentials("admin").certificate).with_name("other.pem")
+    # With 128 bytes the length of a name takes another form.
+    for length in (1, 49, 50, 51, 56, 64):
+        name = Principal("o" * 64, "admin", "x" * length)
+        write_private(path, authority.issue(name, []))
+        assert own_name(str(path)) == name
+    client = client_of(cluster, tls=Credentials(path), connect_timeout_seconds=30)
+    with client, pytest.raises(errors.PeerRefused, match="for the cluster demo, not for ooo"):
+        client.status(cluster.addresses[0])

@@ -98,6 +98,7 @@ def the_log_is_looked_into(raft: Any, node: Any) -> None:
     directory = node.data_directory
     before = {path: path.read_bytes() for path in directory.glob("*.*")}
     assert raft("log", "stat", "-c", node.config_path)["server_id"] == node.id
+    assert raft("log", "show", directory, "--limit", 1)["kind"] == "no_op"
     assert "and not 999" in raft("log", "show", directory, "--from", 999, code=1)
     assert raft("log", "verify", directory) == {"whole": True, "damages": []}
     assert before == {path: path.read_bytes() for path in before}

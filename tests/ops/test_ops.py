@@ -452,3 +452,13 @@ async def test_every_metric_of_the_tables_is_served_with_what_was_measured(
     for name in (*HISTOGRAMS, *(row[0] for row in (*GAUGES, *DERIVED))):
         assert (f"# TYPE raft_{name} " in text) != name.startswith(("tls_", "unauthorized")), name
     assert 0 < node.histograms["commit_seconds"].total <= node.status()["uptime_seconds"]
+
+
+async def test_a_stream_that_is_not_read_is_cut_off(node: RaftService) -> None:
+    reader = await connected(node, b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    streams = await until(lambda: node.ops._events.streams)
+    reader.transport.pauseProducing()
+    for _ in range(20):
+        streams[0].send(bytes(100_000))
+    await until(lambda: not streams)
+    reader.transport.abortConnection()
