@@ -300,7 +300,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.changes = Changes(context, self.pending.core, self.waiters, self.members.found)
         self.full_disk = FullDisk(context, self._hand_over)
         saves = self.turn.log.saves
-        self.slowness = SlownessWatch(context, self.serving, lambda: saves.oldest)
+        self.slowness = SlownessWatch(context, self.serving, partial(getattr, saves, "oldest"))
         self.self_check = SelfCheck(self.turn, network, self.slowness, self._hand_over)
 
     def _serve_callers(self) -> None:

@@ -539,8 +539,16 @@ SENTINELS = (
         "a frame is not synced",
         "D1",
         "raft.storage.writer",
-        ("        sync(self.files, fd)\n        self.sync_count += 1"),
+        "            sync(self.files, fd)\n        self.sync_count += 1",
         "        self.sync_count += 1",
+        "tests/storage/test_one_call.py::test_a_save_is_durable_whatever_the_one_call_achieves",
+    ),
+    Sentinel(
+        "a lone save is not synced",
+        "D1",
+        "raft.storage.writer",
+        "self.files.pwrite_synced(",
+        "self.files.pwrite(",
         "tests/storage/test_faults.py::test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache",
     ),
     Sentinel(

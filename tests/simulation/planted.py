@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from functools import wraps
 
 import pytest
 from attrs import evolve, frozen
@@ -48,6 +49,7 @@ def planted(*rules: str) -> Callable[[Patch], Patch]:
     """Enter a bug under its function's name; `raised` stands for the core's own checks."""
 
     def enter(plant: Patch) -> Patch:
+        @wraps(plant)
         def in_the_general_way(patch: pytest.MonkeyPatch) -> None:
             # The comparison with the short way would find most bugs before their own monitors.
             patch.setattr(Server, "short_step", lambda *_: None)

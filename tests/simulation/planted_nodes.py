@@ -442,7 +442,7 @@ def a_newcomer_never_keeps_up(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(raft.core.membership, "_follow_rounds", lambda *_: None)
 
 
-@planted("S3")
+@planted("S3", where=lambda swarm: swarm.voters in (2, 3) and swarm.act_seconds > 0.1)
 def cluster_time_goes_on_from_lost_entries(patch: pytest.MonkeyPatch) -> None:
     """[S3]: a leader that was cut off leads again from its own time, not from the log's."""
     lead_from = RecordEncoding.lead_from

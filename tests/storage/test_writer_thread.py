@@ -41,6 +41,9 @@ class FailingWriter:
         if name == self.fails:
             raise OSError(5, "Input/output error")
 
+    def append(self, save: Any) -> bool:
+        return False
+
     def write(self, saves: list[Any]) -> None:
         if saves:
             self._call("write")
@@ -152,6 +155,9 @@ class Desk:
             finished=lambda: self.calls.append("finished"),
             seconds=lambda: self.now,
         )
+
+    def append(self, save: Any) -> bool:
+        return False
 
     def write(self, saves: list[Any]) -> None:
         self.calls.append([each[0] for each in saves])

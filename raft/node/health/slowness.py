@@ -109,14 +109,15 @@ class SlownessWatch:
 
     def look(self, turn_seconds: float = 0.0) -> None:
         """Look at disk and members, after a turn that took `turn_seconds`."""
-        now, timeout = self.context.clock(), self.timeout_seconds
+        now, timeout = self.context.clock(), self.context.settings.options.election_timeout_seconds
         self.due, slow = now + timeout / BEATS, SLOW * timeout
         if turn_seconds > slow:
             self.stalled(turn_seconds)
-        waited = self.save_seconds(now)
-        if waited > slow:
+        if self.oldest_save() and (waited := self.save_seconds(now)) > slow:
             self._tell("save", self.saves, waited, now)
         if self._leader is None and not isinstance(self.context.server.state, Leader):
+            return
+        if self._all_answer():
             return
         for peer, seconds in self._silent(now):
             if seconds > slow:
@@ -124,6 +125,19 @@ class SlownessWatch:
         for peer, seconds in self._answered(now):
             if seconds > slow:
                 self._tell("trip", self.trips, seconds, now, peer)
+
+    def _all_answer(self) -> bool:
+        """Tell whether each member has answered all but the last message, and not long ago."""
+        leader, server = self._leader, self.context.server
+        if leader is None or leader is not server.state:
+            return False
+        since = self.context.clock() - SLOW * server.options.election_timeout_seconds
+        for progress in leader.progress.values():
+            missing = leader.sequence - progress.acked_sequence
+            if progress.heard_at < since or missing >= 2 * len(leader.progress):
+                return False
+        self._asked.clear()
+        return True
 
     def save_seconds(self, now: float) -> float:
         """Return how long the oldest save that is known to be under way has been so."""
