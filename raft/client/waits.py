@@ -28,6 +28,15 @@ POLL_SECONDS: Final = 1.0
 
 FIND_SECONDS: Final = 3.0
 
+WaitingQuery = tuple[bytes, float, int]
+"""An encoded query, its deadline, and the entry that the state must have."""
+
+
+def _only(results: list[Any]) -> Any:
+    if isinstance(results[0], RaftError):
+        raise results[0]
+    return results[0]
+
 
 @define(eq=False)
 class Lookout:
@@ -36,42 +45,47 @@ class Lookout:
     Attributes:
         find: looks for a node, and holds the link to it.
         run: runs a coroutine that ends with the client.
+        closed: returns the error of a client that is closed.
     """
 
     reactor: Any
     links: NodeLinks
     find: Callable[[], Deferred[NodeLink]]
-    run: Callable[[Coroutine[Deferred[Any], Any, NodeLink]], Deferred[NodeLink]]
+    run: Callable[[Coroutine[Deferred[Any], Any, Any]], Deferred[Any]]
+    closed: Callable[[], RaftError | None]
     _link: NodeLink | None = None
     _has_looked: bool = False
     _seekers: list[Deferred[NodeLink]] = Factory(list)
 
-    async def wait(self, query: bytes, seconds: float, min_index: int) -> Any:
-        """Return the answer to `query`, which a node holds for up to `seconds`."""
-        deadline = self.reactor.seconds() + seconds
-        while True:
-            link = self._link
-            if link is None or not link.usable:
-                link = await self._next_link()
-            timeout_ms = max(0, int((deadline - self.reactor.seconds()) * 1000))
-            try:
-                (answer,) = await link.connection.wait(query, timeout_ms, min_index)
-            except Overloaded:
-                raise
-            except Refused as error:
-                if type(error) is not Refused:
-                    raise
-                await deferLater(self.reactor, min(seconds, POLL_SECONDS))
-                terms, timeout_ms = ReadTerms("local", min_index), int(FIND_SECONDS * 1000)
-                (answer,) = await link.connection.read_batch([query], timeout_ms, terms)
-            except (NotApplied, NodeFailed, Timeout) as error:
-                self._leave(link)
-                if self.reactor.seconds() >= deadline:
-                    raise Timeout(False, f"no node gave an answer: {error}") from error
-                continue
-            if isinstance(answer, RaftError):
-                raise answer
-            return answer
+    def wait(self, question: WaitingQuery) -> Deferred[Any]:
+        """Fire with the answer. Thousands may wait, so none has a coroutine of its own."""
+        link = self._link
+        if (closed := self.closed()) is not None:
+            return fail(closed)
+        if link is None or not link.usable:
+            return self._next_link().addCallback(self._ask, question)
+        return self._ask(link, question)
+
+    def _ask(self, link: NodeLink, question: WaitingQuery) -> Deferred[Any]:
+        query, deadline, min_index = question
+        timeout_ms = max(0, int((deadline - self.reactor.seconds()) * 1000))
+        asked = link.connection.wait(query, timeout_ms, min_index)
+        return asked.addCallbacks(_only, self._failed, errbackArgs=(link, question))
+
+    def _failed(self, failure: Failure, link: NodeLink, question: WaitingQuery) -> Any:
+        if failure.type is Refused and self.closed() is None:
+            return self.run(self._poll(link, *question))
+        if failure.check(Overloaded) or not failure.check(NotApplied, NodeFailed, Timeout):
+            return failure
+        self._leave(link)
+        if self.reactor.seconds() >= question[1]:
+            raise Timeout(False, f"no node gave an answer: {failure.value}")
+        return self.wait(question)
+
+    async def _poll(self, link: NodeLink, query: bytes, deadline: float, min_index: int) -> Any:
+        await deferLater(self.reactor, max(0, min(deadline - self.reactor.seconds(), POLL_SECONDS)))
+        terms, timeout_ms = ReadTerms("local", min_index), int(FIND_SECONDS * 1000)
+        return _only(await link.connection.read_batch([query], timeout_ms, terms))
 
     def prefer(self, link: NodeLink | None) -> None:
         """Let further queries wait at `link`, if it is usable."""
@@ -151,15 +165,15 @@ class WaitCalls(Questions):
                 ReadTerms(min_index=min_index)
         except RaftError as error:
             return fail(error)
-        if self._closed is not None:
-            return fail(self._closed)
         if anywhere not in self._lookouts:
             find = partial(self._start, FIND_SECONDS, partial(self._find_node, anywhere))
-            self._lookouts[anywhere] = Lookout(self._reactor, self._links, find, self._run)
+            self._lookouts[anywhere] = Lookout(
+                self._reactor, self._links, find, self._run, lambda: self._closed
+            )
         lookout = self._lookouts[anywhere]
         if not anywhere:
             lookout.prefer(self._links.kept)
-        return self._run(lookout.wait(payload, seconds, min_index))
+        return lookout.wait((payload, self._reactor.seconds() + seconds, min_index))
 
     async def _find_node(self, anywhere: bool, remaining: Callable[[], float]) -> NodeLink:
         search = self._search

@@ -115,10 +115,16 @@ class Access:
         except BadCommand as error:
             work.close()
             return fail(error)
-        task = Deferred.fromCoroutine(work)
+        task = self.track(Deferred.fromCoroutine(work))
+        return task if timeout is None else task.addTimeout(timeout, self.clock, _too_late)
+
+    def track(self, task: Deferred[T]) -> Deferred[T]:
+        """Let `close` end a Deferred."""
         self._tasks[task] = None
         task.addBoth(self._ended, task)
-        return task if timeout is None else task.addTimeout(timeout, self.clock, _too_late)
+        if self.is_closed:
+            task.cancel()
+        return task
 
     def _ended(self, result: Any, task: Deferred[Any]) -> Any:
         del self._tasks[task]

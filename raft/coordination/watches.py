@@ -8,9 +8,10 @@ from typing import Any, Final
 
 from attrs import frozen
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
 
 from raft.coordination.access import Access
-from raft.errors import BadCommand, HistoryGone
+from raft.errors import BadCommand, HistoryGone, RaftError
 from raft.interfaces import Value
 
 PAGE: Final = 1000
@@ -83,7 +84,7 @@ class Watch:
         if self._asking is not None:
             raise BadCommand(f"the watch of {self.key!r} is being read; make one for each reader")
         while not (self._ready or self._is_closed):
-            self._asking = self._access.run(self._fetch())
+            self._asking = self._access.track(self._ask())
             try:
                 await self._asking
             except CancelledError:
@@ -95,14 +96,27 @@ class Watch:
             raise StopAsyncIteration
         return self._ready.popleft()
 
+    def _ask(self) -> Deferred[None]:
+        """Try once without a coroutine: a change may wake thousands of watches."""
+        if self._after is None:
+            return Deferred.fromCoroutine(self._fetch())
+        return self._wait().addCallbacks(self._take, self._failed)
+
+    def _wait(self) -> Deferred[Any]:
+        return self._access.client.wait(["changes", self.key, self._after, PAGE], anywhere=True)
+
+    def _take(self, answer: Any) -> None:
+        self._after, found = answer
+        self._ready += [KeyChange(revision, _pairs(items)) for revision, items in found]
+
+    def _failed(self, failure: Failure) -> Deferred[None]:
+        failure.trap(RaftError)
+        return Deferred.fromCoroutine(self._fetch())
+
     async def _fetch(self) -> None:
-        access = self._access
         try:
             if self._after is not None:
-                query = ["changes", self.key, self._after, PAGE]
-                answer: Any = await access.insist(lambda: access.client.wait(query, anywhere=True))
-                self._after, found = answer
-                self._ready += [KeyChange(revision, _pairs(items)) for revision, items in found]
+                self._take(await self._access.insist(self._wait))
             elif self._reloads:
                 await self._load()
             else:

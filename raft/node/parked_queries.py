@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from functools import cache
 from itertools import count
 from typing import Any, Final
 
@@ -148,6 +149,7 @@ class ParkedQueries:
         is_whole = not self.turn.snapshots.installing.is_active
         # Many callers ask the same, and the machine answers it once.
         known: dict[bytes, Outcome] = {}
+        awaited = cache(self._awaited)
         for _ in range(len(self._woken)):
             # A caller that gets its answer may write, or stop the node.
             if not self._woken or context.replica.last_applied != applied:
@@ -157,7 +159,7 @@ class ParkedQueries:
             if is_stale or batch.answered:
                 self._finish(batch, ElectionInProgress("this node has no news from a leader"))
             elif is_whole and batch.terms.min_index <= applied:
-                self._ask(batch, batch.deadline <= now, known)
+                self._ask(batch, batch.deadline <= now, known, awaited)
             elif batch.deadline <= now:
                 self._finish(batch, Timeout(False, "the state here was not new enough in time"))
             else:
@@ -166,11 +168,17 @@ class ParkedQueries:
                 break
         self._plan()
 
-    def _ask(self, batch: ReadBatch, is_due: bool, known: dict[bytes, Outcome]) -> None:
+    def _ask(
+        self,
+        batch: ReadBatch,
+        is_due: bool,
+        known: dict[bytes, Outcome],
+        awaited: Callable[[bytes], Topics],
+    ) -> None:
         (payload,) = batch.queries
         if payload in known:
             self._finish(batch, [known[payload]])
-        elif not is_due and (topics := self._awaited(payload)):
+        elif not is_due and (topics := awaited(payload)):
             self._park(batch, topics)
         elif (outcomes := self.context.replica.answers([payload])) is None:
             self._woken.append(batch)

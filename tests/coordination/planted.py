@@ -37,7 +37,7 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
         "state.places[key].token and state.places.put(key, None)",
     ),
     "line-kept": (Tables._index_place, "(row.asked, key)", "(0, key)"),
-    "no-ghost": (PlaceInLine._granted, "client.write_indexed", "express.write_indexed"),
+    "no-ghost": (PlaceInLine._granted, "client.write", "express.write"),
     "cancel-leaves-nothing": (PlaceInLine.leave, "if not lease.is_lost:", "if False:"),
     "elections-cost-nothing": (Ticks.follow, "is_new or has_stalled", "has_stalled and not is_new"),
     "elections-do-not-feed": (ticking.is_wanted, " or time - state.head.time > silence", ""),

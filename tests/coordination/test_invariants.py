@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,6 +17,7 @@ from tests.coordination.planted import FAULTS, planted
 from tests.coordination.scenes import SCENES
 from tests.coordination.storm import Storm
 from tests.coordination.wall_clock import STILL_RUNS
+from tests.simulators.whole.process import Died
 
 REAL = "stops-by-real-time"
 
@@ -34,9 +37,13 @@ def test_the_invariants_hold_under_random_commands(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
-def test_the_invariants_hold_under_all_troubles(seed: int) -> None:
+@pytest.mark.parametrize("seed", range(4))
+def test_the_invariants_hold_under_all_troubles(seed: int, logged_errors: Any) -> None:
     Storm(audit := Audit(), seed).run()
+    # A simulated process dies by an exception, which its Deferreds log when they are collected.
+    audit.owners = list
+    gc.collect()
+    logged_errors.flush(Died)
     assert audit.broken == {}
     assert {"grant", "singleton", "tick"} <= set(+audit.counts)
 

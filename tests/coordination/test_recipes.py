@@ -131,6 +131,7 @@ def test_close_releases_everything_and_ends_what_waits(cluster: Any) -> None:
     cluster.advance(0.1)
     cluster.run(c.close())
     told += [Outcome(c.get("k")), Outcome(c.lock("l").acquire())]
+    told.append(Outcome(ensureDeferred(anext(c.watch("k", after=0)))))
     assert all(isinstance(each.value, errors.RaftError) for each in told)
     assert not any(used(cluster).values())
 
