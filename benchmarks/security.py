@@ -1,6 +1,6 @@
 """What TLS and encryption cost, and what strangers can do; each in turns with the plain case.
 
-    python -m benchmarks.security calls | crowd | failover | unread | WORKLOAD [OPTION...]
+    python -m benchmarks.security calls | crowd | failover | rush | unread | WORKLOAD [OPTION...]
 
 A workload is one of `raft bench`, with its options. Every node is started here, on the loopback.
 """
@@ -19,9 +19,11 @@ from pathlib import Path
 from statistics import median
 
 from twisted.internet import reactor, task
+from twisted.internet.defer import DeferredList
 from twisted.internet.threads import deferToThread
 
 from raft.codec import PLAIN
+from raft.tap import allow_open_files
 from raft.testing.processes import ProcessCluster
 from raft.transport.dialling import dial
 from raft.transport.tls.client_side import client_tls
@@ -95,10 +97,24 @@ async def failover():
                 await deferToThread(strangers.arrive, ports, count)
                 cluster.kill(leader)
                 found[count].append(await slowest_write(client, 0.001))
+            print(f"{count} strangers: {found[count][-1]} ms")
             await cluster.restart(leader)
             await cluster.wait_until_equal()
     for count, times in found.items():
         print(f"{count} strangers: next write after {median(times)} ms, of {sorted(times)}")
+
+
+async def rush():
+    """Let 1,000 good clients connect at one moment, and write once."""
+    allow_open_files()
+    for tls in (False, True) * 2:
+        async with running(tls) as (cluster, _, client):
+            clients = [cluster.client(timeout_seconds=30) for _ in range(1000)]
+            begun = time.monotonic()
+            ends = await DeferredList([each.write(SET) for each in clients], consumeErrors=True)
+            seconds, term = time.monotonic() - begun, (await client.status())["term"]
+            print(f"{tls=}: {sum(ok for ok, _ in ends)} written after {seconds:.1f} s; {term=}")
+            await DeferredList([each.close() for each in clients])
 
 
 async def unread():
@@ -134,7 +150,7 @@ def workload(arguments):
 
 
 if __name__ == "__main__":
-    measures = {each.__name__: each for each in (calls, crowd, failover, unread)}
+    measures = {each.__name__: each for each in (calls, crowd, failover, rush, unread)}
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     if sys.argv[1] in measures:

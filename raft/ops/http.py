@@ -28,6 +28,7 @@ from raft.ops.https import SecuredVisit, needs_https
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
+from raft.transport.strangers import pace_accepts
 from raft.transport.tls.node_side import NodeTls
 
 MOST_CONNECTIONS = 64
@@ -108,6 +109,7 @@ class OpsDoor:
         self._events.look_soon()
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
+        pace_accepts(port)
         self.port = port
         return port
 

@@ -22,7 +22,7 @@ from raft.transport.endpoints import server_endpoint
 from raft.transport.greeting import Identity
 from raft.transport.questions import ClientLimits, ClientServer
 from raft.transport.roles import GuardedServer
-from raft.transport.strangers import surplus_stranger
+from raft.transport.strangers import pace_accepts, surplus_stranger
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.turns import NodeTurns, ReadingTurns
 
@@ -85,6 +85,8 @@ class ClientListener:
         return endpoint.listen(_ClientFactory(self)).addCallback(self._listening)
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
+        if self._tls is not None:
+            pace_accepts(port)
         self._ports.append(port)
         return port
 

@@ -24,7 +24,7 @@ from raft.transport.endpoints import parse_dial, server_endpoint
 from raft.transport.greeting import Greeting, Identity, objection
 from raft.transport.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks, Receive
 from raft.transport.outgoing import Outgoing, PeerLink, RedialPauses
-from raft.transport.strangers import surplus_stranger
+from raft.transport.strangers import pace_accepts, surplus_stranger
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.wire import SnapshotChunk, StateDigest
 
@@ -364,6 +364,8 @@ class PeerNetwork:
         return endpoint.listen(_IncomingFactory(self)).addCallback(self._listening)
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
+        if self._tls is not None:
+            pace_accepts(port)
         self._ports.append(port)
         return port
 

@@ -1,14 +1,31 @@
-"""Which connection goes when too many have proved nothing yet [SECURITY 12]."""
+"""Connections that have proved nothing yet: how fast they come, and which goes [SECURITY 12]."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import TypeVar
+from typing import Any, Final, TypeVar
+
+from twisted.internet import tcp
 
 from raft.transport.connection import BoxConnection
 
 Connection = TypeVar("Connection", bound=BoxConnection)
+
+ACCEPTS: Final = 8
+"""The most connections that a port accepts in one turn of the reactor."""
+
+
+def pace_accepts(port: Any) -> None:
+    """Let a crowd wait in the kernel: Twisted accepts 100 a turn, and more if they keep coming."""
+    if isinstance(port, tcp.Port):
+        accept = port.doRead
+
+        def accept_few() -> None:
+            port.numberAccepts = ACCEPTS
+            accept()
+
+        port.doRead = accept_few  # type: ignore[method-assign]
 
 
 def surplus_stranger(hosts: Mapping[Connection, str], most: int) -> Connection | None:

@@ -9,8 +9,10 @@ from twisted.internet.task import Clock, LoopingCall
 from raft.codec import PLAIN
 from raft.errors import NotAppended
 from raft.transport.questions import ClientLimits
+from raft.transport.strangers import ACCEPTS
 from raft.transport.tls.handshakes import HandshakeTurns
 from tests.node.running import until
+from tests.security.crowd import Crowd
 from tests.security.secured import ask, client_hello
 from tests.security.test_roles import TOKENS
 
@@ -36,6 +38,22 @@ def test_handshakes_take_short_slices_half_of_the_time_and_the_newest_first():
     assert done == [*range(999, 0, -1)]
     assert max(slices) == 2
     assert 2.1 < clock.seconds() < 2.4
+    done.clear()
+    for number in range(100):
+        turns.take(number, lambda number=number: shake(number))
+    # The node was busy with its clients for a whole second.
+    clock.advance(1)
+    assert len(done) == 14
+
+
+async def test_a_port_accepts_few_connections_in_a_turn(nodes):
+    node = await nodes.alone()
+    for port, owner in ((node.peer_port, node.network), (node.client_port, node.listener)):
+        with Crowd() as crowd:
+            crowd.arrive([port.getHost().port], 5 * ACCEPTS)
+            port.doRead()
+            port.doRead()
+            assert 0 < owner.counters.accepted <= 2 * ACCEPTS
 
 
 async def test_the_time_for_a_greeting_covers_the_handshake(nodes):
@@ -108,3 +126,15 @@ async def test_answers_wait_for_a_client_that_does_not_read(nodes, who):
     connection.transport.resumeProducing()
     sizes = await gatherResults([each.addCallback(lambda got: len(got[0])) for each in asked])
     assert set(sizes) == {200_000}
+
+
+async def test_each_step_of_a_handshake_waits_for_its_turn(nodes, monkeypatch):
+    """sc-N20."""
+    node, steps = await nodes.alone(), []
+    monkeypatch.setattr(node.tls.turns, "take", lambda _, step: steps.append(step))
+    for port in (node.peer_port, node.client_port):
+        connection = await nodes.connect(port, nodes.issue("peer/a"))
+        for has_answer in (False, True):
+            await until(lambda: steps)
+            assert connection.tls.is_done is has_answer
+            steps.pop()()

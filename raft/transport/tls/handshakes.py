@@ -13,6 +13,8 @@ SHARE: Final = 0.5
 """The part of all time that handshakes may take."""
 STRETCH_SECONDS: Final = 0.002
 """How long they may take without a break."""
+BUSY_STRETCH_SECONDS: Final = 0.015
+"""The same after a long turn: a busy node must let new clients in, too."""
 
 
 class HandshakeTurns:
@@ -26,13 +28,14 @@ class HandshakeTurns:
         self._waiting: dict[object, Callable[[], object]] = {}
         self._credit = STRETCH_SECONDS
         self._at: float = reactor.seconds()
+        self._due = self._at
         self._call: Any = None
 
     def take(self, owner: object, step: Callable[[], object]) -> None:
         """Run `step` when there is time; an owner has one step at most."""
         self._waiting[owner] = step
         if self._call is None:
-            self._call = self._reactor.callLater(0, self._next)
+            self._go_on_after(0)
 
     def forget(self, owner: object) -> None:
         """Drop the step of a connection that is lost."""
@@ -41,10 +44,15 @@ class HandshakeTurns:
             self._call.cancel()
             self._call = None
 
+    def _go_on_after(self, seconds: float) -> None:
+        self._due = self._reactor.seconds() + seconds
+        self._call = self._reactor.callLater(seconds, self._next)
+
     def _next(self) -> None:
         seconds = self._reactor.seconds
         self._call, now = None, seconds()
-        self._credit = min(STRETCH_SECONDS, self._credit + SHARE * (now - self._at))
+        stretch = min(BUSY_STRETCH_SECONDS, max(STRETCH_SECONDS, SHARE * (now - self._due)))
+        self._credit = min(stretch, self._credit + SHARE * (now - self._at))
         self._at = now
         try:
             while self._waiting and self._credit > 0:
@@ -54,4 +62,4 @@ class HandshakeTurns:
         finally:
             if self._waiting and self._call is None:
                 owed = -self._credit / SHARE - (seconds() - now)
-                self._call = self._reactor.callLater(max(0.001, owed), self._next)
+                self._go_on_after(max(0.001, owed))
