@@ -160,7 +160,9 @@ def test_a_snapshot_that_is_given_up_loses_nothing() -> None:
 
 
 @pytest.mark.slow
-def test_it_is_the_same_in_other_processes() -> None:
+def test_it_is_the_same_in_other_processes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(Path(__file__).parents[2])
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
     chance, machine, commands = random.Random(2), CoordinationMachine(), []
     for index in range(1, 300):
         commands.append(drawn(chance, rows_of(machine), 1000.0 + index))
