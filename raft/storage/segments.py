@@ -37,6 +37,8 @@ from raft.storage.files import Files, keys_of, sync, write_all
 FORMAT_VERSION = 1
 MAGIC = b"RAFTLOG\n"
 HEADER = struct.Struct("<8sIIQQQQ")
+FILL_BYTES = 64 << 10
+"""Linux may cache one write as one large page, and a sync then looks at all blocks of that page."""
 HEADER_BLOCK_BYTES = 512
 TEMPORARY_NAME = "log-next.tmp"
 ZEROS = bytes(1 << 20)
@@ -165,7 +167,8 @@ def prepare(
         for offset in range(claimed, size_bytes, len(ZEROS)):
             yield
             zeros = ZEROS[: size_bytes - offset]
-            write_all(files, fd, [zeros], offset)
+            for at in range(0, len(zeros), FILL_BYTES):
+                write_all(files, fd, [zeros[at : at + FILL_BYTES]], offset + at)
             sync(files, fd)
         segment_id = secrets.randbits(64) or 1
         cipher = FileCipher.new(keys_of(files), MAGIC)
