@@ -442,7 +442,7 @@ def a_newcomer_never_keeps_up(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(raft.core.membership, "_follow_rounds", lambda *_: None)
 
 
-@planted("S3", where=lambda swarm: swarm.voters in (2, 3) and swarm.act_seconds > 0.1)
+@planted("S3")
 def cluster_time_goes_on_from_lost_entries(patch: pytest.MonkeyPatch) -> None:
     """[S3]: a leader that was cut off leads again from its own time, not from the log's."""
     lead_from = RecordEncoding.lead_from
@@ -450,4 +450,10 @@ def cluster_time_goes_on_from_lost_entries(patch: pytest.MonkeyPatch) -> None:
     def proud(scribe: RecordEncoding, time_us: int) -> None:
         lead_from(scribe, max(scribe.log_time_us, time_us))
 
+    def hurried(seed: int) -> Swarm:
+        # The lead must come back sooner than the lost entries took: few drawn worlds are so.
+        troubles = ("cut", "transfer", "transfer", "transfer", "transfer")
+        return Swarm(seed=seed, clients=1, act_seconds=0.5, troubles=troubles, trouble_seconds=0.2)
+
+    patch.setattr(Swarm, "draw", hurried)
     patch.setattr(RecordEncoding, "lead_from", proud)

@@ -46,8 +46,12 @@ def test_a_name_tells_the_number_and_nothing_else_passes_for_one():
 @pytest.mark.parametrize("size_bytes", [SIZE_BYTES, ODD_BYTES])
 @pytest.mark.parametrize("grows", [False, True])
 @pytest.mark.parametrize("fills", [True, False])
-def test_under_its_own_name_a_segment_is_whole_whenever_power_is_lost(size_bytes, grows, fills):
+def test_under_its_own_name_a_segment_is_whole_whenever_power_is_lost(
+    size_bytes, grows, fills, monkeypatch
+):
     """D4, sc-F13: zeros to its end, a good header, and only then a name that is on the disk."""
+    # Each unsynced write doubles the states.
+    monkeypatch.setattr(segments, "FILL_BYTES", len(segments.ZEROS) // 2)
     disk = ImaginedDisk(grows=grows)
     made = prepared(disk, size_bytes, fills=fills)
     used = segments.HEADER.size
