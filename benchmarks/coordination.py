@@ -91,10 +91,10 @@ async def watches(cluster: ProcessCluster, client: RaftClient) -> None:
         watchers = program("watching", (await client.leader())[1], str(revision - 1))
         try:
             await told(watchers)
-            await task.deferLater(client.reactor, 1.5)
+            await task.deferLater(client.reactor, 2)
             shares.append(await rate(client, 10) / alone)
             for _ in range(3):
-                await task.deferLater(client.reactor, 1.5)
+                await task.deferLater(client.reactor, 2)
                 begun = now()
                 await client.write(["set", "watched", 1])
                 delays.append(await told(watchers) - begun)

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.client.checks import checked_timeout
+from raft.coordination.signals import Turnstile
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -34,6 +35,9 @@ Work = Coroutine[Deferred[Any], Any, T]
 PAUSE_SECONDS: Final = 0.1
 """The pause before a request is repeated."""
 
+WATCH_PACE: Final = (100, 0.01)
+"""Questions of watches, and seconds for them. A change reaches all before most ask again."""
+
 READY_TRIES: Final = 50
 """How often a request is repeated that a cluster refuses because it was just restored."""
 
@@ -55,6 +59,7 @@ class Access:
         express: a second client. Renewals would wait behind all earlier writes of the first.
         clock: provides `IReactorTime`.
         opens_leases: false once closing has begun.
+        turnstile: for the questions of watches.
     """
 
     def __init__(self, client: RaftClient, clock: Any) -> None:
@@ -62,6 +67,7 @@ class Access:
         self.express = client.twin(PAUSE_SECONDS)
         self.clock = clock
         self.opens_leases = True
+        self.turnstile = Turnstile(clock, *WATCH_PACE)
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)
 
@@ -138,6 +144,7 @@ class Access:
         for task in list(self._tasks):
             if task in self._tasks:
                 task.cancel()
+        self.turnstile.stop()
         return closed
 
 

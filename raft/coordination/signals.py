@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -35,6 +36,41 @@ class Signal:
             if waiting in self._waiting:
                 del self._waiting[waiting]
                 waiting.callback(result)
+
+
+class Turnstile:
+    """Lets a number of callers pass in each interval; the others wait, in order."""
+
+    def __init__(self, clock: Any, count: int, seconds: float) -> None:
+        self._clock, self._count, self._seconds = clock, count, seconds
+        self._left, self._until = count, 0.0
+        self._waiting: deque[Deferred[None]] = deque()
+        self._call: Any = None
+
+    def wait(self) -> Deferred[None] | None:
+        """Return None if the caller may pass at once; else a Deferred for its turn."""
+        if self._call is None:
+            if (now := self._clock.seconds()) >= self._until:
+                self._left, self._until = self._count, now + self._seconds
+            if self._left:
+                self._left -= 1
+                return None
+            self._call = self._clock.callLater(self._seconds, self._open)
+        self._waiting.append(Deferred())
+        return self._waiting[-1]
+
+    def stop(self) -> None:
+        """Let none of those pass that wait."""
+        self._waiting.clear()
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None
+
+    def _open(self) -> None:
+        passing = [self._waiting.popleft() for _ in range(min(self._count, len(self._waiting)))]
+        self._call = self._clock.callLater(self._seconds, self._open) if self._waiting else None
+        for each in passing:
+            each.callback(None)
 
 
 def shielded(inner: Deferred[T]) -> Deferred[T]:

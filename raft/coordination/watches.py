@@ -100,6 +100,10 @@ class Watch:
         """Try once without a coroutine: a change may wake thousands of watches."""
         if self._after is None:
             return Deferred.fromCoroutine(self._fetch())
+        turn = self._access.turnstile.wait()
+        return self._try() if turn is None else turn.addCallback(self._try)
+
+    def _try(self, _: None = None) -> Deferred[None]:
         return self._wait().addCallbacks(self._take, self._failed)
 
     def _wait(self) -> Deferred[Any]:

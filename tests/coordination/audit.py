@@ -19,8 +19,10 @@ TABLES = ("keys", "leases", "places", "takers", "items", "timers", "history")
 
 
 def rows_of(machine: CoordinationMachine) -> Any:
-    state, found = machine._state, {}
-    for name in TABLES:
+    state = machine._state
+    blocks = state.history.rows.blocks.values()
+    found = {"history": {number: row for block in blocks for number, row in block.items()}}
+    for name in TABLES[:-1]:
         rows = getattr(state, name).rows
         found[name] = {key: rows.get(key) for key in {*rows._base, *rows.written} if key in rows}
     return SimpleNamespace(head=deepcopy(state.head), **found)

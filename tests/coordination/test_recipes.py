@@ -184,6 +184,17 @@ def test_a_reload_shows_one_revision(cluster: Any, monkeypatch: pytest.MonkeyPat
     ]
 
 
+def test_hundreds_of_watches_take_turns_and_miss_nothing(cluster: Any) -> None:
+    c = cluster.coordination()
+    many = [c.watch("k", after=0) for _ in range(350)]
+    told = list(map(collected, many))
+    many[200].close()
+    for value in range(3):
+        cluster.run(c.set("k", value))
+    cluster.advance(0.5)
+    assert list(map(len, told)) == [3] * 200 + [0] + [3] * 149
+
+
 def test_a_restored_backup_ends_leases_and_watches(cluster: Any, tmp_path: Any) -> None:
     c, client = cluster.coordination(), cluster.client()
     c.queue("q").put("work")

@@ -26,9 +26,13 @@ class TablesView:
     """The chunks of all tables as they were at one moment."""
 
     def __init__(self, state: Tables) -> None:
-        # The last table is the last to be free: if a snapshot is being read, nothing is opened.
-        self._views: list[OverlaidView] = [each.rows.view(_chunks) for each in state.all[::-1]]
-        self._chunks = chain(packed([FORMAT, encode(state.head)]), *self._views[::-1])
+        # The last view is the last to be free: if a snapshot is being read, nothing is opened.
+        self._views: list[OverlaidView] = [
+            each.rows.view(lambda rows: _chunks([rows])) for each in reversed(state.all[:-1])
+        ]
+        history = _chunks(list(state.history.rows.blocks.values()))
+        head = packed([FORMAT, encode(state.head)])
+        self._chunks = chain(head, *reversed(self._views), history)
 
     def __iter__(self) -> TablesView:
         return self
@@ -47,10 +51,13 @@ class TablesView:
             view.close()
 
 
-def _chunks(rows: dict[Any, object]) -> Iterator[bytes]:
-    yield from packed([len(rows)])
-    words = chain.from_iterable(zip(rows, map(encode, rows.values()), strict=True))
-    for _ in range(0, len(rows), SLICE_ROWS):
+def _chunks(blocks: list[dict[Any, object]]) -> Iterator[bytes]:
+    """Yield one table. Each block is let go once it is written."""
+    count = sum(map(len, blocks))
+    yield from packed([count])
+    taken = (blocks.pop() for _ in range(len(blocks)))
+    words = (word for rows in taken for key, row in rows.items() for word in (key, encode(row)))
+    for _ in range(0, count, SLICE_ROWS):
         yield from packed(islice(words, 2 * SLICE_ROWS))
 
 

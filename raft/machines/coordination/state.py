@@ -14,7 +14,7 @@ from attrs import Factory, define
 
 from raft.errors import CommandError
 from raft.machines.coordination import rows
-from raft.machines.coordination.tables import InOrder, RowTable, Undo, in_order, note
+from raft.machines.coordination.tables import InOrder, NumberedRows, RowTable, Undo, in_order, note
 from raft.machines.coordination.topics import ChangedTopics
 
 T = TypeVar("T")
@@ -90,7 +90,7 @@ class Tables:
         self.takers = RowTable(rows.TakerRow, self._index_taker, self.undo)
         self.items = RowTable(rows.ItemRow, self._index_item, self.undo)
         self.timers = RowTable(rows.TimerRow, self._index_timer, self.undo)
-        self.history = RowTable(rows.ChangeRow, self._index_change, self.undo)
+        self.history = RowTable(rows.ChangeRow, self._index_change, self.undo, NumberedRows)
 
         self.used = dict.fromkeys(("keys", "bytes", "leases", "places", "items", "timers"), 0)
         self.history_bytes = 0
