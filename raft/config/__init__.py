@@ -182,7 +182,8 @@ class TimingsTable:
     """`[timings]`: in seconds, but for `clock_drift`."""
 
     heartbeat: float = field(default=0.06, metadata=read_by(as_seconds(0.001, 60)))
-    """How often the leader reports to the others."""
+    """How often the leader reports to the others. While the cluster is idle, the pause is up to
+    5/3 of this, and at most a third of `election_timeout`."""
     election_timeout: float = field(default=0.3, metadata=read_by(as_seconds(0.002, 600)))
     """After this time without a leader, or up to twice as long, a node stands for election. The
     time grows to at most four times this after failed elections. At least two heartbeats."""
