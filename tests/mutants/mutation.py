@@ -51,7 +51,7 @@ STORAGE_TESTS = (
     *("tests/storage/test_writer.py", "tests/storage/test_recovery.py"),
     *("tests/storage/test_snapshot_files.py", "tests/storage/test_wal.py"),
     *("tests/storage/test_repair.py", "tests/storage/test_writer_thread.py"),
-    "tests/storage/test_brief_wait.py",
+    *("tests/storage/test_brief_wait.py", "tests/storage/test_one_call.py"),
     *(
         "tests/replica/test_skips.py",
         "tests/replica/test_sessions.py",
@@ -63,7 +63,7 @@ ROOMS: dict[str, tuple[str, ...]] = {
         f"raft.core.{room}": CORE_TESTS
         for room in (
             *("replication", "elections", "log", "server", "membership", "reads"),
-            *("snapshots", "transfer", "progress", "configuration", "founding"),
+            *("snapshots", "transfer", "progress", "configuration", "founding", "ordinary"),
         )
     },
     "raft.replica.sessions": SESSION_TESTS,

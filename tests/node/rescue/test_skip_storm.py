@@ -12,7 +12,7 @@ import random
 import pytest
 
 from raft.core.outputs import Role
-from raft.errors import StateMachineFailed
+from raft.errors import Diverged, StateMachineFailed
 from raft.formats.records import Kind, encode_skip
 from raft.node.requests.batches import Batch
 from raft.testing.cluster.world import NeverHappened
@@ -72,7 +72,16 @@ class Storm:
         """I20: and who is ill has executed what the others have not."""
         for node in self.nodes:
             self.skipped |= node.replica.skips.done
+        for node in self.nodes:
             for failure in node.failures:
+                if isinstance(failure, Diverged):
+                    # Digests may find it first, and set the minority aside, whichever that is.
+                    assert any(
+                        index <= other.applied
+                        for other in self.nodes
+                        for index in self.skipped - other.replica.skips.done
+                    )
+                    continue
                 assert isinstance(failure, StateMachineFailed), failure
                 assert "was applied here" in str(failure)
 
