@@ -11,13 +11,17 @@ from pydoctor import model
 from pydoctor.driver import main
 
 import raft
+import raft.aio
 import raft.blocking
+import raft.coordination
 import raft.testing
 from raft import errors, interfaces
 
 EXPORTS = {
     "raft": raft.__all__,
     "raft.blocking": raft.blocking.__all__,
+    "raft.aio": raft.aio.__all__,
+    "raft.coordination": raft.coordination.__all__,
     "raft.testing": raft.testing.__all__,
 }
 WHOLE = ("raft.errors", "raft.interfaces")

@@ -163,7 +163,13 @@ def command_page(command: click.Command, path: str) -> Iterator[str]:
     if len(own) < len(rows):
         yield "And the [common options](#common-options)."
     if command.epilog and not isinstance(command, click.Group):
-        yield "\n".join(["```sh", *map(str.strip, command.epilog.splitlines()[2:]), "```"])
+        yield "\n".join(
+            [
+                "```sh",
+                *map(str.strip, command.epilog.partition("Examples:\n")[2].splitlines()),
+                "```",
+            ]
+        )
     if isinstance(command, click.Group):
         for name, each in command.commands.items():
             yield from command_page(each, f"{path} {name}")

@@ -57,6 +57,7 @@ class Template:
             name: getattr(table, name)
             for table in (timings, limits)
             for name in type(table).__annotations__
+            if getattr(table, name) is not None
         }
         settings["forward"] = config.node.forward
         return cls(config.node.machine, {**settings, **OFTEN}, timings.election_timeout)

@@ -85,7 +85,8 @@ def add_examples(command: click.Command, path: str) -> None:
     """End the help of `command`, and that of its subcommands, with their examples."""
     if lines := [f"  {line}" for line in EXAMPLES if f"{line} ".startswith(f"{path} ")]:
         # The first character tells click to keep the lines as they are.
-        command.epilog = "\n".join(["\b", "Examples:", *lines])
+        own = (command.epilog or "").partition("\b\nExamples:")[0].rstrip()
+        command.epilog = "\n".join([own, "", "\b", "Examples:", *lines]).lstrip("\n")
     if isinstance(command, click.Group):
         for name, each in command.commands.items():
             add_examples(each, f"{path} {name}")

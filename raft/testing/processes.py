@@ -39,6 +39,7 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from raft.client import RaftClient
+from raft.config import TimingsTable
 from raft.config.node_files import (
     CLIENTS_ABOVE_PEERS,
     HTTP_ABOVE_PEERS,
@@ -469,6 +470,9 @@ def with_settings(text: str, settings: Mapping[str, object]) -> str:
         line = f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {shown}"
         pattern = re.compile(rf"^(# )?{re.escape(key)} = .*$", re.MULTILINE)
         text, count = pattern.subn(lambda _, line=line: line, text)  # type: ignore[misc]
+        if not count and key in TimingsTable.__annotations__:
+            # A new file has no line for a timing whose default follows from another one.
+            text, count = re.subn(r"(?m)^\[timings\]$", f"[timings]\n{line}", text)
         if count != 1:
             raise BadConfiguration(f"settings: {key!r} stands {count} times in a node's file")
     return text

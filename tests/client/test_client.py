@@ -753,8 +753,8 @@ def test_nodes_that_point_at_each_other_cost_few_questions() -> None:
     write = Outcome(bench.client.write("a"))
     bench.turn(3.1)
     assert isinstance(write.error, errors.Timeout)
-    # Two questions a round; the rounds' pauses grow to a second.
-    assert 4 < len(bench["n1"].log) + len(bench["n2"].log) < 60
+    # Two questions a round; the rounds' pauses grow from 12 ms to a quarter of a second.
+    assert 4 < len(bench["n1"].log) + len(bench["n2"].log) < 70
 
 
 def test_a_leader_that_refuses_as_if_it_did_not_lead_is_not_asked_in_a_loop() -> None:
@@ -766,7 +766,7 @@ def test_a_leader_that_refuses_as_if_it_did_not_lead_is_not_asked_in_a_loop() ->
             asked.refuse(errors.NotLeader("n1", bench["n1"].address))
     assert isinstance(write.error, errors.Timeout)
     assert not write.error.appended
-    assert len(bench["n1"].asked) < 30
+    assert len(bench["n1"].asked) < 35
 
 
 @pytest.mark.parametrize("hint", ["nonsense", "tcp:192.0.2.1:7001"])

@@ -20,6 +20,7 @@ from raft.storage.directory import DirectoryIdentity, decode_identity, encode_id
 from raft.testing.history_file import BadHistory, read_history
 from raft.testing.linearizability import MODELS
 from tests.fuzz.oracle import Source, check, no_failure_logged
+from tests.ops.statuses import status_with
 
 # -- The identity of a data directory ------------------------------------------------------
 
@@ -155,7 +156,14 @@ class Node:
         return "n1"
 
     def status(self) -> dict[str, Any]:
-        return {"id": "n1", "term": 3, "members": []}
+        return status_with()
+
+    def unready(self) -> str:
+        return ""
+
+    @property
+    def histograms(self) -> dict[str, Any]:
+        return {}
 
     def __getattr__(self, name: str) -> Any:
         raise AttributeError(name)

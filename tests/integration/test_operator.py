@@ -181,10 +181,7 @@ def test_a_supervisor_hears_of_readiness_and_a_log_is_rotated(
 
 async def test_a_leader_that_keeps_standing_still_hands_over(make_cluster: Any) -> None:
     """sc-E19: each pause is too short for an election."""
-    cluster = make_cluster(settings={"election_timeout": 2.0})
-    for node in cluster.nodes.values():
-        text = node.config_path.read_text().replace("[timings]", "[timings]\nslow_reactor = 0.3")
-        node.config_path.write_text(text)
+    cluster = make_cluster(settings={"election_timeout": 2.0, "slow_reactor": 0.3})
     leader = await cluster.start(60)
 
     async def has_handed_over() -> Any:

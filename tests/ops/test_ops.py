@@ -327,6 +327,8 @@ async def test_an_unforeseen_error_shows_nothing_of_itself(
     def broken() -> dict[str, object]:
         raise RuntimeError(SECRET)
 
+    # The page's record would meet the error too.
+    node.ops._events.stop()
     monkeypatch.setattr(node, "status", broken)
     answer = await fetch(node, "/status")
     assert answer.status == 500

@@ -58,6 +58,7 @@ class Failing(MultiService):
     def __init__(self):
         super().__init__()
         self.ended = Deferred()
+        self.settings, self.unready = tap.NodeSettings("n1", "", ""), str
 
     def startService(self):
         {body}
@@ -139,9 +140,9 @@ async def test_a_wrong_file_ends_twistd_with_one_line(programs: Any, node: Path)
 @pytest_twisted.ensureDeferred
 async def test_a_good_file_runs_until_it_is_told_to_end(programs: Any, node: Path) -> None:
     # Only within its loop has the reactor taken over the signals.
-    body = "reactor.callLater(0, print, 'runs by', reactor.seconds.__name__, flush=True)"
+    body = "reactor.callLater(0, print, 'own:', reactor.seconds is tap.elapsed_seconds, flush=True)"
     program = programs.python("-c", driver(node.parent, body, "-n", "raft", "-c", "node.toml"))
-    await program.wrote("runs by elapsed_seconds")
+    await program.wrote("own: True")
     program.transport.signalProcess("TERM")
     assert await program.ended == -15
     assert program.err == ""
