@@ -233,7 +233,7 @@ class Metrics(Collector):
         status: dict[str, Any] = {**self._node.status(), "changes": self.leader_changes}
         for kind, table in ((GaugeMetricFamily, GAUGES), (CounterMetricFamily, COUNTERS)):
             for name, key, text in table:
-                if key in status:
+                if status.get(key) is not None:
                     yield kind(f"raft_{name}", text, value=float(status[key]))
         yield from _derived(status)
         for name, found in self._node.histograms.items():

@@ -24,7 +24,6 @@ from __future__ import annotations
 import atexit
 import ctypes
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -39,7 +38,6 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
 from raft.client import RaftClient
-from raft.config import TimingsTable
 from raft.config.node_files import (
     CLIENTS_ABOVE_PEERS,
     HTTP_ABOVE_PEERS,
@@ -48,9 +46,10 @@ from raft.config.node_files import (
     places,
     write_file,
 )
-from raft.errors import BadConfiguration, NoSuchNode, RaftError, Timeout
+from raft.errors import NoSuchNode, RaftError, Timeout
 from raft.security.authority import found_directory
 from raft.security.credentials import Credentials
+from raft.testing.file_settings import with_settings as with_settings
 from raft.testing.ports import HOST, free_base_port
 from raft.transport.steady_reactor import steady
 
@@ -457,25 +456,6 @@ def twistd() -> list[str]:
     if script.is_file():
         return [sys.executable, str(script)]
     return [sys.executable, "-c", "from twisted.scripts.twistd import run; run()"]
-
-
-def with_settings(text: str, settings: Mapping[str, object]) -> str:
-    """Return a file of `raft init` in which the defaults named in `settings` are replaced.
-
-    Raises:
-        BadConfiguration: the file has no such line.
-    """
-    for key, value in settings.items():
-        shown = str(value).lower() if isinstance(value, bool) else str(value)
-        line = f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {shown}"
-        pattern = re.compile(rf"^(# )?{re.escape(key)} = .*$", re.MULTILINE)
-        text, count = pattern.subn(lambda _, line=line: line, text)  # type: ignore[misc]
-        if not count and key in TimingsTable.__annotations__:
-            # A new file has no line for a timing whose default follows from another one.
-            text, count = re.subn(r"(?m)^\[timings\]$", f"[timings]\n{line}", text)
-        if count != 1:
-            raise BadConfiguration(f"settings: {key!r} stands {count} times in a node's file")
-    return text
 
 
 def _die_with(parent: int) -> None:
