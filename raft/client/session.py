@@ -59,7 +59,7 @@ class SessionLife:
         self._search = search
         self._timeout_seconds = timeout_seconds
         self._run = run
-        self._is_asked = False
+        self._asked: set[NodeLink] = set()
         self._timer: Any = None
         self._kept_at = 0.0
         self._waiting: list[Deferred[None]] = []
@@ -118,19 +118,19 @@ class SessionLife:
             each.callback(result)
 
     def _ask(self, link: NodeLink) -> None:
-        """Ask for a session over `link`, unless one is asked for."""
-        if not self._is_asked:
+        """Ask for a session over `link`, unless one is asked for there: another node may hang."""
+        if link not in self._asked:
             self._await(link, self._question(link.connection))
 
     def ask_early(self, connection: ClientConnection) -> None:
         """Ask for a session behind the greeting, if one is needed; `take_early` follows."""
-        if self.queue.account is None and self.queue.wanted and not self._is_asked:
+        if self.queue.account is None and self.queue.wanted and not self._asked:
             connection.early[commands.OpenSession] = self._question(connection)
 
     def take_early(self, link: NodeLink) -> None:
         """Use the answer to `ask_early`: the node has shown that it is of the right cluster."""
         asked = link.connection.early.pop(commands.OpenSession, None)
-        if asked is not None and self.queue.account is None and not self._is_asked:
+        if asked is not None and self.queue.account is None:
             self._await(link, asked)
         elif asked is not None:
             asked.addErrback(lambda _: None)
@@ -140,14 +140,14 @@ class SessionLife:
         return connection.open_session(secrets.token_bytes(NONCE_BYTES), milliseconds)
 
     def _await(self, link: NodeLink, asked: Deferred[OpenedSession]) -> None:
-        self._is_asked = True
+        self._asked.add(link)
         link.asked(self._seconds())
         asked.addCallbacks(self._opened, self._failed, (link,), {}, (link,), {})
 
     def _opened(self, opened: OpenedSession, link: NodeLink) -> None:
-        self._is_asked = False
+        self._asked.discard(link)
         link.answered(self._seconds())
-        if self.queue.closed is None:
+        if self.queue.closed is None and self.queue.account is None:
             self.trouble = None
             self._hooks.delivered()
             self._begin(Account(Numbering(opened)))
@@ -159,10 +159,10 @@ class SessionLife:
         self._tell(None)
 
     def _failed(self, failure: Failure, link: NodeLink) -> None:
-        self._is_asked = False
+        self._asked.discard(link)
         link.failed(failure, self._seconds())
         error: BaseException = failure.value  # type: ignore[assignment]
-        if self.queue.closed is not None:
+        if self.queue.closed is not None or self.queue.account is not None:
             return
         if isinstance(error, RaftError) and meaning(error) is not Meaning.FINAL:
             self.trouble = error

@@ -69,7 +69,7 @@ class TurnQueue:
         events: what the next step of the core gets.
         is_due: whether a turn follows already.
         is_held: whether a turn that becomes due waits for `release`, which follows at once.
-        is_taking: whether a turn is under way.
+        is_taking: whether a turn is under way that has yet to flush the answers to clients.
         review_at: the first turn from this time on is a general one, after which all parts of the
             node look at their matters. They do not after an ordinary turn.
         wake_at: a turn is taken by this time, even if nothing happens.

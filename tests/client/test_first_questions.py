@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 from pytest_twisted import ensureDeferred
+from twisted.internet.defer import Deferred
 
 from raft.client import RaftClient
+from raft.node.callers.forwarding import Forwarder
 from raft.transport.calls import ClientConnection
 from tests.node.running import Nodes, until
 
@@ -42,12 +44,14 @@ async def test_a_new_client_sends_twice(call, sessions, tmp_path, monkeypatch):
         await nodes.stop()
 
 
-@pytest.mark.parametrize("forward", [False, True])
+@pytest.mark.parametrize("hangs", [False, True])
 @ensureDeferred
-async def test_a_client_that_asks_a_follower_first_opens_one_session(forward, tmp_path):
+async def test_a_client_that_asks_a_follower_first_opens_one_session(hangs, tmp_path, monkeypatch):
+    """A follower that passes the question on, and never hears of it again, holds nothing up."""
     nodes = Nodes(tmp_path)
-    leader = await founded(nodes, "abc", forward=forward)
-    client = RaftClient(nodes.member(nodes.others(leader)[0]).client_address)
+    leader = await founded(nodes, "abc", forward=hangs)
+    monkeypatch.setattr(Forwarder, "question", lambda *_: Deferred())
+    client = RaftClient(nodes.member(nodes.others(leader)[0]).client_address, timeout_seconds=60.0)
     try:
         await client.write(["set", "k", 1], 10.0)
         assert max(len(node.replica.sessions) for node in nodes.all.values()) == 1

@@ -130,6 +130,73 @@ def test_entries_that_do_not_just_continue_the_log_are_unusual(changes):
     assert short(server, Received("b", NEXT), server.election_deadline) is None
 
 
+def test_a_heartbeat_is_answered_with_what_is_saved():
+    """L1: not with what is on its way to the disk."""
+    server = following()
+    short(server, Received("b", NEXT))
+    assert short(server, Received("b", append((3, 1), commit=3))).send[0].message.match_index == 2
+
+
+@pytest.mark.parametrize("what", ["read", "founding", "repair", "configuration"])
+def test_a_follower_with_more_to_do_takes_the_general_way(what):
+    """O1: it may have to ask again, to draw a timeout, or to report a change."""
+    server = following()
+    if what == "read":
+        server.step([Read(1)], server.now)
+    elif what == "founding":
+        server.founding_until = server.now + 1
+    elif what == "repair":
+        server.lost = (1, 3)
+    else:
+        server.told_configuration = -1
+    assert short(server, Received("b", NEXT)) is None
+    server.asked_leader, server.founding_until, server.lost = {}, server.now, (0, 0)
+    server.told_configuration = server.log.configuration_index
+    assert short(server, Received("b", NEXT))
+
+
+@pytest.mark.parametrize("what", ["no commit", "disk", "joint", "no vote"])
+def test_a_leader_that_is_not_settled_takes_the_general_way(what):
+    """O1: it may not count, or must step down or go on with a change."""
+    server = settled()
+    index, members = server.log.configurations[-1]
+    if what == "no commit":
+        server.state.first_index = server.commit_index + 1
+    elif what == "disk":
+        server.options = evolve(server.options, disk_timeout_seconds=0.0)
+        server.unsaved_since = server.now
+    else:
+        changes = {"outgoing": "ab"} if what == "joint" else {"members": members.members[1:]}
+        server.log.configurations[-1] = index, evolve(members, **changes)
+    assert short(server, Propose(1, 1, 100)) is None
+
+
+@pytest.mark.parametrize("voters", ["a", "ab"])
+def test_only_a_leader_of_other_voters_waits_for_answers(voters):
+    """R7: a sole voter needs no round."""
+    server = settled()
+    index, before = server.log.configurations[-1]
+    members = [evolve(each, voter=each.id in voters) for each in before.members]
+    server.log.configurations[-1] = index, evolve(before, members=members)
+    assert ordinary.is_at_rest(server) is (voters == "ab")
+    assert (short(server, Read(1)) is not None) is (voters == "ab")
+
+
+@pytest.mark.parametrize(
+    ("bound", "least"),
+    [("max_uncommitted_bytes", 200_000), ("max_append_bytes", 100_000), ("max_append_entries", 2)],
+)
+@pytest.mark.parametrize("missing", [0, 1])
+def test_commands_are_ordinary_up_to_each_bound(bound, least, missing):
+    """L10: one command alone always fits."""
+    server = settled()
+    usual = server.options
+    server.options = evolve(usual, **{bound: 1})
+    assert short(server, Propose(1, 1, 100_000))
+    server.options = evolve(usual, **{bound: least - missing})
+    assert (short(server, Propose(2, 2, 100_000)) is None) is bool(missing)
+
+
 def beat(server, answering="bc"):
     """Let the next heartbeat be answered; return the pause that follows it."""
     for send in stepped(server, (), server.next_deadline).send:

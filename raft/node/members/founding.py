@@ -2,8 +2,10 @@
 
 A first member that starts with an empty data directory may be new, or may have lost what it had
 voted and acknowledged. It asks: before its first candidacy, and its first vote, it waits until it
-has spoken with every other first member, or one with committed entries has let it in. One that does
-not answer may be the last to have the cluster's data, and only a person can know that it has none.
+has spoken with every other first member. One that does not answer may be the last to have the
+cluster's data, and only a person can know that it has none. A member with data that lets it in is
+no proof: it may have been away when this node's earlier directory was pinned.
+
 If any server of the cluster says that the cluster has lived without it, the core is told so
 (`raft.core.founding`), and the operator. A node that knows no members helps to found only what
 somebody has ordered: a node that founds by its file has first members with the same file.
@@ -70,8 +72,6 @@ class FoundingWatch:
     """First members that have not answered yet."""
     _founders: set[str] = Factory(set)
     """Servers that found a cluster by an order, for a node that knows no members."""
-    _witnesses: set[str] = Factory(set)
-    """First members that know of a commit, and so of the directories that the cluster has."""
     _is_told: bool = False
 
     @property
@@ -125,10 +125,7 @@ class FoundingWatch:
             return
         if greeting.is_new:
             # It has nothing that this node could have lost, whether it is let in or not.
-            self._witnesses.discard(greeting.server_id)
             self.answered(greeting.server_id)
-        elif ours and greeting.committed:
-            self._witnesses |= self._awaited & {greeting.server_id}
         if not ours:
             self._note_founder(greeting)
         elif greeting.excluded_index:
@@ -154,9 +151,6 @@ class FoundingWatch:
         """Take note that `peer` has let this node in: it had the chance to object."""
         if peer in self._awaited:
             self._awaited.discard(peer)
-            if peer in self._witnesses:
-                # The data has spoken: this node is merely late, and a majority may need its vote.
-                self._awaited.clear()
             self._tell()
 
     def outlived(self, peer: str) -> None:

@@ -115,6 +115,7 @@ class Turn:
         self.context.turns.close()
         self.snapshots.stop()
         self.pending.stop()
+        self.context.turns.is_taking = False
         self.turned()
 
     def fail(self, error: BaseException) -> None:
@@ -252,6 +253,7 @@ class Turn:
             pending.answers.give(pending.writes.is_worth_a_turn)
         for change in changes:
             self.changed(change)
+        turns.is_taking = False
         self.turned()
 
     def _may_go(self) -> bool:

@@ -263,20 +263,17 @@ async def test_emptied_nodes_with_an_edited_line_found_no_cluster_beside_the_dat
     await nodes.stop()
 
 
-@pytest.mark.parametrize(("committed", "awaited"), [(True, []), (False, ["c"])])
-def test_a_member_with_data_that_lets_a_late_founder_in_ends_its_wait(
-    committed: bool, awaited: list[str]
-) -> None:
-    """M8: the two are a majority, and the third may be dead for good."""
+def test_a_member_with_data_that_lets_a_founder_in_does_not_end_its_wait() -> None:
+    """M9: this node and the third may have committed more, before this one lost its disk."""
     members = tuple(Member(id) for id in "abc")
     context = a_context(newcomer("a"), Clock(), first_members=members)
     context.network.identity = evolve(context.identity, cluster_id=CLUSTER)
     watch = FoundingWatch(context)
     watch.begin()
-    peer = Identity(CLUSTER, "b", "1", committed=committed)
+    peer = Identity(CLUSTER, "b", "1", committed=True)
     boxes: list[Any] = []
     BoxParser().feed(encode_greeting(peer, "peer", "a", b"1"), boxes.append)
     watch.greeted(read_greeting(boxes[0]))
     assert watch.awaited == ["b", "c"]
     watch.answered("b")
-    assert watch.awaited == awaited
+    assert watch.awaited == ["c"]
