@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import Factory, define
 
+from raft.core.founding import has_history
+
 if TYPE_CHECKING:
     from tests.simulators.whole.host import Host
     from tests.simulators.whole.world import World
@@ -40,6 +42,9 @@ class Minority:
         damaged = [host for host in hosts if host.is_damaged]
         count = (len(hosts) - 1) // 2 - len(damaged)
         if not kind or count <= 0 or len(world.monitors.committed) <= FOUNDED:
+            return
+        if any(host.is_serving and not has_history(host.server) for host in hosts):
+            # It cannot know that it has lost nothing, and waits for all first members [RULES M9].
             return
         rng = random.Random(f"{world.seed}/minority")
         leaders = [host for host in world.leaders() if host not in damaged]
