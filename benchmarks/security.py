@@ -109,7 +109,9 @@ async def rush():
     allow_open_files()
     for tls in (False, True) * 2:
         async with running(tls) as (cluster, _, client):
-            clients = [cluster.client(timeout_seconds=30) for _ in range(1000)]
+            # This one process makes all handshakes, and needs more than a second for them.
+            patient = {"timeout_seconds": 60, "connect_timeout_seconds": 10}
+            clients = [cluster.client(**patient) for _ in range(1000)]
             begun = time.monotonic()
             ends = await DeferredList([each.write(SET) for each in clients], consumeErrors=True)
             seconds, term = time.monotonic() - begun, (await client.status())["term"]
@@ -136,8 +138,18 @@ async def unread():
 def workload(arguments):
     command = [sys.executable, "-c", "from raft.cli.main import main; main()", "bench", "--json"]
     rows = {"": [], "--tls": [], "--encrypt": []}
-    for flag in (*rows,) * ROUNDS:
-        given = [*command, "--runs", "1", "--seconds", "2", *arguments, *flag.split()]
+    for flag in (*rows,) * 3:
+        given = [
+            *command,
+            "--runs",
+            "1",
+            "--seconds",
+            "1.5",
+            "--warm-up",
+            "0.5",
+            *arguments,
+            *flag.split(),
+        ]
         lines = subprocess.run(given, capture_output=True, check=True).stdout.splitlines()
         rows[flag].append(json.loads(lines[-1]))
     for flag, found in rows.items():

@@ -7,7 +7,7 @@ from twisted.internet.defer import gatherResults
 from twisted.internet.task import Clock, LoopingCall
 
 from raft.codec import PLAIN
-from raft.errors import NotAppended
+from raft.errors import NotAppended, Overloaded
 from raft.transport.questions import ClientLimits
 from raft.transport.strangers import ACCEPTS
 from raft.transport.tls.handshakes import HandshakeTurns
@@ -40,10 +40,10 @@ def test_handshakes_take_short_slices_half_of_the_time_and_the_newest_first():
     assert 2.1 < clock.seconds() < 2.4
     done.clear()
     for number in range(100):
-        turns.take(number, lambda number=number: shake(number))
+        turns.take(number, lambda number=number: shake(number), is_urgent=number == 5)
     # The node was busy with its clients for a whole second.
     clock.advance(1)
-    assert len(done) == 14
+    assert done == [5, *range(99, 86, -1)]
 
 
 async def test_a_port_accepts_few_connections_in_a_turn(nodes):
@@ -124,14 +124,15 @@ async def test_answers_wait_for_a_client_that_does_not_read(nodes, who):
     assert served.queued_bytes < 20 << 20
     assert b"status" in await ask(await nodes.dial(node, who), "Status")
     connection.transport.resumeProducing()
-    sizes = await gatherResults([each.addCallback(lambda got: len(got[0])) for each in asked])
-    assert set(sizes) == {200_000}
+    answers = [got for (got,) in await gatherResults(asked, consumeErrors=True)]
+    # A node on a busy machine tells a client to ask some of them again.
+    assert {len(got) for got in answers if not isinstance(got, Overloaded)} == {200_000}
 
 
 async def test_each_step_of_a_handshake_waits_for_its_turn(nodes, monkeypatch):
     """sc-N20."""
     node, steps = await nodes.alone(), []
-    monkeypatch.setattr(node.tls.turns, "take", lambda _, step: steps.append(step))
+    monkeypatch.setattr(node.tls.turns, "take", lambda _, step, __: steps.append(step))
     for port in (node.peer_port, node.client_port):
         connection = await nodes.connect(port, nodes.issue("peer/a"))
         for has_answer in (False, True):

@@ -21,25 +21,30 @@ class HandshakeTurns:
     """Runs steps of handshakes in slices of time, the newest first.
 
     In a storm the oldest has given up by its turn, and a member would wait until the storm ends.
+    The second step of a handshake goes before all others: the work of its first must not be lost.
     """
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
         self._waiting: dict[object, Callable[[], object]] = {}
+        self._urgent: dict[object, None] = {}
         self._credit = STRETCH_SECONDS
         self._at: float = reactor.seconds()
         self._due = self._at
         self._call: Any = None
 
-    def take(self, owner: object, step: Callable[[], object]) -> None:
+    def take(self, owner: object, step: Callable[[], object], is_urgent: bool = False) -> None:
         """Run `step` when there is time; an owner has one step at most."""
         self._waiting[owner] = step
+        if is_urgent:
+            self._urgent[owner] = None
         if self._call is None:
             self._go_on_after(0)
 
     def forget(self, owner: object) -> None:
         """Drop the step of a connection that is lost."""
         self._waiting.pop(owner, None)
+        self._urgent.pop(owner, None)
         if self._call is not None and not self._waiting:
             self._call.cancel()
             self._call = None
@@ -57,7 +62,10 @@ class HandshakeTurns:
         try:
             while self._waiting and self._credit > 0:
                 begun = seconds()
-                self._waiting.popitem()[1]()
+                if self._urgent:
+                    self._waiting.pop(self._urgent.popitem()[0])()
+                else:
+                    self._waiting.popitem()[1]()
                 self._credit -= seconds() - begun
         finally:
             if self._waiting and self._call is None:

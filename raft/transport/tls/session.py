@@ -55,7 +55,7 @@ class TlsSession:
         self._mode = SSL.VERIFY_PEER | (SSL.VERIFY_FAIL_IF_NO_PEER_CERT if needs_certificate else 0)
         self._turns: HandshakeTurns | None = None
         self._layer: Any = None
-        self._taken_bytes = 0
+        self._taken_bytes = self._steps = 0
 
     @property
     def certificate(self) -> CertificateFacts | None:
@@ -94,7 +94,8 @@ class TlsSession:
         """Take bytes of a stranger's handshake when `turns` has time; read no more until then."""
         self._turns = turns
         transport.pauseProducing()
-        turns.take(self, partial(self._shake, transport, turns, octets))
+        self._steps += 1
+        turns.take(self, partial(self._shake, transport, turns, octets), self._steps == 2)
 
     def _shake(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
         if transport.disconnecting or transport._aborting:
