@@ -1,5 +1,7 @@
 """The client and the recipes for asyncio programs, on any event loop.
 
+For example::
+
     async with AsyncClient(addresses) as client, AsyncCoordination(client) as coordination:
         async with coordination.lock("report") as hold:
             ...

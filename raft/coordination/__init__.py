@@ -1,5 +1,7 @@
 """Locks, elections, watches, queues and timers, on a cluster with `machine = "coordination"`.
 
+For example::
+
     coordination = Coordination(RaftClient(addresses))
     async with coordination.lock("report") as hold:
         await write_report(hold.token)

@@ -97,7 +97,7 @@ def check_settings(settings: NodeSettings) -> None:
     Raises:
         BadConfiguration: says what is wrong, and what would be right.
     """
-    if (twisted.version.major, twisted.version.minor) < OLDEST_TWISTED:
+    if (twisted.version.major, twisted.version.minor) < OLDEST_TWISTED:  # type: ignore[attr-defined]
         raise BadConfiguration(
             f"Twisted {twisted.__version__} is too old; run: pip install --upgrade 'twisted[tls]'"
         )

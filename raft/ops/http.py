@@ -301,7 +301,7 @@ class _QuietSite(Site):
 
 
 # Twisted 24.11 takes no type argument here.
-class _Limited(WrappingFactory):  # type: ignore[type-arg]
+class _Limited(WrappingFactory):
     """Keeps account of the connections, and limits their number."""
 
     noisy = False

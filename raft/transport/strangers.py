@@ -19,7 +19,7 @@ ACCEPTS: Final = 8
 def pace_accepts(port: Any) -> None:
     """Let a crowd wait in the kernel: Twisted accepts 100 a turn, and more if they keep coming."""
     if isinstance(port, tcp.Port):
-        accept = port.doRead
+        accept: Any = port.doRead
 
         def accept_few() -> None:
             port.numberAccepts = ACCEPTS

@@ -35,7 +35,7 @@ Party = str | RaftClient | Coordination | None
 class InProcessCluster:
     """A cluster for tests of the programs that use one. It needs no reactor and opens no socket.
 
-    Nodes are `RaftService`s named n1, n2, ..., with logs in memory. Time passes only within `run`,
+    Nodes are real services named n1, n2, ..., with logs in memory. Time passes only within `run`,
     `until` and `advance`. Each client has a computer of its own, which can fail as a node does. Its
     reactor is `client.reactor` or `coordination.clock`: give that to your timed calls.
 
