@@ -34,7 +34,8 @@ class Channel:
         """Take over the socket."""
         self.address = address
         self.command_bytes = 0
-        self.serves = False
+        self.serves = self.leads = False
+        self.server_id = ""
         self._socket = connected
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // PIECE_BYTES)
         self._count = 0

@@ -210,6 +210,8 @@ class BlockingClient:
         payload, wanted = self._encode(query), ReadTerms(consistency, min_index, max_age)
 
         def step(channel: Channel, seconds: float) -> Indexed:
+            if not consistency and not wanted.is_local:
+                self._walk.require_leader(channel, seconds)
             terms: Arguments = {
                 "consistency": wanted.consistency or None,
                 "min_index": max(min_index, self._walk.seen if self._is_monotonic else 0),

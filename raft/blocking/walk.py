@@ -73,6 +73,7 @@ class Walk:
                 raise PeerRefused(f"{address} speaks a newer protocol: upgrade the client")
             if self._found.meet(text(said, b"cluster_id"), number(said, b"recovered_at")):
                 self.seen = 0
+            channel.server_id = text(said, b"server_id")
             channel.command_bytes = number(said, b"command_bytes") or COMMAND_LIMIT_BYTES
         except RaftError as error:
             channel.close()
@@ -129,6 +130,14 @@ class Walk:
         channel.serves = True
         return leader, address
 
+    def require_leader(self, channel: Channel, seconds: float) -> None:
+        """Raise `NotLeader` at a follower: one with a full disk would never answer a read."""
+        if not channel.leads:
+            leader, address = self.leader(channel, seconds)
+            if address and leader != channel.server_id:
+                raise NotLeader(leader, address)
+            channel.leads = True
+
     def _try_out(self, channel: Channel, seconds: float) -> None:
         """Keep what is sent only once from a node that has failed: its error promises nothing."""
         try:
@@ -144,6 +153,7 @@ class Walk:
         return self.kept
 
     def _refused(self, error: RaftError, channel: Channel, deadline: float) -> None:
+        channel.leads = False
         if isinstance(error, Overloaded | StorageFull) or (
             isinstance(error, Timeout) and channel.usable
         ):

@@ -63,6 +63,13 @@ def test_it_finds_the_leader_through_any_node(shared: ProcessCluster) -> None:
         client.leader()
 
 
+def test_a_plain_read_goes_to_the_leader(shared: ProcessCluster) -> None:
+    for node in shared.nodes.values():
+        with BlockingClient(node.address, timeout_seconds=30) as client:
+            client.read(["count"])
+            assert client.status()["role"] == "leader"
+
+
 def test_refusals_are_those_of_the_other_client(shared: ProcessCluster) -> None:
     with client_of(shared) as client:
         for command, error in (

@@ -9,6 +9,7 @@ from attrs import Factory, define, field
 
 from raft.core import events as ev
 from raft.core import outputs as out
+from raft.core.roles import Leader
 from raft.errors import (
     MachineHeld,
     NodeStopped,
@@ -143,11 +144,13 @@ class PendingRequests:
         elif queued and versions.is_behind:
             first = f"all members must first be connected, and can version {versions.oldest}"
             queued = self._only(Kind.VERSION, queued, NotAppended(first))
-        if context.storage.full:
+        # Any other node names the leader, which may have room.
+        leads = type(context.server.state) is Leader
+        if leads and context.storage.full:
             full = StorageFull(f"the disk of {context.id}, which leads")
             self._refuse([batch for batch in queued if not batch.frees_log], full)
             queued = [batch for batch in queued if batch.frees_log]
-        elif self.is_behind:
+        elif leads and self.is_behind:
             self._refuse(queued, Overloaded("the machine is behind the log"))
             return []
         events: list[ev.Event] = []

@@ -10,6 +10,7 @@ from raft.core import messages as ms
 from raft.core import outputs as out
 from raft.errors import (
     NodeStopped,
+    NotLeader,
     OutcomeUnknown,
     Overloaded,
     RaftError,
@@ -537,3 +538,17 @@ def test_a_node_that_stops_at_an_entry_again_and_again_stops_nobody_else() -> No
     world.run(1.0, lambda: ill.applied == leader.applied)
     assert ill.machine.applied == leader.machine.applied == [["add", n] for n in range(4)]
     assert len(nodes) == 3
+
+
+@pytest.mark.parametrize("lack", ["disk", "machine"])
+def test_a_follower_without_room_names_the_leader(lack: str, monkeypatch: Any) -> None:
+    """D4: a client that hears of a full disk stays with that node."""
+    world, wire, _ = cluster(3)
+    follower = others(wire, leader_of(wire))[0]
+    if lack == "disk":
+        follower.storage.full = True
+    else:
+        monkeypatch.setattr(type(follower.pending), "is_behind", True)
+    told = follower.write(["add", 1])
+    world.run(0.01)
+    assert isinstance(told.value, NotLeader)
