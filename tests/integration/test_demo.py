@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from raft.testing.ports import free_base_port
+
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 DEMO = [sys.executable, "-c", "from raft.cli.main import main; main()", "demo"]
@@ -76,8 +78,8 @@ def test_a_directory_that_is_used_is_refused(tmp_path: Path) -> None:
 
 def test_a_base_port_that_is_in_use_is_refused(tmp_path: Path) -> None:
     """The nodes would say so in their logs alone."""
-    with socket.create_server(("127.0.0.1", 0)) as other:
-        port = other.getsockname()[1]
+    port = free_base_port(3, (0, 1000, 2000)) + 2001
+    with socket.create_server(("127.0.0.1", port)):
         ran = subprocess.run(
             [*DEMO, "--exit", "--directory", str(tmp_path), "--base-port", str(port - 2001)],
             check=False,
