@@ -80,4 +80,5 @@ def test_long_statements_are_not_kept() -> None:
     run(connection, "SELECT 'a'" + " " * LONG_TEXT, [], Room())
     kept.clear()
     run(connection, "SELECT 'a'" + " " * LONG_TEXT, [], Room())
+    connection.close()
     assert len(kept) == 1 + KEPT_STATEMENTS
