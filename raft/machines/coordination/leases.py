@@ -1,4 +1,4 @@
-"""Leases: who is alive. To end one late is safe; to end it before its owner knows is not."""
+"""Leases of programs. To end one late is safe; to end it before its owner knows is not."""
 
 from __future__ import annotations
 
