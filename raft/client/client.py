@@ -158,7 +158,9 @@ class RaftClient(WaitCalls, RescueRequests):
         self, limit_bytes: int, sessions: bool, session: SavedSession | None, dial: Dial
     ) -> None:
         self._numbers = count()
-        self._probes = Probes(self._reactor, self._seconds, self._watched, self._connect_seconds)
+        self._probes = Probes(
+            self._reactor, self._seconds, self._watched, self._connect_seconds, self._is_needed
+        )
         self._lookouts = {}
         self._twins: list[RaftClient] = []
         hooks = self._hooks()
@@ -458,7 +460,7 @@ class RaftClient(WaitCalls, RescueRequests):
     @property
     def _owes(self) -> bool:
         """Whether an answer is missing for which the connection must be watched."""
-        if self._life is not None and self._writes.sent:
+        if self._reads.sent or (self._life is not None and self._writes.sent):
             return True
         return self._spread is not None and bool(self._spread.queue.sent)
 
@@ -467,6 +469,10 @@ class RaftClient(WaitCalls, RescueRequests):
         if self._links.kept is not None:
             links.add(self._links.kept)
         return list(links)
+
+    def _is_needed(self, link: NodeLink) -> bool:
+        """Tell whether `link` carries a write that cannot be repeated elsewhere."""
+        return self._life is None and any(each.link is link for each in self._writes.sent.values())
 
     @property
     def _is_wanted(self) -> bool:

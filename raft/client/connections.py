@@ -16,6 +16,9 @@ from raft.transport.endpoints import parse_dial, require_private
 CLOSE_SECONDS: Final = 1.0
 """The longest time that closing waits for bytes to be written."""
 
+SILENT_SHARE: Final = 0.9
+"""Of a timeout: it counts from the call, and the silence only from the sending."""
+
 Dial = Callable[[str, float], Deferred[ClientConnection]]
 """Connects to an address within a number of seconds."""
 
@@ -88,7 +91,7 @@ class NodeLink:
     def expired(self, now: float) -> None:
         """Close a connection on which a question expired after a long silence."""
         silent_seconds = self.silent_seconds(now)
-        if silent_seconds >= self.silence_seconds:
+        if silent_seconds >= SILENT_SHARE * self.silence_seconds:
             self.give_up(f"no answer for {silent_seconds:.1f} s")
 
     def give_up(self, reason: str) -> None:

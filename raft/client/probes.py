@@ -24,8 +24,13 @@ class Probes:
         seconds: Callable[[], float],
         links: Callable[[], Iterable[NodeLink]],
         answer_seconds: float,
+        is_needed: Callable[[NodeLink], bool],
     ) -> None:
-        """Watch the connections of `links`; a node answers within `answer_seconds`, or hangs."""
+        """Watch the connections of `links`; a node answers within `answer_seconds`, or hangs.
+
+        A connection that `is_needed` is left alone.
+        """
+        self._is_needed = is_needed
         self._reactor = reactor
         self._seconds = seconds
         self._links = links
@@ -51,7 +56,8 @@ class Probes:
         self.start()
         now = self._seconds()
         for link in busy:
-            if link not in self._asked and link.silent_seconds(now) >= PROBE_SECONDS:
+            is_silent = link.silent_seconds(now) >= PROBE_SECONDS
+            if is_silent and link not in self._asked and not self._is_needed(link):
                 self._asked.add(link)
                 asked = link.call(self._seconds, commands.Leader, self._answer_seconds)
                 asked.addCallbacks(self._alive, self._dead, (link,), {}, (link,), {})
@@ -61,4 +67,5 @@ class Probes:
 
     def _dead(self, _: object, link: NodeLink) -> None:
         self._asked.discard(link)
-        link.give_up("the node does not answer")
+        if not self._is_needed(link):
+            link.give_up("the node does not answer")

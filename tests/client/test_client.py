@@ -400,6 +400,27 @@ def test_a_silent_connection_is_given_up_when_a_call_expires() -> None:
     assert bench.dialled == ["n1", "n1"]
 
 
+def test_a_silent_connection_is_given_up_though_the_call_left_late() -> None:
+    bench = leading()
+    expired = Outcome(bench.client.write("a"))
+    bench.clock.advance(0.1)
+    bench.turn(2.95)
+    assert expired.error.appended
+    assert bench["n1"].connections == []
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_read_leaves_a_node_that_hangs_unless_a_write_needs_it(writes: bool) -> None:
+    bench = leading()
+    Outcome(bench.client.read("q", timeout=60.0))
+    if writes:
+        Outcome(bench.client.write("a", timeout=60.0))
+    bench.turn()
+    bench["n1"].is_mute = True
+    bench.turn(10.0)
+    assert (bench.dialled == ["n1"]) == writes
+
+
 def test_a_connection_is_not_given_up_for_one_short_timeout() -> None:
     bench = leading()
     short, long = (
