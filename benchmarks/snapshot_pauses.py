@@ -1,6 +1,6 @@
 """Pauses of the reactor with and without a snapshot, in one run, under write load.
 
-One node with the key-value store, its log on a disk, writes from inside its process. A probe
+One node with a built-in machine, its log on a disk, writes from inside its process. A probe
 asks for a turn every millisecond; how late it comes is the pause. Stretches without a snapshot
 and with one take turns; the first scan of the store follows. A second table has the processor
 time of the reactor's thread alone: what other processes took is not in there. Each pause above
@@ -27,13 +27,15 @@ from attrs import Factory, define
 from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred
 
+from raft.coordination import CoordinationMachine
 from raft.core.configuration import Member
 from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.tap import use_monotonic_time
+from raft.tap import settle_heap, use_monotonic_time
 
+MACHINES = {"kv": KeyValueStore, "coordination": CoordinationMachine}
 PROBE_SECONDS = 0.001
 BUCKETS_MS = (1, 2, 5, 10, 15, 20, 25, 50, 100, 1000)
 
@@ -155,6 +157,7 @@ def key_of(number: int) -> str:
 async def measured(arguments: argparse.Namespace, node: RaftService) -> tuple[Stretch, ...]:
     load = Load(node, arguments.keys, b"v" * arguments.value_bytes)
     await node.when_leader()
+    settle_heap()
     begun = time.perf_counter()
     await load.fill(2000)
     print(f"{arguments.keys:,} keys in {time.perf_counter() - begun:.1f} s", file=sys.stderr)
@@ -220,6 +223,7 @@ def rank(values: list[float], share: float) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measure pauses with and without snapshots.")
+    parser.add_argument("--machine", choices=MACHINES, default="kv")
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--value-bytes", type=int, default=64)
     parser.add_argument("--outstanding", type=int, default=256)
@@ -239,7 +243,7 @@ def main() -> None:
         cluster_id="0" * 32,
         bounds=Bounds(snapshot_factor=0, snapshot_entries=0),
     )
-    node = RaftService(settings, KeyValueStore())
+    node = RaftService(settings, MACHINES[arguments.machine]())
 
     async def run(_: Any) -> None:
         node.startService()

@@ -14,7 +14,7 @@ from typing import Final
 
 from raft.machines.sorted_keys import Key, SortedKeys
 
-POUR_KEYS: Final = 2000
+POUR_KEYS: Final = 500
 """The number of keys that a slice pours back; more only if as many are written meanwhile."""
 
 # More keys than there can be.

@@ -21,7 +21,7 @@ PAGE_ROWS: Final = 10_000
 PAGE_BYTES: Final = 1 << 20
 
 encode: Final = msgspec.msgpack.Encoder().encode
-decode: Final[Callable[[bytes], Any]] = msgspec.msgpack.Decoder().decode
+decode: Final[Callable[[bytes | msgspec.Raw], Any]] = msgspec.msgpack.Decoder().decode
 
 
 class Verbs:

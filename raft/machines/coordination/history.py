@@ -5,6 +5,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Any, Final
 
+from msgspec import Raw
+
 from raft.errors import CommandError
 from raft.machines.coordination import checks
 from raft.machines.coordination.rows import ChangeRow
@@ -21,7 +23,8 @@ def record(state: Tables) -> None:
     for key, value in items:
         size += len(key) + len(value or b"")
         state.topics.wrote(key, state.revision)
-    state.history.exchange(head.end_change, ChangeRow(state.revision, items, size))
+    row = ChangeRow(state.revision, Raw(checks.encode(items)), size)
+    state.history.exchange(head.end_change, row)
     head.end_change += 1
     trim(state)
 
@@ -58,12 +61,13 @@ def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
     found, size, looked = [], 0, 0
     for number in numbers[first:]:
         row = state.history[number]
+        written = checks.decode(row.items)
         items = [
             [name] if value is None else [name, checks.decode(value)]
-            for name, value in row.items
+            for name, value in written
             if name == key or (is_directory and name.startswith(key))
         ]
-        looked += len(row.items)
+        looked += len(written)
         if items:
             found.append([row.revision, items])
             size += row.size_bytes

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import Raw, Struct
 
 
 class TableRow(Struct, frozen=True, array_like=True, gc=False):
@@ -84,10 +84,14 @@ class TimerRow(TableRow, frozen=True):
 
 
 class ChangeRow(TableRow, frozen=True):
-    """The keys that one entry changed, with their values; None for a deleted one."""
+    """The keys that one entry changed, with their values; None for a deleted one.
+
+    The pairs stay encoded. Tuples that come as fast as they go start no garbage collection, until a
+    snapshot holds the old ones: then one collection would walk over the whole history.
+    """
 
     revision: int
-    items: tuple[tuple[str, bytes | None], ...]
+    items: Raw
     size_bytes: int
 
 
