@@ -25,7 +25,7 @@ from typing import Any, ClassVar, NoReturn, cast
 from twisted.application.service import IService, MultiService
 from twisted.internet.interfaces import IReactorCore, IReactorTime
 from twisted.logger import ILogObserver, Logger
-from twisted.python import usage
+from twisted.python import log, usage
 from twisted.python.components import Componentized
 
 from raft.clock import elapsed_seconds
@@ -258,6 +258,7 @@ def makeService(options: Options) -> IService:
     from twisted.internet import reactor
 
     use_monotonic_time(reactor)
+    drop_log_prefixes()
     try:
         config = read_config(options["config"])
         # `twist` has no such option and never leaves its terminal.
@@ -291,6 +292,23 @@ def use_monotonic_time(reactor: Any) -> None:
     """
     if not IReactorTime(reactor).getDelayedCalls():
         reactor.seconds = elapsed_seconds
+
+
+def drop_log_prefixes() -> None:
+    """Let the reactor read a socket without a context that names it for `twisted.python.log`.
+
+    That context costs a lone request a fifteenth of its time, and `twisted.logger` does not use it.
+    """
+    log.callWithLogger = _call_logging_errors
+
+
+def _call_logging_errors(logger: object, func: Callable[..., Any], *args: Any, **kw: Any) -> Any:
+    try:
+        return func(*args, **kw)
+    except KeyboardInterrupt:
+        raise
+    except BaseException:
+        _log.failure("Unhandled error in {source!r}", source=logger)
 
 
 def allow_open_files() -> None:

@@ -10,7 +10,7 @@ from twisted.application.service import Application, Service
 
 from raft.bench.worker import Worker, serve
 from raft.config import read_config
-from raft.tap import NodeProcess, use_monotonic_time
+from raft.tap import NodeProcess, drop_log_prefixes, use_monotonic_time
 
 
 def tac_of(config_path: str, socket_path: str) -> str:
@@ -26,6 +26,7 @@ def application_of(config_path: str, socket_path: str) -> object:
     from twisted.internet import reactor
 
     use_monotonic_time(reactor)
+    drop_log_prefixes()
     process = NodeProcess(read_config(config_path), reactor)
     application = Application("raft bench")
     process.setServiceParent(application)

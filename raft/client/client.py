@@ -277,7 +277,9 @@ class RaftClient(WaitCalls, RescueRequests):
         try:
             payload = self._encode(query)
             seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
-            terms = ReadTerms(consistency, min_index, max_age)
+            terms = PLAIN_TERMS
+            if consistency != "" or min_index is not terms.min_index or max_age is not None:
+                terms = ReadTerms(consistency, min_index, max_age)
             if self._seen is not None:
                 terms = evolve(terms, min_index=max(min_index, self._seen))
         except RaftError as error:
@@ -286,7 +288,7 @@ class RaftClient(WaitCalls, RescueRequests):
         if self._spread is not None and terms.consistency != "lease":
             answer = self._spread.queue.add(payload, seconds, self._spread.options(terms, indexed))
         else:
-            plain = terms == PLAIN_TERMS and not indexed and self._seen is None
+            plain = terms is PLAIN_TERMS and not indexed and self._seen is None
             answer = self._reads.add(
                 payload, seconds, None if plain else AnswerOptions(terms, indexed)
             )

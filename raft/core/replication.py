@@ -349,14 +349,10 @@ def unreachable(server: Server, peer: str) -> None:
 
 def quorum_contact(server: Server, leader: Leader) -> float:
     """Return since when (at least) a quorum has answered: the time of its oldest last answer."""
-
-    def heard_at(peer: str) -> float:
-        if peer == server.id:
-            return server.now
-        progress = leader.progress[peer]
-        return -math.inf if progress.pace is Pace.QUARANTINED else progress.heard_at
-
-    return server.configuration.agreed(heard_at)
+    heard_at = {server.id: server.now}
+    for peer, progress in leader.progress.items():
+        heard_at[peer] = -math.inf if progress.pace is Pace.QUARANTINED else progress.heard_at
+    return server.configuration.agreed(heard_at.__getitem__)
 
 
 def has_quorum(server: Server, leader: Leader) -> bool:

@@ -207,6 +207,8 @@ class NodeContext:
     complaints: RateLimitedLog = Factory(
         lambda self: RateLimitedLog(_log, self.clock), takes_self=True
     )
+    id: str = field(init=False, default=Factory(lambda self: self.settings.id, takes_self=True))
+    """The server's id."""
 
     @classmethod
     def recovered(
@@ -240,11 +242,6 @@ class NodeContext:
             *(network.identity.incarnation, found.lost),
         )
         return cls(settings, reactor, clock, server, storage, replica, network, turns)
-
-    @property
-    def id(self) -> str:
-        """The server's id."""
-        return self.settings.id
 
     @property
     def identity(self) -> Identity:

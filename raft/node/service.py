@@ -34,7 +34,6 @@ from raft.codec import Codec
 from raft.core import events as ev
 from raft.core import outputs as out
 from raft.core.configuration import Configuration
-from raft.core.messages import Message
 from raft.errors import Diverged, NodeStopped, RaftError
 from raft.interfaces import IStorage, Recovered
 from raft.node.callers.api import RequestCalls
@@ -85,7 +84,6 @@ from raft.transport.peers import PeerNetwork
 from raft.transport.ports import address_of, at_once
 from raft.transport.steady_reactor import steady
 from raft.transport.tls.node_side import NodeTls
-from raft.transport.wire import SnapshotChunk
 
 if TYPE_CHECKING:
     from raft.ops.http import OpsDoor
@@ -233,7 +231,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
         self._follow_members(noted)
         self._serve_callers()
-        self.network.take_lone_messages(partial(self._receive, is_alone=True))
+        self.network.take_lone_messages(partial(self.turn.receive, is_alone=True))
         self._listen()
         started_at = self.clock()
         self.turn.begin()
@@ -259,7 +257,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         return PeerNetwork(
             self.reactor,
             identity,
-            self._receive,
+            lambda *message: self.turn.receive(*message),
             connected=lambda peer: self.founding.answered(peer),
             disconnected=lambda peer: self.turns.post(ev.Unreachable(peer)),
             contact=lambda sender, term: self.turn.contact(sender, term),
@@ -286,6 +284,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         context, network = self.context, self.network
         self.founding = FoundingWatch(context)
         self.clones = ClonedDirectories(self.clock, network)
+        self.turn.heard = self.clones.heard
         self.versions = MachineVersions(context, self.pending, network)
         self.divergence = DivergenceWatch(context, network, self._set_aside)
         said = {each.id: each.peer_address for each in self.settings.first_members}
@@ -299,8 +298,7 @@ class RaftService(Service, RequestCalls, NodeCalls):
         )
         self.changes = Changes(context, self.pending.core, self.waiters, self.members.found)
         self.full_disk = FullDisk(context, self._hand_over)
-        saves = self.turn.log.saves
-        self.slowness = SlownessWatch(context, self.serving, partial(getattr, saves, "oldest"))
+        self.slowness = SlownessWatch(context, self.serving, self.turn.log.saves.waiting)
         self.self_check = SelfCheck(self.turn, network, self.slowness, self._hand_over)
 
     def _serve_callers(self) -> None:
@@ -360,17 +358,6 @@ class RaftService(Service, RequestCalls, NodeCalls):
         elif isinstance(change, out.RoleChanged):
             self.self_check.role_changed(change)
         self._observers.tell(change)
-
-    def _receive(
-        self,
-        sender: str,
-        message: Message,
-        records: bytes,
-        chunk: SnapshotChunk | None,
-        is_alone: bool = False,
-    ) -> None:
-        self.clones.heard(sender, message)
-        self.turn.receive(sender, message, records, chunk, is_alone)
 
     def _identity(self, directory: DataDirectory) -> Identity:
         """Return what this node says of itself, from this start of its directory on."""

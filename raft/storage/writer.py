@@ -319,7 +319,7 @@ class LogWriter:
         if segment.cipher is not None and body:
             body = [segment.cipher.encrypt(self.sequence + 1, b"".join(body))]
         header, checksum = frames.encode_header(segment.id, self.sequence + 1, self.checksum, body)
-        fd = segments.open_fd(self.files, segment)
+        fd = segment.fd or segments.open_fd(self.files, segment)
         pieces = [header, *body]
         if len(body) != 1 or self.files.pwrite_synced(fd, pieces, offset) != size_bytes:
             write_all(self.files, fd, pieces, offset)

@@ -61,6 +61,7 @@ class BoxParser:
         "_pending",
         "_stopped",
         "finished",
+        "is_between_boxes",
         "limit_bytes",
         "limit_keys",
     )
@@ -77,20 +78,17 @@ class BoxParser:
         self._base = 0
         self._stopped = False
         self.finished = 0
+        self.is_between_boxes = True
+        """Whether the next byte begins a box that would be delivered."""
 
     @property
     def unfinished(self) -> bool:
         """Whether part of a box has arrived and its end has not."""
         return bool(self._pending or self._fields)
 
-    @property
-    def is_between_boxes(self) -> bool:
-        """Whether the next byte begins a box that would be delivered."""
-        return not (self._pending or self._fields or self._stopped)
-
     def stop(self) -> None:
         """Deliver nothing more, not even boxes that have already arrived."""
-        self._stopped = True
+        self._stopped, self.is_between_boxes = True, False
 
     def feed(self, octets: bytes, received: Callable[[Box], object]) -> None:
         """Parse `octets` after all earlier ones; call `received` with each whole box.
@@ -99,7 +97,7 @@ class BoxParser:
             BadBox: the stream is malformed or past its bounds. Boxes before that point
                 were delivered; the parser is stopped.
         """
-        pending = self._pending
+        pending, self.is_between_boxes = self._pending, False
         if pending:
             if len(pending) + len(octets) < self._needed:
                 # In place: bytes that arrive in crumbs must not be copied with each of them.
@@ -108,8 +106,7 @@ class BoxParser:
                 return
             octets = b"".join((pending, octets))
             self._pending = b""
-        position, end = 0, len(octets)
-        start = -self._base
+        start, position, end = -self._base, 0, len(octets)
         fields = self._fields
         while end - position >= 2:
             key_length = octets[position + 1]
@@ -141,10 +138,10 @@ class BoxParser:
             self._needed = 2
         if fields:
             self._check(position - start, len(fields))
-        self._base = position - start
-        self._fields = fields
+        self._base, self._fields = position - start, fields
         if position < end:
             self._pending = octets[position:]
+        self.is_between_boxes = not (self._pending or fields or self._stopped)
 
     def _check(self, size_bytes: int, keys: int, key_length: int = 0) -> None:
         """Raise `BadBox` if a box of at least this size is past the bounds."""

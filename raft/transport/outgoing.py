@@ -20,7 +20,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 
-from raft.core.messages import AppendEntries, Message
+from raft.core.messages import AppendEntries, AppendEntriesResult, Message
 from raft.errors import BadConfiguration
 from raft.transport import wire
 from raft.transport.boxes import (
@@ -153,6 +153,8 @@ class Outgoing(BoxConnection):
             self._bulk_bytes += len(box)
         elif type(message) is AppendEntries:
             self.post_pieces(wire.cut_append(message, records))
+        elif type(message) is AppendEntriesResult:
+            self.post(wire.encode_append_result(message))
         else:
             self.post(wire.encode(message, records, chunk))
         return True

@@ -127,7 +127,7 @@ def encode(message: Message, records: bytes = b"", chunk: SnapshotChunk | None =
     if kind is AppendEntries:
         return encode_append(message, records)  # type: ignore[arg-type]
     if kind is AppendEntriesResult:
-        return _encode_append_result(message)  # type: ignore[arg-type]
+        return encode_append_result(message)  # type: ignore[arg-type]
     if kind is InstallSnapshot:
         if chunk is None:
             raise ValueError("an InstallSnapshot needs its chunk")
@@ -185,7 +185,8 @@ _APPEND_RESULT: Final = (
 )
 
 
-def _encode_append_result(message: AppendEntriesResult) -> bytes:
+def encode_append_result(message: AppendEntriesResult) -> bytes:
+    """Return the box of an AppendEntriesResult."""
     term, match = b"%d" % message.term, b"%d" % message.match_index
     sequence, last = b"%d" % message.sequence, b"%d" % message.last_log_index
     box = _APPEND_RESULT % (

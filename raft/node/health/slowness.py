@@ -10,7 +10,7 @@ what is told is a lower bound, as fine as the heartbeats are.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from attrs import Factory, define
@@ -71,8 +71,8 @@ class SlownessWatch:
 
     context: NodeContext
     serving: Serving
-    oldest_save: Callable[[], int]
-    """Returns the ticket of the oldest save under way, or 0."""
+    unsaved: Sequence[tuple[int, object, object]]
+    """The saves under way, oldest first; each begins with its ticket."""
     stalls: Slowness = Factory(Slowness)
     saves: Slowness = Factory(Slowness)
     silences: Slowness = Factory(Slowness)
@@ -113,7 +113,7 @@ class SlownessWatch:
         self.due, slow = now + timeout / BEATS, SLOW * timeout
         if turn_seconds > slow:
             self.stalled(turn_seconds)
-        if self.oldest_save() and (waited := self.save_seconds(now)) > slow:
+        if self.unsaved and (waited := self.save_seconds(now)) > slow:
             self._tell("save", self.saves, waited, now)
         if self._leader is None and not isinstance(self.context.server.state, Leader):
             return
@@ -141,7 +141,7 @@ class SlownessWatch:
 
     def save_seconds(self, now: float) -> float:
         """Return how long the oldest save that is known to be under way has been so."""
-        oldest = self.oldest_save()
+        oldest = self.unsaved[0][0] if self.unsaved else 0
         if oldest != self._awaited[0]:
             self._awaited = (oldest, now)
         return now - self._awaited[1] if oldest else 0.0

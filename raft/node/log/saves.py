@@ -30,24 +30,19 @@ class Saves:
     entry_count: int = 0
     sizes: deque[float] = Factory(lambda: deque(maxlen=1 << 15))
     """The number of entries in each recent save, for metrics."""
-    _waiting: deque[tuple[int, int, Callable[[], None] | None]] = Factory(deque)
+    waiting: deque[tuple[int, int, Callable[[], None] | None]] = Factory(deque)
     """(storage's ticket, the core's ticket or 0, what to call), in order."""
     _ticket: int = 0
     prepared: partial[bool] | None = None
     """What is to be handed over: `IStorage.save`, with all but `waits`."""
-
-    @property
-    def oldest(self) -> int:
-        """The storage's ticket of the oldest save under way, or 0."""
-        return self._waiting[0][0] if self._waiting else 0
 
     def saved(self, ticket: int) -> int:
         """Call what waits for the saves up to `ticket`; return the core's last ticket, or 0."""
         if not self.context.turns.is_open:
             return 0
         core_ticket = 0
-        while self._waiting and self._waiting[0][0] <= ticket:
-            _, asked, then = self._waiting.popleft()
+        while self.waiting and self.waiting[0][0] <= ticket:
+            _, asked, then = self.waiting.popleft()
             core_ticket = asked or core_ticket
             if then is not None:
                 then()
@@ -75,7 +70,7 @@ class Saves:
 
     def _next(self, then: Callable[[], None] | None) -> int:
         self._ticket += 1
-        self._waiting.append((self._ticket, 0, then))
+        self.waiting.append((self._ticket, 0, then))
         return self._ticket
 
     def save(self, save: out.Save, start: int, end: int, records: bytes) -> None:
@@ -85,7 +80,7 @@ class Saves:
         if end > start:
             self.sizes.append(end - start)
         ticket = self._ticket = self._ticket + 1
-        self._waiting.append((ticket, save.ticket, None))
+        self.waiting.append((ticket, save.ticket, None))
         self.prepared = partial(
             self.context.storage.save,
             *(ticket, save.hard_state, save.truncate_from, start, end, records),
@@ -99,7 +94,7 @@ class Saves:
         it acknowledges is saved [RULES L1, L8, E1].
         """
         save, self.prepared = self.prepared, None
-        if save is None or not save(waits and len(self._waiting) == 1):
+        if save is None or not save(waits and len(self.waiting) == 1):
             return 0
-        _, core_ticket, _ = self._waiting.pop()
+        _, core_ticket, _ = self.waiting.pop()
         return core_ticket

@@ -15,7 +15,7 @@ from attrs import Factory, define
 
 from raft.core import messages as ms
 from raft.core.replication import quorum_contact
-from raft.core.roles import Leader
+from raft.core.roles import Follower, Leader
 from raft.core.server import Server
 from raft.replica import Replica
 
@@ -34,15 +34,16 @@ class Staleness:
 
     known_at: float = -math.inf
     """The state is known to have been current at this time (monotonic seconds)."""
-    _arrived: list[tuple[str, int, int]] = Factory(list)
+    arrived: list[tuple[str, int, int]] = Factory(list)
     """(leader, term, commit index) of this turn's messages."""
     _notes: deque[tuple[int, int, float]] = Factory(deque)
     """(commit index, term, time), not applied yet."""
-    _turned_at: float = -math.inf
+    turned_at: float = -math.inf
+    """The time of the last turn. A turn in which nothing has `arrived` only sets this."""
 
     def heard(self, sender: str, message: ms.AppendEntries) -> None:
         """Take a message; `judge` tells after the step whether its sender leads."""
-        self._arrived.append((sender, message.term, message.leader_commit))
+        self.arrived.append((sender, message.term, message.leader_commit))
 
     def judge(self, server: Server, replica: Replica, now: float) -> None:
         """Believe what arrived from the present leader.
@@ -50,17 +51,16 @@ class Staleness:
         What arrives after a long silence may have been waiting in this stalled process, so it
         counts from the turn before: from when it can have arrived at the earliest.
         """
-        before, self._turned_at = self._turned_at, now
-        if not self._arrived:
-            return
+        before, self.turned_at = self.turned_at, now
         longest = LONG_TURN_HEARTBEATS * server.options.heartbeat_seconds
         at = now if now - before <= longest else before
         if len(self._notes) >= SETTLED_AT:
             self._settle(replica)
-        for sender, term, commit_index in self._arrived:
-            if term == server.current_term and sender == server.leader_id:
+        leader = server.state.leader if type(server.state) is Follower else None
+        for sender, term, commit_index in self.arrived:
+            if term == server.current_term and sender == leader:
                 self._note(commit_index, term, at)
-        self._arrived.clear()
+        self.arrived.clear()
 
     def age_seconds(self, server: Server, replica: Replica, now: float) -> float:
         """Return for how long the state has not been known to be current; may be infinite."""

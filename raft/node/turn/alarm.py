@@ -35,9 +35,10 @@ class Alarm:
     def set(self, deadline: float) -> None:
         """Ring at `deadline` (monotonic seconds), and at no earlier one any more."""
         self.deadline = deadline
-        if self._call is not None and deadline >= self._call_at:
-            return
-        self._disarm()
+        if self._call is not None:
+            if deadline >= self._call_at:
+                return
+            self._disarm()
         if deadline < math.inf:
             self._call_at = deadline
             seconds = max(0.0, deadline - self.clock())

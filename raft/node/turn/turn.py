@@ -54,6 +54,7 @@ class Turn:
     Attributes:
         changed: called with each `out.Change` after the Outputs are carried out.
         turned: called at the end of each turn, to flush answers.
+        heard: called with each message of a peer, before anything else.
         failed: called once, with what stopped the node.
         is_ordinary: whether the last turn took the short way.
         alarm: the timer of the node.
@@ -67,6 +68,7 @@ class Turn:
     turned: Callable[[], None]
     failed: Callable[[BaseException], None]
     staleness: Staleness = Factory(Staleness)
+    heard: Callable[[str, ms.Message], None] = lambda _sender, _message: None
     bad_record_count: int = 0
     is_ordinary: bool = False
     applying: Applying = field(init=False)
@@ -139,6 +141,7 @@ class Turn:
         A message `is_alone` if no other one was read with it: several share one turn and one sync.
         """
         context = self.context
+        self.heard(sender, message)
         if not context.turns.is_open:
             return
         if type(message) is ms.AppendEntries:
@@ -224,9 +227,11 @@ class Turn:
                 return
             turns.review_at = now + REVIEW_SECONDS
             outputs = server.step(events, now)
-        self.staleness.judge(server, context.replica, now)
-        changes = outputs.changes
-        if ticket := self._carry_out(outputs, waits=True):
+        if self.staleness.arrived:
+            self.staleness.judge(server, context.replica, now)
+        self.staleness.turned_at, changes = now, outputs.changes
+        has_work = not self.is_ordinary or outputs.send or outputs.save or outputs.confirmed
+        if (has_work or self._sending.held) and (ticket := self._carry_out(outputs, waits=True)):
             saved = ev.Saved(ticket)
             outputs = server.short_step(saved, now)
             if outputs is None:
@@ -237,11 +242,8 @@ class Turn:
         if turns.is_open:
             # The acknowledgements of this turn have left by now [RULES L1].
             self.applying.turn()
-            if (
-                not self.is_ordinary
-                or pending.backlog.is_watching
-                or len(pending.writes.appended) > 1
-            ):
+            is_busy = pending.backlog.is_watching or len(pending.writes.appended) > 1
+            if is_busy or not self.is_ordinary:
                 pending.backlog.turned(context.clock())
         if turns.is_open:
             writes, reads = pending.writes.deadlines.soonest, pending.reads.deadlines.soonest

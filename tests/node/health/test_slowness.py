@@ -67,15 +67,15 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
 def beating(
     clock: Clock, state: object = None, connected: bool = True
 ) -> tuple[SlownessWatch, Any]:
-    """Return a watch on a clock, and the tickets of saves of which it looks at the last."""
+    """Return a watch on a clock, and the saves under way."""
     server = build()
     if state is not None:
         server.state = state
     options = Options(election_timeout_seconds=T, heartbeat_seconds=T / 5)
     context = a_context(server, clock, options=options)
     context.network.links = {"b"} if connected else set()
-    saves = [0]
-    watch = SlownessWatch(context, Serving(context.turns, 1.0, is_begun=True), lambda: saves[-1])
+    saves: list[Any] = []
+    watch = SlownessWatch(context, Serving(context.turns, 1.0, is_begun=True), saves)
 
     def turn() -> None:
         watch.look()
@@ -91,7 +91,7 @@ def test_what_is_in_time_is_not_told(lines: Lines) -> None:
     clock = Clock()
     watch, saves = beating(clock)
     for save in range(40):
-        saves.append(save % 3)
+        saves[:] = [(save, 0, None)] if save % 3 else []
         clock.advance(T / BEATS)
     assert (watch.stalls.count, watch.saves.count, watch.silences.count) == (0, 0, 0)
     assert lines.of(LogLevel.warn) == []
@@ -132,7 +132,7 @@ def test_a_disk_that_is_too_slow_for_the_election_timeout_is_told(lines: Lines) 
     """sc-K6: with what was measured, and an election timeout that would do."""
     clock = Clock()
     watch, saves = beating(clock)
-    saves.append(7)
+    saves[:] = [(7, 0, None)]
     for _ in range(6):
         clock.advance(T / BEATS)
     (line,) = lines.of(LogLevel.warn)
@@ -145,7 +145,7 @@ def test_saves_that_follow_each_other_are_not_one_slow_save() -> None:
     clock = Clock()
     watch, saves = beating(clock)
     for save in range(1, 30):
-        saves.append(save)
+        saves[:] = [(save, 0, None)]
         clock.advance(T / BEATS)
     assert watch.saves.count == 0
 
@@ -209,7 +209,7 @@ def test_a_matter_is_told_once_in_a_while_and_counted_always(lines: Lines) -> No
     """A fault that lasts does not fill the log."""
     clock = Clock()
     watch, saves = beating(clock)
-    saves.append(1)
+    saves[:] = [(1, 0, None)]
     beats = int(2.5 * QUIET_SECONDS / (T / BEATS))
     for _ in range(beats):
         clock.advance(T / BEATS)
