@@ -52,6 +52,8 @@ STORAGE_TESTS = (
     *("tests/storage/test_snapshot_files.py", "tests/storage/test_wal.py"),
     *("tests/storage/test_repair.py", "tests/storage/test_writer_thread.py"),
     *("tests/storage/test_brief_wait.py", "tests/storage/test_one_call.py"),
+    *("tests/storage/test_encryption.py", "tests/storage/test_scratch.py"),
+    *("tests/storage/test_held_room.py", "tests/storage/test_founding.py"),
     *(
         "tests/replica/test_skips.py",
         "tests/replica/test_sessions.py",
