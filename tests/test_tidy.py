@@ -70,11 +70,12 @@ node.self_check     core node.health node.turn transport
 node.status         node.self_check ops release
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport
-node.service        clock codec core errors interfaces node.callers node.context node.health
-node.service        node.client_service node.log node.members node.requests node.rescue
-node.service        node.self_check node.settings node.status node.turn ops
-node.service        replica storage transport security
-node.service        node.parked_queries node.ticks
+node.assembly       codec core errors interfaces node.callers node.client_service node.context
+node.assembly       node.health node.members node.parked_queries node.requests node.rescue
+node.assembly       node.self_check node.settings node.status node.ticks node.turn
+node.assembly       replica storage transport
+node.service        clock codec core errors interfaces node.assembly node.context node.health
+node.service        node.log node.requests node.settings node.status ops replica storage transport
 service             node.service
 config              codec core errors interfaces transport security
 tap                 clock codec config core errors formats node.bounds node.service
