@@ -100,6 +100,14 @@ class WriteAheadLog:
         return self._writer is not None and self._writer.full
 
     @property
+    def room_bytes(self) -> int:
+        """The bytes that fit into the present segment; an eighth of it is kept for votes."""
+        writer = self._writer
+        if writer is None or self._asked != self._answered:
+            return 0
+        return max(0, writer.segment.size_bytes * 7 // 8 - writer.offset)
+
+    @property
     def sync_seconds(self) -> deque[float]:
         """The times of recent syncs; their reader takes them out."""
         return self._thread.wait.durations if self._thread is not None else deque()

@@ -112,6 +112,33 @@ async def test_a_leader_with_a_full_disk_hands_the_lead_to_one_with_room(
     assert (await client.leader())[0] != full
 
 
+@pytest.mark.deadline(120)
+@pytest_twisted.ensureDeferred
+async def test_a_leader_that_is_elected_on_full_disks_serves_reads(
+    mounts: Mounts,
+    make_cluster: Callable[..., ProcessCluster],
+    connect: Callable[..., RaftClient],
+) -> None:
+    """D4, R1: it needs the first entry of its term on a majority."""
+    cluster = make_cluster(settings={"segment_bytes": 4 * SEGMENT_BYTES})
+    for node in cluster.nodes.values():
+        mounts.mount(node.data_directory, SIZE_BYTES)
+    await cluster.start()
+    client, ledger = connect(cluster), Ledger()
+    await client.write(["set", "k", 1], 20.0)
+
+    async def have_spares() -> bool:
+        return all(len([*n.data_directory.glob("log-*.wal")]) > 1 for n in cluster.nodes.values())
+
+    await cluster.until(have_spares, 20.0, "a node prepares no segment")
+    for node in cluster.nodes.values():
+        fill_up(node.data_directory / "ballast")
+    while await ledger.write(client, f"key {ledger.count}", VALUE, 1.0):
+        assert ledger.count < SIZE_BYTES // len(VALUE), "the disk is never full"
+    cluster.kill(await cluster.wait_for_leader())
+    assert await client.read(["get", "k"], 20.0) == 1
+
+
 @pytest_twisted.ensureDeferred
 async def test_nodes_start_on_a_disk_without_a_byte_left(
     mounts: Mounts,

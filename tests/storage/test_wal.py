@@ -161,6 +161,18 @@ def test_before_it_is_recovered_there_is_nothing_to_be_had(node):
     assert (node.store.full, node.store.sync_count) == (True, 7)
 
 
+def test_its_room_leaves_an_eighth_for_votes_and_is_none_while_a_save_is_under_way(node):
+    """D4."""
+    assert node.store.room_bytes == 0
+    node.open()
+    writer = node.store._writer
+    writer.segment.size_bytes = 8000
+    for writer.offset, room in (7001, 0), (6999, 1), (5000, 2000):
+        assert node.store.room_bytes == room
+    node.store.save(1, HardState(9, None), None, 0, 0, b"")
+    assert node.store.room_bytes == 0
+
+
 def test_it_starts_once(node):
     node.open()
     with pytest.raises(InvariantViolated, match="started once"):

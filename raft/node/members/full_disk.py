@@ -31,6 +31,7 @@ class FullDisk:
     """Hands the leadership to a server within some seconds."""
     _patience_seconds: float = FIRST_SECONDS
     _hands_over_at: float | None = None
+    _tried: str = ""
 
     def follow(self) -> None:
         """At the end of a turn: hand the lead on if the disk has been full for long."""
@@ -49,14 +50,15 @@ class FullDisk:
             Deferred.fromCoroutine(self._hand_over())
 
     def heir(self) -> str | None:
-        """Return the connected voter behind this one, in the order of ids, and round.
+        """Return the connected voter behind this one, or behind one that did not take over.
 
         No node knows whether another's disk is full: so the lead comes to all of them in turn.
         """
         context = self.context
         voters = sorted(context.server.configuration.voters - {context.id})
         near = [voter for voter in voters if context.network.is_connected(voter)]
-        return next((voter for voter in near if voter > context.id), near[0] if near else None)
+        after = self._tried or context.id
+        return next((voter for voter in near if voter > after), near[0] if near else None)
 
     async def _hand_over(self) -> None:
         context, heir = self.context, self.heir()
@@ -70,5 +72,7 @@ class FullDisk:
         )
         try:
             await self.hand_over(heir, HANDOVER_SECONDS)
+            self._tried = ""
         except RaftError as error:
+            self._tried = heir
             _log.info("{id} leads on with a full disk: {error}", id=context.id, error=error)

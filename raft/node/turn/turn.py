@@ -146,7 +146,10 @@ class Turn:
             return
         if type(message) is ms.AppendEntries:
             try:
-                if records and not (context.storage.full or self.pending.is_behind):
+                is_full = (
+                    records and context.storage.full and not self._opens_term(message, records)
+                )
+                if records and not (is_full or self.pending.is_behind):
                     message = self.log.encoding.arrived(message, records)
                 elif records:
                     # Without room the entries are as good as lost; the leader is still heard.
@@ -168,6 +171,17 @@ class Turn:
             self._turn(True, ev.Received(sender, message))
         else:
             context.turns.post(ev.Received(sender, message))
+
+    def _opens_term(self, message: ms.AppendEntries, records: bytes) -> bool:
+        """Tell whether a full disk takes these entries from the room that it has left [RULES D4].
+
+        A new leader answers no read before a majority has an entry of its term [RULES R1].
+        """
+        context = self.context
+        if context.server.log.last_term == message.term or self.log.encoding.arrivals:
+            return False
+        # An application's own storage may not tell.
+        return len(records) <= getattr(context.storage, "room_bytes", 0)
 
     def _saved(self, ticket: int) -> None:
         if core_ticket := self.log.saves.saved(ticket):

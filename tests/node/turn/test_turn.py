@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from twisted.internet.defer import fail
 
 from raft.core import messages as ms
 from raft.core import outputs as out
@@ -22,6 +23,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.formats.records import encode_commands
+from raft.node.members.full_disk import FullDisk
 from raft.node.turn.applying import Applying
 from raft.transport.rate_limited_log import BURST_LINES
 from raft.transport.wire import SnapshotChunk
@@ -552,3 +554,27 @@ def test_a_follower_without_room_names_the_leader(lack: str, monkeypatch: Any) -
     told = follower.write(["add", 1])
     world.run(0.01)
     assert isinstance(told.value, NotLeader)
+
+
+def test_a_follower_with_a_full_disk_keeps_its_room_for_the_next_term(monkeypatch: Any) -> None:
+    """D4."""
+    world, wire, _ = cluster(3)
+    world.run(0.5)
+    leader = leader_of(wire)
+    follower = others(wire, leader)[0]
+    follower.storage.full = True
+    monkeypatch.setattr(type(follower.storage), "room_bytes", 1 << 20, raising=False)
+    leader.write(["add", 1])
+    world.run(0.5)
+    assert follower.context.server.log.last_index == leader.context.server.log.last_index - 1
+
+
+def test_a_leader_with_a_full_disk_passes_over_a_voter_that_does_not_take_over() -> None:
+    world, wire, _ = cluster(3)
+    leader, asked = leader_of(wire), []
+    watch = FullDisk(leader.context, lambda heir, _: asked.append(heir) or fail(Timeout(False)))
+    leader.storage.full = True
+    while len(asked) < 2:
+        watch.follow()
+        world.run(0.5)
+    assert set(asked) == {each.id for each in others(wire, leader)}
