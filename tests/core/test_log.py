@@ -353,3 +353,12 @@ def test_the_longest_tail_within_a_size_begins_at_a_border_of_runs() -> None:
     log.compact(20)
     assert [log.start_within(31, size) for size in (39_999, 40_000)] == [31, 21]
     assert Log().start_within(1, 100) == 1
+
+
+def test_held_bytes_are_those_of_the_entries_that_are_left() -> None:
+    log = Log()
+    assert log.held_bytes == 0
+    for term in 1, 2, 3:
+        log.append(term + 1, term, 10**term)
+    log.compact(1)
+    assert log.held_bytes == 1100

@@ -59,6 +59,7 @@ from tests.core.cluster import (
     step,
     time_out,
 )
+from tests.core.test_ordinary import settled as settled_leader
 
 PATIENCE = 30.0
 
@@ -1178,3 +1179,17 @@ def test_who_was_removed_and_is_empty_gets_no_log() -> None:
     behind = AppendEntriesResult(2, False, other.log.last_index, other.state.sequence, 2, 2, 2)
     hear(other, "c", behind)
     assert "c" in other.state.progress
+
+
+@pytest.mark.parametrize("ok", [True, False])
+def test_a_snapshot_moves_a_newcomer_on_and_a_failed_one_is_a_long_round(ok: bool) -> None:
+    """M5."""
+    server = settled_leader()
+    members = (*server.configuration.members, Member("d"))
+    server.step([ChangeConfiguration(1, members, force=True)], server.now)
+    progress, catching_up = server.state.progress["d"], server.state.catching_up["d"]
+    progress.pace, progress.heard_at = Pace.SNAPSHOT, server.now + 0.01
+    server.step([], progress.heard_at)
+    assert catching_up.moved_at == progress.heard_at
+    server.step([SnapshotSent("d", 1, ok)], server.now)
+    assert catching_up.long_rounds == (0 if ok else 1)

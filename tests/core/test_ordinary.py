@@ -221,3 +221,53 @@ def test_an_idle_leader_beats_less_often(heartbeat, timeout, idle, end):
     else:
         beat(server, "bc".replace(end[-1], ""))
     assert beat(server) == pytest.approx(heartbeat)
+
+
+def test_a_leader_is_not_idle_while_a_follower_answers_and_saves_nothing():
+    server = settled()
+    stepped(server, [Propose(1, 1, 100)], server.now)
+    server.state.sequence += 2 * IDLE_HEARTBEATS
+    for peer in "bc":
+        hear(server, peer, answer(server, match_index=server.log.last_index - 1))
+        server.state.progress[peer].match_sequence = 0
+    assert beat(server, "") == pytest.approx(server.options.heartbeat_seconds)
+
+
+def test_only_the_report_of_the_last_save_is_ordinary():
+    """L1: after an earlier one a follower owes another answer."""
+    server = following()
+    short(server, Received("b", NEXT))
+    more = AppendEntries(1, 3, 1, Entries(4, (Run(5, 1, 50),)), 2, 10)
+    short(server, Received("b", more))
+    assert short(server, Saved(server.last_ticket - 1)) is None
+
+
+def test_an_answer_is_unusual_while_a_read_waits_for_the_next_round():
+    """R4."""
+    server = settled()
+    short(server, Read(1))
+    stepped(server, [Read(2)], server.now)
+    assert short(server, Received("b", answer(server))) is None
+
+
+def test_an_answer_is_unusual_if_it_makes_room_for_one_more_entry():
+    """L7."""
+    server = settled()
+    server.options = evolve(server.options, max_inflight_messages=1)
+    short(server, Propose(1, 1, 100))
+    first = answer(server)
+    short(server, Propose(2, 1, 100))
+    assert short(server, Received("b", first)) is None
+
+
+def test_the_number_of_an_answer_tells_whether_it_is_ordinary():
+    """O1: it is not if it is of an earlier membership, or shows that entries were lost."""
+    server = settled()
+    before = answer(server, promise_seconds=7.0)
+    short(server, Propose(1, 1, 100))
+    progress = server.state.progress["b"]
+    sent = progress.first_sequence = progress.append_sequence
+    for number in sent - 1, sent + 1, sent:
+        taken = short(server, Received("b", evolve(before, sequence=number)))
+        assert (taken is not None) is (number == sent)
+    assert progress.promise_seconds == 7.0

@@ -881,3 +881,16 @@ def test_the_kinds_of_sessions_travel_and_unknown_ones_do_not() -> None:
     for number in (100, 127, 128, 255):
         with pytest.raises(BadRecord, match="does not travel"):
             summarise(encode(1, 1, 0, number, b""))
+
+
+def test_each_end_of_a_session_is_told_with_its_reason() -> None:
+    """S3: one whose time is over is neither evicted nor closed."""
+    told: list[bytes] = []
+    sessions = Sessions(lambda why, _: told.append(why), SessionLimits(timeout_us=10, sessions=1))
+    for index, now_us in enumerate([0, 1, 20], 1):
+        last = sessions.register(index, bytes(8), now_us, None)
+    assert sessions.close(last.id, 21)
+    assert not sessions.close(sessions.register(4, bytes(8), 22, None).id, 40)
+    assert told == [b"evicted", b"expired", b"closed", b"expired"]
+    sessions.load([last], newest_order=100)
+    assert last.order > 100

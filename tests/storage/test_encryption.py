@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raft.core.configuration import Configuration
-from raft.errors import BadBackup, BadConfiguration, StorageDamaged
+from raft.errors import BadBackup, BadConfiguration, InvariantViolated, StorageDamaged
 from raft.formats import backup_file
 from raft.formats.encryption import NONCE_BYTES, ChunkCipher, FileCipher
 from raft.interfaces import SnapshotMeta
@@ -188,3 +188,36 @@ def test_the_first_encrypted_files_stay_readable(use):
     files = {path.name: path.read_bytes() for path in sorted(GOLDEN.iterdir())}
     assert agrees(*recovered(ImaginedDisk.holding(files)), written().held)
     assert backup_file.verify(str(GOLDEN / "backup"), FIRST).size_bytes == 6
+
+
+def test_after_a_change_of_the_key_no_frame_has_the_former_one(use):
+    script = written()
+    spare = script.writer.spare
+    script.open()
+    assert script.writer.spare.id == spare.id
+    use(SECOND)
+    script.open()
+    assert segments.name(spare.number) not in script.disk.contents()
+    script.append(1)
+    assert script.writer.segment.key_id == SECOND.writing_id
+
+
+@pytest.mark.parametrize("how", ["checksum", "authentication"])
+def test_a_frame_that_changes_under_a_running_node_is_damage(use, how):
+    script = written()
+    script.append(1)
+    writer, (index, _) = script.writer, script.held.entries[-1]
+    if how == "checksum":
+        script.disk.flip(segments.name(writer.segment.number), writer.offset - 1, 0)
+    else:
+        writer.segment.cipher = FileCipher.new(FIRST, segments.MAGIC)
+    with pytest.raises(StorageDamaged):
+        writer.reader.read(index, index + 1, 0)
+
+
+def test_a_committed_snapshot_takes_no_more(use):
+    kept = SnapshotFiles(ImaginedDisk(), DIRECTORY, 0, lambda _: None)
+    writer = kept.create(SnapshotMeta(5, 1, Configuration(), 0, 0, "kv", 1))
+    writer.commit()
+    with pytest.raises(InvariantViolated, match="committed or aborted"):
+        writer.write(b"more")

@@ -148,6 +148,7 @@ def test_a_segment_has_a_size_that_works(size_bytes):
 
 def test_before_it_is_recovered_there_is_nothing_to_be_had(node):
     assert (node.store.full, node.store.sync_count) == (False, 0)
+    assert not node.store.sync_seconds
     with pytest.raises(KeyError):
         node.store.read(1, 2, 100)
     with pytest.raises(InvariantViolated, match="recovered once"):

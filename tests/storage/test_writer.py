@@ -398,3 +398,14 @@ def test_a_disk_that_is_not_merely_full_ends_the_log_while_it_tidies(writer, cal
 def test_a_log_begins_behind_the_header(writer):
     assert writer.segment.number == 1
     assert writer.files.contents()[name(1)][HEADER_BLOCK_BYTES:][:4] == frames.MAGIC
+
+
+def test_only_entries_that_just_continue_the_log_are_appended_by_the_short_way(writer):
+    """E1, D2: a vote or a truncation that went with them would be lost."""
+    first = record(1, 100)
+    assert not writer.append((0, HardState(2), None, 1, 2, first))
+    assert not writer.append((0, None, 1, 1, 2, first))
+    assert not writer.append((0, None, None, 2, 3, record(2, 100)))
+    assert not writer.append((0, None, None, 1, 1, b""))
+    assert writer.append((0, None, None, 1, 2, first))
+    assert found(writer).next_index == 2
