@@ -356,6 +356,7 @@ def test_the_longest_tail_within_a_size_begins_at_a_border_of_runs() -> None:
 
 
 def test_held_bytes_are_those_of_the_entries_that_are_left() -> None:
+    """L10: the bounds of a node rest on this sum."""
     log = Log()
     assert log.held_bytes == 0
     for term in 1, 2, 3:

@@ -1183,7 +1183,7 @@ def test_who_was_removed_and_is_empty_gets_no_log() -> None:
 
 @pytest.mark.parametrize("ok", [True, False])
 def test_a_snapshot_moves_a_newcomer_on_and_a_failed_one_is_a_long_round(ok: bool) -> None:
-    """M5."""
+    """M5: a transfer could fail for ever."""
     server = settled_leader()
     members = (*server.configuration.members, Member("d"))
     server.step([ChangeConfiguration(1, members, force=True)], server.now)

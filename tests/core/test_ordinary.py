@@ -224,6 +224,7 @@ def test_an_idle_leader_beats_less_often(heartbeat, timeout, idle, end):
 
 
 def test_a_leader_is_not_idle_while_a_follower_answers_and_saves_nothing():
+    """E7: it beats at the usual pace."""
     server = settled()
     stepped(server, [Propose(1, 1, 100)], server.now)
     server.state.sequence += 2 * IDLE_HEARTBEATS
@@ -243,7 +244,7 @@ def test_only_the_report_of_the_last_save_is_ordinary():
 
 
 def test_an_answer_is_unusual_while_a_read_waits_for_the_next_round():
-    """R4."""
+    """R4: the answer may begin that round."""
     server = settled()
     short(server, Read(1))
     stepped(server, [Read(2)], server.now)
@@ -251,7 +252,7 @@ def test_an_answer_is_unusual_while_a_read_waits_for_the_next_round():
 
 
 def test_an_answer_is_unusual_if_it_makes_room_for_one_more_entry():
-    """L7."""
+    """L7: the general step sends it."""
     server = settled()
     server.options = evolve(server.options, max_inflight_messages=1)
     short(server, Propose(1, 1, 100))

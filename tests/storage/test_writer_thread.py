@@ -6,6 +6,7 @@ import errno
 import threading
 from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from attrs import Factory, define
@@ -415,3 +416,16 @@ def test_a_save_that_needs_a_segment_waits_for_room_until_the_end(
     if not ends:
         assert not writer.full
         assert writer.ledger.next_index == first + 1
+
+
+@pytest.mark.parametrize("trouble", ["", "untidy", "full"])
+def test_a_lone_save_takes_the_short_way_if_the_writer_has_nothing_else_to_do(trouble: str) -> None:
+    """D4: only the general way prepares the next segment, and tells of a full disk."""
+    writer, saved, queue = Mock(full=trouble == "full", untidy=False), [], SimpleQueue[Any]()
+    seconds = iter([10.0, 10.0, 11.0][trouble != "full" :]).__next__
+    thread = WriterThread(writer, Mock(), queue, saved.append, Mock(), Mock(), seconds)
+    thread._untidy = trouble == "untidy"
+    queue.put(SAVE)
+    assert thread._turn()
+    assert (writer.append.called, writer.write.called) == (not trouble, bool(trouble))
+    assert (saved, list(thread.wait.durations)) == ([1], [1.0])
