@@ -256,7 +256,7 @@ def test_an_answer_is_unusual_if_it_makes_room_for_one_more_entry():
     server = settled()
     server.options = evolve(server.options, max_inflight_messages=1)
     short(server, Propose(1, 1, 100))
-    first = answer(server)
+    first = answer(server, sequence=server.state.progress["b"].append_sequence)
     short(server, Propose(2, 1, 100))
     assert short(server, Received("b", first)) is None
 
