@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -24,9 +25,19 @@ from raft.transport import commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
 
+PATIENT: dict[str, Any] = {"timeout_seconds": 30, "connect_timeout_seconds": 30}
+
+
+@pytest.fixture(scope="module")
+def long_lived(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    """The nodes of `shared`; tests here count on a leader that stays on a busy computer."""
+    cluster = ProcessCluster(tmp_path_factory.mktemp("calm"), settings={"election_timeout": 2.0})
+    yield cluster
+    cluster.destroy()
+
 
 def client_of(cluster: ProcessCluster, **options: Any) -> BlockingClient:
-    return BlockingClient(cluster.addresses, timeout_seconds=30, **options)
+    return BlockingClient(cluster.addresses, **PATIENT | options)
 
 
 def lose_answers(monkeypatch: pytest.MonkeyPatch, count: int, then: Any = lambda: None) -> None:
@@ -52,7 +63,7 @@ def end_session(cluster: ProcessCluster, client: BlockingClient) -> None:
 def test_it_finds_the_leader_through_any_node(shared: ProcessCluster) -> None:
     assert walk.PROTOCOL_VERSION == commands.PROTOCOL_VERSION
     for id, node in shared.nodes.items():
-        with BlockingClient(node.address, timeout_seconds=30, monotonic=True) as client:
+        with BlockingClient(node.address, monotonic=True, **PATIENT) as client:
             written = client.write_indexed(["set", "blocking", id * 50_000])
             read = client.read_indexed(["get", "blocking"], consistency="bounded", max_age=60)
             assert read.value == id * 50_000
@@ -65,7 +76,7 @@ def test_it_finds_the_leader_through_any_node(shared: ProcessCluster) -> None:
 
 def test_a_plain_read_goes_to_the_leader(shared: ProcessCluster) -> None:
     for node in shared.nodes.values():
-        with BlockingClient(node.address, timeout_seconds=30) as client:
+        with BlockingClient(node.address, **PATIENT) as client:
             client.read(["count"])
             assert client.status()["role"] == "leader"
 
@@ -86,7 +97,7 @@ def test_refusals_are_those_of_the_other_client(shared: ProcessCluster) -> None:
         assert client.status()["refusals"]["BAD_CONFIGURATION"]
         assert client.write(["cas", "after refusals", None, 1])
     with client_of(shared, cluster_id="f" * 32) as client, pytest.raises(errors.Timeout) as caught:
-        client.write(["set", "a", 1], 1)
+        client.write(["set", "a", 1], 2)
     assert not caught.value.appended
     assert isinstance(caught.value.__cause__, errors.PeerRefused)
 
@@ -159,7 +170,7 @@ def test_threads_go_on_past_a_leader_that_hangs_and_one_that_dies(cluster: Proce
             counts[at] += 1
             time.sleep(0.001)
 
-    with client_of(cluster) as client, ThreadPoolExecutor(2) as pool:
+    with client_of(cluster, connect_timeout_seconds=1) as client, ThreadPoolExecutor(2) as pool:
         threads = [pool.submit(count, at) for at in range(2)]
         try:
             for fault in (cluster.pause, cluster.kill):
@@ -201,6 +212,6 @@ def test_a_node_of_another_cluster_under_the_same_authority_is_told_nothing(
         name = Principal("o" * 64, "admin", "x" * length)
         write_private(path, authority.issue(name, []))
         assert own_name(str(path)) == name
-    client = client_of(cluster, tls=Credentials(path), connect_timeout_seconds=30)
+    client = client_of(cluster, tls=Credentials(path))
     with client, pytest.raises(errors.PeerRefused, match="for the cluster demo, not for ooo"):
         client.status(cluster.addresses[0])

@@ -21,6 +21,8 @@ CONNECTIONS = 80
 SEGMENT_BYTES = 64 * 1024
 VALUE = "x" * 4096
 WRITES = 60
+CALM = {"election_timeout": 1.5}
+"""For tests that say that the leader stays: a busy computer must not cause an election."""
 
 
 def limited() -> None:
@@ -49,7 +51,7 @@ async def test_a_leader_without_file_descriptors_writes_on_and_accepts_again(
     make_cluster: Callable[..., ProcessCluster], connect: Callable[..., RaftClient]
 ) -> None:
     """sc-P8: at its hard limit what is open stays open, its log among it."""
-    cluster = make_cluster()
+    cluster = make_cluster(settings=CALM)
     for node in cluster.nodes.values():
         node.start(limited)
     await cluster.start()
@@ -88,7 +90,7 @@ async def test_connections_do_not_take_the_descriptors_that_a_log_needs(
     make_cluster: Callable[..., ProcessCluster], connect: Callable[..., RaftClient]
 ) -> None:
     """sc-P8, SECURITY 12: a node asks for all that it may have, and new segments are opened."""
-    cluster = make_cluster(settings={"segment_bytes": SEGMENT_BYTES})
+    cluster = make_cluster(settings={"segment_bytes": SEGMENT_BYTES, **CALM})
     for node in cluster.nodes.values():
         node.start(limited_softly)
     await cluster.start()

@@ -29,7 +29,7 @@ from raft.ops.metrics import DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.process_usage import own_usage
 from tests.node.running import until
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 
 SECRET = "canary-2f81"
 
@@ -165,11 +165,15 @@ async def test_each_key_of_a_status_and_of_an_entry_is_documented(node: RaftServ
 
 
 async def test_the_status_page_is_the_status(node: RaftService) -> None:
-    told = (await fetch(node, "/status")).json
-    known = node.status()
-    for status in (told, known):
-        del status["uptime_seconds"], status["cluster_time"]  # type: ignore[attr-defined]
-    assert told == json.loads(http.as_json(known))
+    # The node takes new figures once a second, perhaps between the two looks.
+    for _ in range(20):
+        told = (await fetch(node, "/status")).json
+        known = json.loads(http.as_json(node.status()))
+        for status in (told, known):
+            del status["uptime_seconds"], status["cluster_time"]
+        if told == known:
+            break
+    assert told == known
 
 
 def samples(answer: Answer) -> dict[tuple[str, str], float]:
@@ -429,7 +433,6 @@ async def test_a_node_is_live_before_it_is_ready_and_neither_after_it_failed(
     assert await codes() == [503, 503]
 
 
-@pytest.mark.deadline(60)
 async def test_streams_are_few_outlast_a_crowd_and_hold_no_value(node: RaftService) -> None:
     request = b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n"
     streams = [await connected(node, request) for _ in range(http.MOST_STREAMS)]
