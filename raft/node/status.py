@@ -9,6 +9,7 @@ from attrs import frozen
 from msgspec.structs import asdict
 
 from raft.core.configuration import Configuration
+from raft.core.founding import is_barred
 from raft.core.roles import Leader
 from raft.errors import Diverged
 from raft.formats.records import RecoveryNote
@@ -55,6 +56,7 @@ KEYS: Final[Mapping[str, str]] = {
     "leader": "The leader, or empty while none is known.",
     "leader_address": "The leader's address for clients.",
     "leaderless_reason": "Why no leader is known, or empty.",
+    "founding_waits_for": "The first members that must answer before the cluster is founded.",
     "leaderless_seconds": "The length of the present time without a leader, or of the last one.",
     "commit_index": "The last committed entry.",
     "last_applied": "The last entry that the state machine has applied.",
@@ -236,6 +238,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         "leader": server.leader_id or "",
         "leader_address": parts.forwarder.leader_address,
         "leaderless_reason": leaderless_reason(context, is_removed, parts.founding.awaited),
+        "founding_waits_for": [] if is_barred(context.server) else parts.founding.awaited,
         "commit_index": server.commit_index,
         "last_applied": replica.last_applied,
         "last_index": log.last_index,

@@ -21,6 +21,7 @@ GONE: Final = ("unreachable", "set-aside")
 
 KINDS: Final = {
     "no-majority": ("critical", "Writes and reads have stopped"),
+    "founding": ("critical", "The new cluster waits for its first members"),
     "failed": ("critical", "{id} has stopped serving"),
     "diverged": ("critical", "{id} has wrong data"),
     "disputed": ("critical", "The nodes' data differ, and no majority is right"),
@@ -89,6 +90,12 @@ def _outside(status: Facts) -> Problem | None:
     if not status["members"]:
         join = "Let it join through any member:", _joined(status, id, id)
         return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
+    if not status["leader"] and (awaited := status.get("founding_waits_for")):
+        return _problem(
+            *("founding", "", f"All must answer once; {id} has not heard of {_names(awaited)}."),
+            (f"Start {_names(awaited)}:", _started(awaited[0])),
+            ("If all run, check the network, and that all files have the same [[members]].", ""),
+        )
     return None
 
 

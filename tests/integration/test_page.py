@@ -78,7 +78,7 @@ def examine(page: Any, name: str, themes: tuple[str, ...] = ("light", "dark")) -
 
 
 def test_the_page_follows_a_cluster_through_its_failures(make_cluster: Any) -> None:
-    cluster = make_cluster(settings={"election_timeout": 1.0})
+    cluster = make_cluster(settings={"election_timeout": 2.0})
     cluster.start_processes()
     client = BlockingClient(cluster.addresses, timeout_seconds=60)
     client.write(["set", "a", 0])
@@ -97,11 +97,13 @@ def test_the_page_follows_a_cluster_through_its_failures(make_cluster: Any) -> N
         assert number < 2999
         sees(page, f"#members [data-key={other}]", "ms")
         examine(page, "healthy")
+        sees(page, "#fact-load-more", "no write waits")
         by_keyboard(page)
         lose_a_follower(page, cluster, other)
         lose_the_majority(page, cluster, own, client)
         cluster.kill(own, signal.SIGTERM)
         sees(page, "#verdict", f"No connection to {own}")
+        sees(page, "#problems", "raft status --endpoint")
         examine(page, "no-connection", ("light",))
         assert cluster.node(own).process.wait(60) == -signal.SIGTERM
         cluster.start_processes()
@@ -119,6 +121,7 @@ def by_keyboard(page: Any) -> None:
         page.keyboard.press(key)
     sees(page, "#groups", "Committed up to")
     page.keyboard.press("Enter")
+    page.locator("#more > summary").blur()
 
 
 def lose_a_follower(page: Any, cluster: ProcessCluster, id: str) -> None:
@@ -150,6 +153,7 @@ def lose_the_majority(page: Any, cluster: ProcessCluster, own: str, client: Bloc
     sees(page, "#verdict", "have stopped")
     sees(page, "#fact-leader", "None")
     sees(page, "#fact-behind", "Not known")
+    sees(page, "#fact-load-more", "only a leader can tell")
     examine(page, "lost-majority")
     cluster.resume(last)
 

@@ -13,6 +13,10 @@ TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
 
 TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "no-majority": ({"voters_up": 1, "leader": ""}, {"state": "unreachable"}),
+    "founding": (
+        {"voters_up": 1, "leader": "", "founding_waits_for": ["b", "c"]},
+        {"state": "unreachable"},
+    ),
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),
     "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
     "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),

@@ -168,7 +168,9 @@
 
   function verdict() {
     if (isOld()) {
-      const other = state.members.find((member) => member.id !== state.id && !isGone(member) && member.client_address);
+      // If this node was cut off, the members that it missed are the ones to ask.
+      const others = state.members.filter((member) => member.id !== state.id && member.client_address);
+      const other = others.find((member) => !isGone(member)) ?? others[0];
       return {
         level: "unknown",
         title: `No connection to ${state.id}`,
@@ -355,9 +357,9 @@
     say(
       $("fact-load-more"),
       load.writes_per_second === null
-        ? ""
+        ? "only a leader can tell"
         : load.write_p50_seconds === null
-          ? "no write was answered"
+          ? (load.uncommitted_bytes ? "no write was answered" : "no write waits")
           : `p50 ${short(load.write_p50_seconds)}, p99 ${short(load.write_p99_seconds)}`,
     );
   }
@@ -710,7 +712,7 @@
         for (const key of ["x1", "x2"]) mark(pointer, key, x(picked.at).toFixed(1));
         mark(pointer, "y2", height);
         say(figure.querySelector("b"), unit(picked[keys[0]]));
-        if (also) say(figure.querySelector(".also"), `${also} ${unit(picked[keys[1]])}`);
+        if (also) say(figure.querySelector(".also"), picked[keys[1]] === null ? "" : `${also} ${unit(picked[keys[1]])}`);
         say(figure.querySelector(".when"), cursor === null ? "" : ` at ${clock(picked.at)}`);
       }
       if (cursor === null && values.length)
