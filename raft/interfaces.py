@@ -16,7 +16,6 @@ from attrs import field, frozen
 from zope.interface import Attribute, Interface
 
 from raft.core.configuration import Configuration, Member
-from raft.core.outputs import HardState
 from raft.errors import BadCommand, RaftError
 from raft.numbering import SessionCall
 
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
     from raft.core.messages import Run
+    from raft.core.outputs import HardState
 
 Value = None | bool | int | float | str | bytes | list["Value"] | dict["Value", "Value"]
 """A plain value, as MessagePack carries it. Tuples are accepted and arrive as lists."""
@@ -258,6 +258,13 @@ class SnapshotMeta:
     machine_version: int = 0
 
 
+def _first_hard_state() -> HardState:
+    # Clients import this module too, and the core's outputs would slow their start by a tenth.
+    from raft.core.outputs import HardState
+
+    return HardState()
+
+
 @frozen
 class Recovered:
     """The state that storage found: a server goes on from it after a restart.
@@ -270,7 +277,7 @@ class Recovered:
     index) of the last entry that the log held before it was damaged, while it is being repaired.
     """
 
-    hard_state: HardState = HardState()
+    hard_state: HardState = field(factory=_first_hard_state)
     snapshot: SnapshotMeta | None = None
     first_index: int = 1
     prev_term: int = 0

@@ -13,6 +13,8 @@ from raft.cli.cluster_options import Cluster, interruptible, reason
 from raft.client.route import FoundCluster
 from raft.errors import RaftError
 
+LONGEST_SECONDS = 5.0
+
 
 @frozen
 class Row:
@@ -74,9 +76,14 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
         except RaftError as error:
             rows[address] = Row(address, id, None, reason(error))
 
+    # A node that hangs delays the whole table, so it gets only a part of a long --timeout.
+    seconds = min(max(1.0, cluster.timeout_seconds / 3), LONGEST_SECONDS)
     # Threads of a pool would hold up the end after Ctrl-C.
     threads = [
-        Thread(target=ask, args=(cluster.blocking(), *each), daemon=True) for each in wanted.items()
+        Thread(
+            target=ask, args=(cluster.blocking(connect_timeout_seconds=seconds), *each), daemon=True
+        )
+        for each in wanted.items()
     ]
     with interruptible():
         for thread in threads:

@@ -130,9 +130,9 @@ class Cluster:
 
 
 def _of_node(config: Path) -> Reach:
-    from raft.config import read_config
+    from raft.config import read_tables
 
-    node = read_config(config)
+    node = read_tables(config)
     found = [node.advertise.clients, *(member.clients for member in node.members)]
     tls = node.credentials
     files = (tls.certificate, tls.key, tls.authorities) if tls else ()

@@ -6,20 +6,23 @@ import os
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 from attrs import evolve
+from click.core import ParameterSource
 
 from raft.cli.certs import authority_in
 from raft.cli.cluster_options import json_option
 from raft.cli.json_output import tell
-from raft.config import parse_config
+from raft.config import NodeConfig, parse_config, read_tables
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
 from raft.errors import BadConfiguration
 from raft.security.authority import AUTHORITY_FILE, TLS_DIRECTORY, found_directory
 from raft.security.credentials import AUTHORITIES_FILE
 from raft.security.names import Principal
 from raft.security.private_files import write_private
+from raft.transport.endpoints import parse_listen
 
 NODES_END = 100
 
@@ -93,8 +96,13 @@ def init(
     It overwrites nothing, and prints the commands that start the nodes.
 
     With --join it writes one file, for a node that joins a running cluster: start the node, then
-    run `raft join`. --host is then the host of this node.
+    run `raft join`. --host is then the host of this node. The other options default to what the
+    files in DIRECTORY have.
     """
+    if joining is not None:
+        cluster, machine, base_port, tls = _like_the_others(
+            directory, cluster=cluster, machine=machine, base_port=base_port, tls=tls
+        )
     hosts = [host[1:-1] if host[:1] + host[-1:] == "[]" else host for host in hosts]
     _check_encryption(hosts, tls, allow_plaintext)
     try:
@@ -125,8 +133,32 @@ def init(
     if tls:
         _explain_tls(directory / TLS_DIRECTORY, founders)
     if joining is not None:
-        join = f"raft join --config {shlex.quote(str(paths[0]))} --to ADDRESS"
+        join = f"raft join --config {shlex.quote(str(paths[0]))} -e ADDRESS"
         click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
+
+
+def _like_the_others(directory: Path, **options: Any) -> list[Any]:
+    """Return the values of `options`; those that were not typed come from another node's file."""
+    source = click.get_current_context().get_parameter_source
+    left = [name for name in options if source(name) is ParameterSource.DEFAULT]
+    paths = {number: directory / f"node{number}.toml" for number in range(1, NODES_END)}
+    if number := next((number for number, path in paths.items() if path.is_file()), 0):
+        try:
+            found = _options_of(read_tables(paths[number]), number)
+        except BadConfiguration as error:
+            click.echo(f"raft: no option is taken from {error}", err=True)
+        else:
+            found["tls"] &= source("allow_plaintext") is ParameterSource.DEFAULT
+            options |= {name: found[name] for name in left if name in found}
+    return list(options.values())
+
+
+def _options_of(config: NodeConfig, number: int) -> dict[str, Any]:
+    """Return the options that lead to the file of node `number`."""
+    node, peers = config.node, parse_listen(config.listen.peers)
+    found = {"cluster": node.cluster, "machine": node.machine, "tls": bool(config.credentials)}
+    above = number if is_loopback(peers.host) else 1
+    return found | ({"base_port": peers.port - above} if peers.port >= above else {})
 
 
 def _check_encryption(hosts: Sequence[str], tls: bool, allow_plaintext: bool) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from raft.config import read_config
+from raft.config import read_tables
 from raft.security.keys import NO_KEYS, Keyring
 
 
@@ -48,4 +48,4 @@ def _chosen(path: str | None, command: str | None) -> Keyring:
             raise click.UsageError("--encryption-command is empty, or lacks a quote") from None
         return Keyring.from_command([program, *arguments])
     config = click.get_current_context().params.get("config")
-    return read_config(config).read_keys() if config else NO_KEYS
+    return read_tables(config).read_keys() if config else NO_KEYS

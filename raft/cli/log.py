@@ -17,7 +17,7 @@ from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, say
 from raft.codec import PLAIN
-from raft.config import read_config
+from raft.config import read_tables
 from raft.errors import NotFound
 from raft.formats.records import Kind, Record, decode_configuration
 from raft.node.log.entries import entry_of
@@ -52,7 +52,7 @@ def _command(function: Callable[..., None]) -> click.Command:
         if directory is None:
             if config is None:
                 raise click.UsageError("give the node's data directory, or its file with --config")
-            directory = str(read_config(config).node.data_directory)
+            directory = str(read_tables(config).node.data_directory)
         function(directory, **given)
 
     return called

@@ -6,6 +6,7 @@ error is one line on standard error that begins with `raft:`.
 
 from __future__ import annotations
 
+import gc
 import importlib
 import io
 import os
@@ -17,7 +18,7 @@ from click.shell_completion import CompletionItem
 
 from raft.cli.examples import add_examples
 from raft.cli.tables import harmless
-from raft.errors import InvariantViolated, RaftError
+from raft.errors import InvariantViolated, RaftError, Timeout
 from raft.release import VERSION
 
 DONE, FAILED, INTERRUPTED = 0, 1, 130
@@ -107,7 +108,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
         if isinstance(stream, io.TextIOWrapper):
             # What a terminal's encoding does not have is still told.
             stream.reconfigure(errors="backslashreplace")
-    sys.exit(run(arguments))
+    code = run(arguments)
+    # Else the interpreter searches all modules for garbage, only to end afterwards.
+    gc.freeze()
+    sys.exit(code)
 
 
 def run(arguments: Sequence[str] | None = None) -> int:
@@ -129,7 +133,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
     except (RaftError, OSError) as error:
-        return _told(str(error), FAILED)
+        return _told(_error_text(error), FAILED)
     except (click.Abort, KeyboardInterrupt):
         return _told("interrupted", INTERRUPTED)
     except Exception as error:
@@ -137,6 +141,16 @@ def run(arguments: Sequence[str] | None = None) -> int:
             raise
         return _told(f"unexpected: {error!r}; RAFT_TRACEBACK=1 shows where", FAILED)
     return code if isinstance(code, int) else DONE
+
+
+def _error_text(error: Exception) -> str:
+    """Return what went wrong; the sentence of a `Timeout` is one for programmers."""
+    if not isinstance(error, Timeout):
+        return str(error)
+    from raft.cli.cluster_options import reason
+
+    doubt = "; it may still take effect" if error.appended else ""
+    return f"not done in time: {reason(error)}{doubt}"
 
 
 def _usage_text(error: click.UsageError) -> str:

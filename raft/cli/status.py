@@ -34,6 +34,7 @@ def status(cluster: Cluster, as_json: bool) -> int:
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
         _remark(rows)
         _advise(rows)
+        _name_strays(rows, cluster.context)
     return 0 if any(row.leads for row in rows) else NO_LEADER
 
 
@@ -53,6 +54,17 @@ def _remark(rows: Sequence[Row]) -> None:
     for row in rows:
         if reason_given := (row.status or {}).get("leaderless_reason"):
             say(f"{row.id} knows no leader: {reason_given}.")
+
+
+def _name_strays(rows: Sequence[Row], context: str) -> None:
+    """Explain the row of a node that was replaced after the context was saved."""
+    members = next((members_of(row) for row in rows if row.leads), None)
+    strays = [readable(row.address) for row in rows if not row.id]
+    if context and members and strays:
+        say(
+            f"No member has the address {' or '.join(strays)}; "
+            f"correct the context {context} with `raft context set`."
+        )
 
 
 def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
@@ -99,7 +111,8 @@ def as_json_text(rows: Sequence[Row]) -> str:
 
 def _cells(row: Row) -> list[object]:
     if row.status is None:
-        return [row.id or "?", "unreachable", *[""] * 5, row.error, readable(row.address)]
+        why = row.error.removeprefix(f"{row.address} cannot be reached: ")
+        return [row.id or "?", "unreachable", *[""] * 5, why, readable(row.address)]
     columns = ("role", "term", "leader", "commit_index", "last_applied", "last_index")
     said = [row.status.get(column, "") for column in columns]
     return [row.id or "?", *said, _members_text(row), readable(row.address)]

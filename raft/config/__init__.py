@@ -301,6 +301,18 @@ def read_config(path: str | os.PathLike[str]) -> NodeConfig:
     return parse_config(_content(Path(path)), path)
 
 
+def read_tables(path: Path) -> NodeConfig:
+    """Do as `read_config` does, without the machine's code and without warnings.
+
+    A command needs only addresses and files, and may run where that code is not installed.
+    """
+    text = _content(path)
+    try:
+        return _config(_toml(text), path)
+    except ValueError as error:
+        raise BadConfiguration(f"{path}: {error}") from error
+
+
 def parse_config(text: str, path: str | os.PathLike[str]) -> NodeConfig:
     """Check `text` as the content of the file `path`, which need not exist.
 
@@ -309,7 +321,9 @@ def parse_config(text: str, path: str | os.PathLike[str]) -> NodeConfig:
     """
     path = Path(path)
     try:
-        return _config(_toml(text), path)
+        config = _config(_toml(text), path)
+        keyed("node.machine", load_machine, config.node.machine)
+        return attrs.evolve(config, warnings=tuple(_warnings(config)))
     except ValueError as error:
         raise BadConfiguration(f"{path}: {error}") from error
 
@@ -424,8 +438,7 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
     if "encryption" in toml:
         config = attrs.evolve(config, encryption=read_section(EncryptionTable, toml, "encryption"))
     _check_together(config)
-    keyed("node.machine", load_machine, node.machine)
-    return attrs.evolve(config, warnings=tuple(_warnings(config)))
+    return config
 
 
 def _members(value: object) -> Iterator[MemberTable]:

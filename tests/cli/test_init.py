@@ -95,6 +95,27 @@ def test_a_node_that_joins_founds_nothing(
     assert "give --host once" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("host", "port"), [("127.0.0.1", 4004), ("db.example", 4001)])
+def test_a_node_that_joins_is_like_the_others_unless_told_otherwise(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], host: str, port: int
+) -> None:
+    def joined(number: int, *more: str) -> tuple[object, ...]:
+        assert cli.run(["init", str(tmp_path), "--join", str(number), "--host", host, *more]) == 0
+        made = read_config(tmp_path / f"node{number}.toml")
+        return made.node.cluster, made.node.machine, bool(made.credentials), made.advertise.peers
+
+    hosts = [] if host == "127.0.0.1" else [f"--host={name}.example" for name in "abc"]
+    first = "--cluster orders --machine sqlite --base-port 4000 --tls".split()
+    assert init(tmp_path, *first, *hosts) == 0
+    (tmp_path / "node1.toml").unlink()
+    assert joined(4) == ("orders", "sqlite", True, f"tcp:{host}:{port}")
+    assert (tmp_path / "tls" / "node4.pem").exists()
+    assert joined(5, "--machine", "kv", "--allow-plaintext")[:3] == ("orders", "kv", False)
+    (tmp_path / "node1.toml").write_text("[")
+    assert joined(6, "--allow-plaintext")[0] == "demo"
+    assert "no option is taken from" in capsys.readouterr().err
+
+
 def test_the_commented_defaults_are_the_defaults(tmp_path: Path) -> None:
     """Taking every "# " off a setting changes nothing."""
     init(tmp_path / "demo")

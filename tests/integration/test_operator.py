@@ -18,7 +18,7 @@ import pytest
 from benchmarks.rolling_restart import Roll
 from raft import errors
 from raft.blocking import BlockingClient
-from raft.cli import main
+from raft.cli import all_nodes, main
 from raft.release import VERSION
 from raft.testing.processes import ProcessCluster
 
@@ -54,7 +54,11 @@ def raft(
 def test_a_context_with_tls_serves_every_command(
     make_cluster: Any, raft: Any, tmp_path: Path
 ) -> None:
-    cluster = make_cluster(tls=True, settings={"election_timeout": 1.0})
+    cluster = make_cluster(tls=True, settings={"election_timeout": 2.0})
+    cluster.node("node1").start()
+    with BlockingClient(cluster.addresses, tls=cluster.credentials("admin")) as client:
+        (waits,) = client.status(timeout=60)["problems"]
+    assert waits["remedy"][0]["say"] == "Start node2 and node3:"
     cluster.start_processes()
     at = "-e", ",".join(cluster.addresses), "-t", 60
     raft("context", "set", "prod", *at, "--certificate", cluster.credentials("admin").certificate)
@@ -112,16 +116,53 @@ def the_log_is_looked_into(raft: Any, node: Any) -> None:
 ASKS = """
 import sys
 from raft.cli.main import run
-for words in ("status", "members", "version", "kv count"):
-    run([*words.split(), "-t", "30", "-c", sys.argv[1]])
-print({"twisted", "rich", "cryptography", "ssl"} & set(sys.modules))
+codes = {run([*words.split(), "-t", "60", "-c", sys.argv[1]]) for words in sys.argv[2:]}
+codes |= {run(["context", "list"]), run(["--help"])}
+slow = {"twisted", "rich", "cryptography", "ssl", "raft.core.outputs"}
+print(codes, sorted(slow & set(sys.modules)))
 """
+KEYS = "kv scan", "kv set a 1", "kv get a", "kv count", 'read ["count"]'
+LISTS = [f"coordination {each}" for each in ("leases", "locks", "queues", "timers", "failed q")]
 
 
-def test_commands_that_only_ask_import_nothing_slow(shared: ProcessCluster) -> None:
-    command = [sys.executable, "-c", ASKS, shared.node("node1").config_path]
-    done = subprocess.run(command, capture_output=True, timeout=120)
-    assert (done.stdout.splitlines()[-1], done.stderr) == (b"set()", b"")
+@pytest.mark.parametrize(("machine", "asked"), [("kv", KEYS), ("coordination", LISTS)])
+def test_commands_that_only_ask_import_nothing_slow(
+    make_cluster: Any, machine: str, asked: list[str]
+) -> None:
+    tls = machine != "kv"
+    (node,) = make_cluster(size=1, machine=machine, tls=tls).nodes.values()
+    node.start()
+    until(lambda: main.run(["kv", "set", "a", "0", "-c", str(node.config_path)]) == 0)
+    command = [sys.executable, "-c", ASKS, node.config_path, *asked, "status", "members", "version"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert (done.stdout.splitlines()[-1], done.stderr) == (f"{{0}} {['ssl'] * tls}", "")
+
+
+def test_an_address_at_which_nobody_answers_is_explained(
+    shared: ProcessCluster, raft: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        gone = f"tcp:127.0.0.1:{closed.getsockname()[1]}"
+        said = raft("transfer", "-e", gone, "-t", 0.3, code=1)
+        assert said.startswith("raft: not done in time: ")
+        assert "appended" not in said
+        raft("context", "set", "old", "-e", ",".join([*shared.addresses, gone]))
+        until(lambda: main.run(["status", "--context", "old"]) == 0)
+    said = capsys.readouterr().out
+    assert f"No member has the address {gone}; correct the context old" in said
+    assert "cannot be reached" not in said
+
+
+def test_a_longer_timeout_waits_for_a_slow_node(
+    shared: ProcessCluster, raft: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect, allowed = socket.create_connection, set()
+    monkeypatch.setattr(
+        "socket.create_connection", lambda to, limit: allowed.add(limit) or connect(to, limit)
+    )
+    raft("version", "-e", ",".join(shared.addresses), "-t", 60)
+    assert allowed == {all_nodes.LONGEST_SECONDS}
 
 
 def on_a_terminal(cluster: ProcessCluster, *words: Any, typed: bytes = b"") -> bytes:
@@ -175,7 +216,7 @@ def test_a_supervisor_hears_of_readiness_and_a_log_is_rotated(
         first.signal(signal.SIGUSR1)
         until((tmp_path / "raft.log.1").exists)
         first.signal(signal.SIGTERM)
-        assert supervisor.recv(999) == b"STOPPING=1"
+        until(lambda: supervisor.recv(999) == b"STOPPING=1")
     assert first.process.wait(60) == -signal.SIGTERM
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft.codec import DECODE_ERRORS, Codec
 from raft.errors import BadCommand, NotFound
@@ -16,8 +16,10 @@ from raft.formats.records import (
     decode_version,
 )
 from raft.interfaces import Value
-from raft.node.context import NodeContext
-from raft.node.log.node_log import NodeLog
+
+if TYPE_CHECKING:
+    from raft.node.context import NodeContext
+    from raft.node.log.node_log import NodeLog
 
 KEYS: Final[Mapping[str, str]] = {
     "index": "The entry's index.",
