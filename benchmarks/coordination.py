@@ -86,13 +86,14 @@ async def watches(cluster: ProcessCluster, client: RaftClient) -> None:
     """All watches wait at the leader. Each asks again every ten seconds, so a round has ten."""
     delays, shares = [], []
     await rate(client, 5)
-    for _ in range(3):
-        alone, revision = await rate(client, 6), await client.write(["set", "watched", 0])
+    alone = await rate(client, 6)
+    for _ in range(5):
+        revision = await client.write(["set", "watched", 0])
         watchers = program("watching", (await client.leader())[1], str(revision - 1))
         try:
             await told(watchers)
             await task.deferLater(client.reactor, 2)
-            shares.append(await rate(client, 10) / alone)
+            watched = await rate(client, 10)
             for _ in range(3):
                 await task.deferLater(client.reactor, 2)
                 begun = now()
@@ -103,6 +104,8 @@ async def watches(cluster: ProcessCluster, client: RaftClient) -> None:
         await task.deferLater(client.reactor, 0.5)
         await client.write(["delete", "watched"])
         await task.deferLater(client.reactor, 0.5)
+        before, alone = alone, await rate(client, 6)
+        shares.append(2 * watched / (before + alone))
     print(
         f"a change reaches {WATCHERS} watches in {median(delays):.2f} s, at most {max(delays):.2f}"
     )

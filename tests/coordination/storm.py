@@ -1,7 +1,7 @@
 """Programs that use all recipes, in the simulator of whole nodes and under all of its troubles.
 
 The programs are killed, paused and cut off too. `python -m tests.coordination.storm 0 100` runs
-more seeds than the tests do.
+more seeds than the tests do; with `--planted` it tells which planted faults these seeds find.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import sys
 from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import product
 from typing import Any
 from unittest.mock import patch
 
@@ -20,9 +21,13 @@ from twisted.internet.task import deferLater
 
 from raft import RaftClient, RaftError, RaftService
 from raft.coordination import Coordination, Hold, SingletonService
+from raft.errors import Refused
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
-from tests.coordination.audit import Audit
+from tests.coordination.audit import Audit, rows_of
+from tests.coordination.drill import Watcher, drawn
+from tests.coordination.planted import FAULTS, planted
+from tests.coordination.scenes import SCENES as DIRECTED
 from tests.coordination.scenes import Child, collected
 from tests.simulators.choices import Choices
 from tests.simulators.whole.process import Process
@@ -104,19 +109,40 @@ class Program:
             await self._rest(1.3)
 
 
+class RandomProgram(Program):
+    """Sends random commands in place of recipes: ends of others' leases and tight limits too."""
+
+    def _begin(self) -> None:
+        addresses = self.storm.world.client_addresses
+        self.client = RaftClient(addresses, reactor=self.process, chance=self.chance)
+        self.watcher = Watcher(self.audit)
+        for _ in range(8):
+            Deferred.fromCoroutine(self._repeat(self._command))
+
+    async def _command(self) -> None:
+        storm, chance = self.storm, self.chance
+        if machines := [each for each in storm.machines if each.process.is_alive]:
+            self.watcher.ask(chance.choice(machines), chance.choice([1, 100]))
+        for _ in range(6):
+            rows = self.audit.last or rows_of(self.audit.machine())
+            with suppress(Refused):
+                await self.client.write(drawn(chance, rows, EPOCH + storm.world.timeline.now))
+
+
 class Storm:
-    def __init__(self, audit: Audit, seed: int) -> None:
+    def __init__(self, audit: Audit, seed: int, kind: type[Program] = Program) -> None:
+        self.kind, self.machines = kind, list[Any]()
         self.audit, self.chance, self.is_over = audit, random.Random(seed), False
         self.programs: list[Program] = []
         self.effects: list[int] = []
-        drawn = Swarm.draw(seed)
+        usual = Swarm.draw(seed)
         swarm = Swarm(
             seed=seed,
             voters=self.chance.choice([3, 3, 5]),
             bounds=Bounds(snapshot_entries=40, trailing_entries=2, trailing_bytes=0),
-            weather=drawn.weather,
-            forward=drawn.forward,
-            repair=drawn.repair,
+            weather=usual.weather,
+            forward=usual.forward,
+            repair=usual.repair,
             clock_skew=0.04,
             troubles=(*TROUBLES, *COPYING, *SCENES),
             spares=seed % 2,
@@ -132,11 +158,13 @@ class Storm:
                 return audit.machine()
 
         self.world.releases = Audited(self.world)
-        audit.owners = lambda: [lease for each in self.living for lease in each.door._leases]
+        if kind is Program:
+            audit.owners = lambda: [lease for each in self.living for lease in each.door._leases]
 
     def _service(self, *args: Any, **named: Any) -> RaftService:
         service, error = RaftService(*args, **named), self.chance.uniform(-5, 5)
         service.date = lambda: EPOCH + error + self.world.timeline.now
+        self.machines.append(service.replica.machine)
         return service
 
     @property
@@ -148,11 +176,13 @@ class Storm:
         with world.running(), patch("raft.coordination.leases.owner_name", lambda: "program"):
             for host in world.hosts.values():
                 host.start()
-            self.programs += [Program(self, client.address) for client in world.clients]
+            self.programs += [self.kind(self, client.address) for client in world.clients]
             world.operator.start()
             troubles.begin()
             for _ in range(CHAOS_SECONDS // 3):
                 world.run(3)
+                if self.audit.broken:
+                    return
                 if world.swarm.change_seconds:
                     world.operator.act()
                 self._strike(self.chance.choice(self.living), troubles)
@@ -162,6 +192,8 @@ class Storm:
             self.is_over = True
             # Connections take four seconds to find that they are dead; an election, a few more.
             world.run(8 + LEASE_SECONDS)
+            if self.kind is not Program:
+                return
             self.audit.expect("singleton-returns", any(each.active for each in self.living))
             world.run(5)
         self.audit.counts.update({f"trouble: {name}": n for name, n in world.fired.items()})
@@ -172,7 +204,7 @@ class Storm:
         how = self.chance.choice(["kill", "pause", "cut"])
         if how == "kill":
             process.kill()
-            self.programs.append(Program(self, process.host))
+            self.programs.append(self.kind(self, process.host))
         elif how == "pause":
             process.pause()
             program.stalled_until = max(program.stalled_until, world.timeline.now + seconds + 1)
@@ -196,11 +228,29 @@ class Storm:
             audit.expect("leader-not-older", tokens == sorted(tokens), tokens)
 
 
-if __name__ == "__main__":
-    total: Counter[str] = Counter()
-    for number in range(*map(int, sys.argv[1:])):
-        Storm(found := Audit(), number).run()
+def finding_seed(name: str, seeds: range) -> int | None:
+    """Return the first seed in which a planted fault breaks the invariant of its name."""
+    for seed in seeds:
+        with planted(name):
+            Storm(audit := Audit(), seed, Program if name in DIRECTED else RandomProgram).run()
+        if name in audit.broken:
+            return seed
+    return None
+
+
+def main(first: str, end: str, option: str = "", *names: str) -> None:
+    seeds, total = range(int(first), int(end)), Counter[str]()
+    if option == "--planted":
+        for name in names or FAULTS:
+            print(f"{name}: seed {finding_seed(name, seeds)}")
+        return
+    for seed, kind in product(seeds, (Program, RandomProgram)):
+        Storm(found := Audit(), seed, kind).run()
         total += found.counts
         if found.broken:
-            sys.exit(f"seed {number}: {found.broken}")
+            sys.exit(f"seed {seed}, {kind.__name__}: {found.broken}")
     print(dict(sorted(total.items())))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -15,7 +15,7 @@ from tests.coordination.audit import Audit
 from tests.coordination.drill import drill
 from tests.coordination.planted import FAULTS, planted
 from tests.coordination.scenes import SCENES
-from tests.coordination.storm import Storm
+from tests.coordination.storm import RandomProgram, Storm, finding_seed
 from tests.coordination.wall_clock import STILL_RUNS
 from tests.simulators.whole.process import Died
 
@@ -46,6 +46,16 @@ def test_the_invariants_hold_under_all_troubles(seed: int, logged_errors: Any) -
     logged_errors.flush(Died)
     assert audit.broken == {}
     assert {"grant", "singleton", "tick"} <= set(+audit.counts)
+
+
+@pytest.mark.slow
+def test_random_commands_under_all_troubles_break_only_planted_code(logged_errors: Any) -> None:
+    Storm(audit := Audit(), 1, RandomProgram).run()
+    found = [finding_seed(name, range(6)) for name in ("one-holder", "refused-unchanged")]
+    gc.collect()
+    logged_errors.flush(Died)
+    assert audit.broken == {}
+    assert None not in found
 
 
 @pytest.mark.slow
