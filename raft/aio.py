@@ -49,6 +49,8 @@ class AsyncStandIn(StandIn):
 
     async def _run(self, function: Callable[..., Any], /, *args: object, **named: object) -> Any:
         async with AsyncStandIn(self._reactor, evolve(self._original)) as hold:
+            # The grant may have waited for a blocked loop.
+            hold.check()
             result = function(*args, **named)
             if not inspect.isawaitable(result):
                 return result

@@ -13,8 +13,11 @@ from raft.coordination.access import Access
 from raft.coordination.leases import Lease
 from raft.coordination.places import AT_LOCK, PlaceInLine
 from raft.coordination.signals import Signal, unheard
-from raft.errors import AlreadyHeld, LeaseInDoubt, LeaseLost, RaftError
+from raft.errors import AlreadyHeld, LeaseInDoubt, LeaseLost, NotAppended, OutcomeUnknown, RaftError
 from raft.interfaces import Value
+
+_CANCELLED = (CancelledError, NotAppended, OutcomeUnknown)
+"""How cancelled work ends; the last two if it waited for a write."""
 
 
 @define(eq=False)
@@ -141,7 +144,8 @@ class Lock:
         """Call `function` under the lock, and fire with its result; each call stands in line.
 
         If the lease comes into doubt or is lost, the function's Deferred or coroutine is cancelled,
-        and the call fails with `LeaseInDoubt` or `LeaseLost`.
+        and the call fails with `LeaseInDoubt` or `LeaseLost`. It is cancelled once, and a cancelled
+        write raises a `RaftError`: a function that catches this goes on without the lock.
         """
 
         async def locked() -> Any:
@@ -184,7 +188,7 @@ def _while_certain(hold: Hold, work: Deferred[Any]) -> Deferred[Any]:
     def ended(result: object) -> object:
         if not alarm.called:
             alarm.cancel()
-        elif isinstance(result, Failure) and result.check(CancelledError):
+        elif isinstance(result, Failure) and result.check(*_CANCELLED):
             hold.check()
             raise LeaseInDoubt(f"the work under {hold.name} was cancelled")
         return result

@@ -64,7 +64,8 @@ class SingletonService(Service):
                 that bears the loss of a leader.
             stop_seconds: the time that the child has to stop; a fifth of the lease by default.
             overdue: called if the child has not stopped in time; it may end the process. It runs in
-                a thread of its own, for the reactor may be blocked.
+                a thread of its own, for the reactor may be blocked. If the child's stop fails, it is
+                called at once, before the lock passes on.
 
         Raises:
             BadConfiguration: an argument is wrong; the text names it.
@@ -160,13 +161,22 @@ class SingletonService(Service):
             await maybeDeferred(child.startService)
         except Exception:
             if child.running:
-                await maybeDeferred(child.stopService)
+                await self._stop_child(child)
             raise
         await self._unless_stopped(uncertain)
         if self.running:
             why = "is lost" if hold.lease.is_lost else "could not be renewed"
             _log.warn("{name} stops here: its lease {why}", name=self._name, why=why)
-        await maybeDeferred(child.stopService)
+        await self._stop_child(child)
+
+    async def _stop_child(self, child: Any) -> None:
+        try:
+            await maybeDeferred(child.stopService)
+        except Exception:
+            _log.critical("{name} failed to stop here, and may run elsewhere too", name=self._name)
+            if self._overdue is not None:
+                self._overdue()
+            raise
 
     def _is_late(self, seconds: float) -> None:
         _log.critical(

@@ -169,3 +169,11 @@ def test_it_is_the_same_in_other_processes(monkeypatch: pytest.MonkeyPatch) -> N
         with suppress(CommandError):
             machine.apply(commands[-1], CommandContext(b"", index))
     check_determinism(CoordinationMachine, commands, state=in_order)
+
+
+def test_a_single_run_that_was_refused_can_be_scheduled_again() -> None:
+    machine = furnished()
+    for key in ("k", "sum"):
+        apply(machine, ["schedule", "once", 50, None, ["add", key, 1]])
+        apply(machine, ["tick", 100])
+    assert machine.query(["get", "sum"])

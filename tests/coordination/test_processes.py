@@ -116,6 +116,10 @@ def test_effects_never_overlap_after_a_stop_and_a_kill_under_load(
     def active() -> str:
         return max(map(str.split, journal.read_text().splitlines()), key=lambda row: int(row[0]))[1]
 
+    def fences() -> list[int]:
+        _, changes = client.read(["changes", "fence", 0, 10_000], PATIENCE)
+        return [items[0][1] for _, items in changes]
+
     async def load() -> None:
         async with AsyncClient(files.addresses) as client:
             while not ended.is_set():
@@ -123,6 +127,7 @@ def test_effects_never_overlap_after_a_stop_and_a_kill_under_load(
                 await asyncio.gather(*writes, return_exceptions=True)
 
     with ThreadPoolExecutor() as pool, BlockingClient(files.addresses) as client:
+        until(fences)
         stopped = until(active)
         pool.submit(asyncio.run, load())
         try:
@@ -137,11 +142,6 @@ def test_effects_never_overlap_after_a_stop_and_a_kill_under_load(
             until(lambda: active() != killed)
         finally:
             ended.set()
-
-        def fences() -> list[int]:
-            _, changes = client.read(["changes", "fence", 0, 10_000], PATIENCE)
-            return [items[0][1] for _, items in changes]
-
         until(lambda: len(set(fences())) >= 2)
         assert (tokens := fences()) == sorted(tokens)
     tokens = list(map(int, journal.read_text().split()[::2]))
@@ -301,6 +301,23 @@ def test_a_cancelled_task_loses_no_lock_item_or_change(address: str) -> None:
             await hold.lost
 
     asyncio.run(main())
+
+
+def test_a_grant_that_waited_for_a_blocked_loop_starts_no_work(address: str, door: Any) -> None:
+    async def main() -> None:
+        client = AsyncClient(address, timeout_seconds=PATIENCE)
+        async with client, AsyncCoordination(client) as c, c.lease(PATIENCE) as lease:
+            with door.lock("stale"):
+                task = asyncio.ensure_future(c.lock("stale", lease=lease).run(ran.append, 1))
+                await asyncio.sleep(0)
+            time.sleep(0.3)
+            lease.abandon()
+            with pytest.raises(LeaseLost):
+                await task
+
+    ran: list[int] = []
+    asyncio.run(main())
+    assert not ran
 
 
 PRINTS = {

@@ -279,6 +279,21 @@ def test_a_slow_child_is_overdue_once_and_gets_a_new_token(cluster: Any) -> None
     assert services[0].hold.token > token
 
 
+def test_a_child_that_fails_to_stop_is_overdue_while_it_holds(
+    cluster: Any, logged_errors: Any
+) -> None:
+    child, held = Service(), []
+    child.stopService = lambda: 1 / 0
+    service = SingletonService(
+        child, cluster.coordination(), "s", overdue=lambda: held.append(service.hold is not None)
+    )
+    service.startService()
+    cluster.until(lambda: service.hold)
+    cluster.run(service.stopService())
+    assert held == [True]
+    assert logged_errors.flush(ZeroDivisionError)
+
+
 def test_a_child_that_cannot_start_is_tried_less_often(cluster: Any, logged_errors: Any) -> None:
     SingletonService(lambda hold: 1 / 0, cluster.coordination(), "s").startService()
     cluster.advance(6)
@@ -302,3 +317,17 @@ def test_wrong_arguments_are_named(cluster: Any) -> None:
         pytest.raises(errors.BadConfiguration, match='machine = "coordination"'),
     ):
         other.run(other.coordination().lock("l").acquire())
+
+
+def test_work_that_is_cancelled_in_a_write_fails_with_the_loss(cluster: Any) -> None:
+    c, written = cluster.coordination(), []
+
+    async def work() -> None:
+        while True:
+            written.append(await c.set("k", 1))
+
+    outcome = Outcome(c.lock("l", lease=(lease := c.lease())).run(work))
+    cluster.until(lambda: written)
+    lease.abandon()
+    cluster.until(lambda: outcome.fired)
+    assert isinstance(outcome.value, errors.LeaseLost)

@@ -30,7 +30,7 @@ def schedule(state: Tables, name: str, at: float, every: int | None, operation: 
         checks.whole("every", every, 1, checks.LONGEST_SECONDS)
     _check_shape(state, operation)
     row = state.timers.get(checks.name(name))
-    if row is None or (row.at, row.every) != (at, every):
+    if row is None or every is None or (row.at, row.every) != (at, every):
         row = TimerRow(at, every, b"", at)
     state.timers.put(name, replace(row, operation=checks.value(state, operation)))
     return state.revision
