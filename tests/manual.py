@@ -416,10 +416,10 @@ def headline() -> str:
 
 def side_by_side() -> str:
     rows = (
-        (each["workload"], each["beside"], *each["rate"], *each["time"])
+        (each["workload"], each["beside"], each["rate"], each["time"], each["optimised"])
         for each in measured()["peers"]
     )
-    heads = ("rate, disk", "rate, memory", "time, disk", "time, memory")
+    heads = ("rate", "time", "rate, optimised")
     return table(("workload", "beside", *heads), rows)
 
 

@@ -128,7 +128,7 @@ def listed(flag: str) -> Decorator:
 )
 @counted(
     *("--growth", 3, 9, 6),
-    "W9 writes 10 to the power of this many entries; the published figures have 7.",
+    "W9 writes 10 to the power of this many entries.",
 )
 @click.option(
     "--sizes",

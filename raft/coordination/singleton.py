@@ -64,8 +64,8 @@ class SingletonService(Service):
                 that bears the loss of a leader.
             stop_seconds: the time that the child has to stop; a fifth of the lease by default.
             overdue: called if the child has not stopped in time; it may end the process. It runs in
-                a thread of its own, for the reactor may be blocked. If the child's stop fails, it is
-                called at once, before the lock passes on.
+                a thread of its own, for the reactor may be blocked. If the child's stop fails,
+                it is called at once, before the lock passes on.
 
         Raises:
             BadConfiguration: an argument is wrong; the text names it.

@@ -88,10 +88,10 @@ def test_a_deadline_before_the_next_heartbeat_is_kept() -> None:
 @pytest.mark.integration
 @pytest.mark.slow
 def test_a_lone_write_and_an_idle_cluster_cost_few_calls() -> None:
-    """The bounds are a tenth above the goals; an idle node has one timer."""
+    """The bounds have a margin; an idle node has one timer."""
     script = Path(__file__).parents[3] / "benchmarks" / "calls.py"
     ended = subprocess.run([sys.executable, script], capture_output=True, timeout=120, check=True)
     counted = json.loads(ended.stdout)
-    assert 100 < counted["write"] <= 495
+    assert 100 < counted["write"] <= 470
     assert 100 < counted["idle"] <= 3300
     assert counted["timers"] == 3
