@@ -11,6 +11,7 @@ import pytest
 
 from raft.coordination import CoordinationMachine
 from raft.errors import CommandError
+from raft.machines.coordination.checks import encode
 from raft.machines.coordination.machine import COMMANDS, QUERIES
 from raft.replica.machine import CommandContext
 from raft.testing import check_determinism
@@ -37,10 +38,10 @@ def apply(machine: Any, command: Any, time: int = 0) -> Any:
     return machine.apply(command, CommandContext(b"", index, 1, time * 1_000_000))
 
 
-def in_order(machine: Any) -> str:
+def in_order(machine: Any) -> bytes:
     """Return the state; a command that was taken back may have moved a row within its table."""
     tables = vars(rows_of(machine))
-    return repr([tables.pop("head"), *(sorted(rows.items()) for rows in tables.values())])
+    return encode([tables.pop("head"), *(sorted(rows.items()) for rows in tables.values())])
 
 
 def furnished() -> Any:

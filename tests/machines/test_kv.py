@@ -404,7 +404,7 @@ def test_sorted_keys_follow_their_dict(seed: int) -> None:
             )
 
 
-def test_a_store_is_replaced_by_two_thousand_keys_in_each_step() -> None:
+def test_a_store_is_replaced_by_a_slice_of_keys_in_each_step() -> None:
     """Neither the old state nor the new one is dropped, filled or held at once."""
     chunks, store = list(filled(9_000).snapshot()), filled(7_000)
     old = store._values._base
@@ -413,8 +413,8 @@ def test_a_store_is_replaced_by_two_thousand_keys_in_each_step() -> None:
     for _ in restoring:
         sizes.append(len(old))
     assert sizes[-1] == 0
-    assert max(before - after for before, after in pairwise(sizes)) == 2_000
-    assert len(sizes) > 7_000 // 2_000 + 9_000 // 2_000
+    assert max(before - after for before, after in pairwise(sizes)) == 500
+    assert len(sizes) > 7_000 // 500 + 9_000 // 2_000
     assert everything(store) == everything(filled(9_000))
 
 

@@ -73,7 +73,7 @@ def filled(count: int) -> KeyValueStore:
     return store
 
 
-def test_a_scan_is_prepared_by_two_thousand_keys_in_each_turn() -> None:
+def test_a_scan_is_prepared_by_a_slice_of_keys_in_each_turn() -> None:
     store = filled(10_000)
     scan = ["scan", "", 3]
     assert not store.prepare(scan, False)
