@@ -4,7 +4,7 @@
 
 A bare Twisted server echoes what a heartbeat has. Its CPU is read from the system, for echoes that
 follow each other at once and for one every 60 ms. The second figure is the least that any Twisted
-process pays for a wake-up on this machine; three idle nodes have some 130 of them a second.
+process pays for a wake-up on this machine; three idle nodes have about 55 of them a second.
 """
 
 from __future__ import annotations

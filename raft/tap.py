@@ -297,7 +297,7 @@ def use_monotonic_time(reactor: Any) -> None:
 def drop_log_prefixes() -> None:
     """Let the reactor read a socket without a context that names it for `twisted.python.log`.
 
-    That context costs a lone request a fifteenth of its time, and `twisted.logger` does not use it.
+    That context costs a lone request about 6 % of its time, and `twisted.logger` does not use it.
     """
     log.callWithLogger = _call_logging_errors
 
