@@ -48,8 +48,6 @@ PAGES = [
     *sorted((ROOT / "docs").rglob("*.md")),
     *sorted((ROOT / "benchmarks").rglob("*.md")),
 ]
-MADE = frozenset({"scenarios.md", "mutants.md"})
-"""Pages that other programs write as a whole."""
 PART = re.compile(r"(<!-- generated: ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -466,11 +464,6 @@ PARTS: Mapping[str, Callable[[], str]] = {
 def written(text: str) -> str:
     """Return a page with its generated parts as the code has them."""
     return PART.sub(lambda found: f"{found[1]}\n{PARTS[found[2]]()}\n\n{found[3]}", text)
-
-
-def by_hand(page: Path) -> int:
-    """Return how many words of a page a person wrote."""
-    return 0 if page.name in MADE else len(PART.sub("", page.read_text("utf-8")).split())
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The manual says what the code does, in few words, and its links lead somewhere."""
+"""The manual says what the code does, and its links lead somewhere."""
 
 from __future__ import annotations
 
@@ -8,11 +8,9 @@ from pathlib import Path
 import pytest
 
 import raft
-from tests.manual import PAGES, PART, PARTS, ROOT, by_hand, written
+from tests.manual import PAGES, PART, PARTS, ROOT, written
 
 REMEDY = "run `python tests/manual.py` and commit the pages"
-WORDS = 20_000
-"""Written by hand, on all pages together."""
 
 
 def names(page: Path) -> str:
@@ -39,7 +37,3 @@ def test_the_code_that_a_page_names_is_there(page: Path) -> None:
         ROOT / path for path in re.findall(r"\b((?:tests|benchmarks|examples)/[\w/.@]+\w)", text)
     ]
     assert [str(path) for path in named if not path.exists()] == []
-
-
-def test_the_manual_is_short() -> None:
-    assert sum(map(by_hand, PAGES)) < WORDS

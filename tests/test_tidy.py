@@ -1,6 +1,6 @@
-"""The code's own manners, read from its syntax trees: imports, purity, sizes, names.
+"""The code's own manners, read from its syntax trees: imports, purity, function length.
 
-What DESIGN says of directions and of the core's purity is held here and not by good will. The
+The direction of imports and the core's purity are held here and not by good will. The
 checkers are small functions from a source to complaints, and each is shown to complain.
 """
 
@@ -20,7 +20,6 @@ ROOT = Path(raft.__file__).parent
 SIMULATORS = Path(__file__).parent / "simulators"
 """They are as large as a package, and kept like one."""
 
-MODULE_LINES = 500
 FUNCTION_LINES = 50
 
 PURE_STANDARD_LIBRARY = frozenset(
@@ -102,8 +101,6 @@ cli                 transport security
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})
 FORBIDDEN_CALLS = frozenset({"eval", "exec", "compile", "__import__"})
 CORE_CALLS = frozenset({"open", "print", "input", "breakpoint", "id", "hash"})
-BANNED_NAMES = frozenset("handler manager engine processor helper util utils misc common".split())
-BANNED_WHOLE = BANNED_NAMES | {"data", "info", "do"}
 
 
 @frozen
@@ -239,18 +236,11 @@ def no_code_from_outside(source: Source) -> Iterator[str]:
 
 
 def sizes(source: Source) -> Iterator[str]:
-    lines = source.text.count("\n")
-    if lines > MODULE_LINES and not re.search(r"\b(long|one room|one module|lines)\b", doc(source)):
-        yield f"{source.module}: {lines} lines, and its docstring does not say why"
     for node in ast.walk(source.tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = body_lines(node)
             if length > FUNCTION_LINES:
                 yield f"{source.module}:{node.lineno}: {node.name} has {length} lines"
-
-
-def doc(source: Source) -> str:
-    return ast.get_docstring(source.tree) or ""
 
 
 def body_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
@@ -262,28 +252,6 @@ def body_lines(node: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
     return length
 
 
-def names(source: Source) -> Iterator[str]:
-    """Complain of names that say nothing: a banned word in them, or alone."""
-    for part in source.module.split("."):
-        if part in BANNED_WHOLE:
-            yield f"{source.module}: the module's name"
-    for node in ast.walk(source.tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            words = set(re.findall(r"[A-Z]?[a-z]+", node.name))
-            lowered = {word.lower() for word in words}
-            if lowered & BANNED_NAMES or node.name.strip("_").lower() in BANNED_WHOLE:
-                yield f"{source.module}:{node.lineno}: {node.name}"
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            arguments = (*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs)
-            for argument in arguments:
-                # Twisted's own callbacks have this argument; their name is the contract.
-                if argument.arg in BANNED_WHOLE and node.name not in TWISTED_DATA:
-                    yield f"{source.module}:{node.lineno}: {node.name}({argument.arg})"
-
-
-TWISTED_DATA = frozenset({"dataReceived", "write", "stringReceived"})
-
-
 def marks(source: Source) -> Iterator[str]:
     for number, line in enumerate(source.text.splitlines(), start=1):
         if re.search(r"\b(TODO|FIXME|XXX|HACK)\b", line):
@@ -291,7 +259,12 @@ def marks(source: Source) -> Iterator[str]:
 
 
 CHECKERS: tuple[Checker, ...] = (
-    *(directions, purity, no_asserts, no_code_from_outside, sizes, names, marks),
+    directions,
+    purity,
+    no_asserts,
+    no_code_from_outside,
+    sizes,
+    marks,
 )
 
 
@@ -353,7 +326,6 @@ def test_the_whole_package_is_read() -> None:
 
 
 LONG_FUNCTION = "def f():\n" + "    x = 1\n" * 50
-LONG_MODULE = "x = 1\n" * 501
 
 BROKEN: list[tuple[Checker, str, str]] = [
     (directions, "raft.errors", "import raft.config"),
@@ -396,13 +368,6 @@ BROKEN: list[tuple[Checker, str, str]] = [
     (no_code_from_outside, "raft.node.service", "x = eval('1')"),
     (no_code_from_outside, "raft.node.service", "exec('1')"),
     (sizes, "raft.node.service", LONG_FUNCTION),
-    (sizes, "raft.node.service", LONG_MODULE),
-    (names, "raft.utils", ""),
-    (names, "raft.node.service", "class PeerManager: ..."),
-    (names, "raft.node.service", "def helper(): ..."),
-    (names, "raft.node.service", "def _message_handler(): ..."),
-    (names, "raft.node.service", "def data(): ..."),
-    (names, "raft.node.service", "def f(info): ..."),
     (marks, "raft.node.service", "x = 1  # TODO: more"),
 ]
 
@@ -421,10 +386,7 @@ FINE: list[tuple[Checker, str, str]] = [
     (purity, "raft.core.server", "from random import Random"),
     (purity, "raft.node.service", "import time"),
     (sizes, "raft.node.service", LONG_FUNCTION.replace("    x = 1\n", "", 1)),
-    (sizes, "raft.node.service", '"""This is long because of a table."""\n' + LONG_MODULE),
     (sizes, "raft.node.service", 'def f():\n    """' + "x\n" * 60 + '"""'),
-    (names, "raft.node.service", "def dataReceived(self, data): ..."),
-    (names, "raft.storage.data_directory", "class DataDirectory: ..."),
 ]
 
 

@@ -21,10 +21,17 @@ from twisted.internet.defer import Deferred
 
 # What the manual names besides `raft` itself.
 DOCUMENTED = {
+    "raft.aio": ["AsyncClient", "AsyncCoordination"],
     "raft.api": ["start_node", "stop_node", "test_cluster"],
+    "raft.blocking": ["BlockingClient", "BlockingCoordination"],
     "raft.client": ["RaftClient", "SavedSession"],
     "raft.codec": ["PLAIN", "Codec"],
     "raft.config": ["read_config"],
+    "raft.coordination": (
+        "GONE AlreadyHeld Coordination CoordinationMachine Elected Election HistoryGone Hold Item "
+        "KeyChange KeyEntry Lease LeaseInDoubt LeaseLost LimitReached Lock SharedCounter "
+        "SingletonService Watch WorkQueue"
+    ).split(),
     "raft.core.configuration": ["Configuration", "Member"],
     "raft.core.server": ["Options"],
     "raft.interfaces": [

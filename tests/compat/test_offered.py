@@ -14,12 +14,17 @@ HERE = Path(__file__).parent
 
 
 @pytest.fixture(scope="module")
-def offered() -> tuple[Any, Any]:
-    """Return what the first release offered, and what this one does."""
+def offered_now() -> Any:
     done = subprocess.run(
         [sys.executable, HERE / "offered.py"], capture_output=True, check=True, timeout=60
     )
-    return json.loads((HERE / "offered.json").read_text()), json.loads(done.stdout)
+    return json.loads(done.stdout)
+
+
+@pytest.fixture(params=["297b231", "f571513"])
+def offered(request: pytest.FixtureRequest, offered_now: Any) -> tuple[Any, Any]:
+    """Return what the release of a commit offered, and what this one does."""
+    return json.loads((HERE / f"offered-{request.param}.json").read_text()), offered_now
 
 
 ENUMS = {"raft.storage.records.Kind", "raft.testing.linearizability.Verdict"}
