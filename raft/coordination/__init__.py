@@ -9,7 +9,7 @@ For example::
 `SingletonService` runs a service in one of several processes.
 """
 
-from raft.coordination.door import Coordination
+from raft.coordination.client import Coordination
 from raft.coordination.elections import Elected, Election
 from raft.coordination.keys import KeyEntry, SharedCounter
 from raft.coordination.leases import Lease

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.client.checks import checked_timeout
-from raft.coordination.signals import Turnstile
+from raft.coordination.deferreds import Turnstile
 from raft.errors import (
     BadCommand,
     CommandError,

@@ -18,12 +18,12 @@ from twisted.internet.pollreactor import PollReactor
 from twisted.python.failure import Failure
 
 from raft.clock import elapsed_seconds
+from raft.coordination.deferreds import unheard
 from raft.coordination.elections import Election, Succession
 from raft.coordination.keys import SharedCounter
 from raft.coordination.leases import Lease
 from raft.coordination.locks import Hold, Lock
 from raft.coordination.queues import Item, WorkQueue
-from raft.coordination.signals import unheard
 from raft.coordination.watches import KeyChange, Watch
 from raft.errors import BadConfiguration
 

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.coordination.access import PAUSE_SECONDS, Access, Work, closed_error
-from raft.coordination.signals import Signal, shielded, unheard
+from raft.coordination.deferreds import Signal, shielded, unheard
 from raft.errors import BadConfiguration, CommandError, LeaseInDoubt, LeaseLost, RaftError
 from raft.machines.coordination.leases import LONGEST_TTL
 

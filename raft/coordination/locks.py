@@ -10,9 +10,9 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succ
 from twisted.python.failure import Failure
 
 from raft.coordination.access import Access
+from raft.coordination.deferreds import Signal, unheard
 from raft.coordination.leases import Lease
-from raft.coordination.places import AT_LOCK, PlaceInLine
-from raft.coordination.signals import Signal, unheard
+from raft.coordination.waiters import AT_LOCK, PlaceInLine
 from raft.errors import AlreadyHeld, LeaseInDoubt, LeaseLost, NotAppended, OutcomeUnknown, RaftError
 from raft.interfaces import Value
 

@@ -10,9 +10,9 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 
 from raft.coordination.access import Access
+from raft.coordination.deferreds import unheard
 from raft.coordination.leases import Lease
-from raft.coordination.places import AT_QUEUE, PlaceInLine
-from raft.coordination.signals import unheard
+from raft.coordination.waiters import AT_QUEUE, PlaceInLine
 from raft.errors import LeaseLost
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS

@@ -18,10 +18,10 @@ from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succ
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from raft.coordination.door import Coordination
+from raft.coordination.client import Coordination
+from raft.coordination.deferreds import Signal, unheard
 from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import Hold
-from raft.coordination.signals import Signal, unheard
 from raft.errors import BadConfiguration, LeaseLost, RaftError, Refused
 from raft.machines.coordination.checks import NAME_BYTES
 from raft.transport.steady_reactor import LOOK_SECONDS, SteadyReactor

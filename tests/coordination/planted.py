@@ -12,7 +12,7 @@ from typing import Any
 from raft.coordination import Coordination, Lease, SingletonService, Watch
 from raft.coordination.access import Access
 from raft.coordination.elections import Succession
-from raft.coordination.places import PlaceInLine
+from raft.coordination.waiters import PlaceInLine
 from raft.machines.coordination import history, leases, locks, queues, snapshots, ticking, timers
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.topics import ChangedTopics

@@ -9,8 +9,8 @@ from attrs import Factory, define
 from twisted.internet.defer import Deferred
 
 from raft.coordination.access import Access
+from raft.coordination.deferreds import shielded, unheard
 from raft.coordination.leases import Lease
-from raft.coordination.signals import shielded, unheard
 from raft.errors import LeaseLost
 from raft.machines.coordination.checks import PLACE_BYTES
 
