@@ -10,6 +10,7 @@ import functools
 import gc
 import inspect
 import os
+import signal
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
@@ -30,6 +31,16 @@ def pytest_configure() -> None:
     for name in (*names.split(), "TOKEN_FILE"):
         os.environ.pop(f"RAFT_{name}", None)
     os.environ["RAFT_CONTEXTS_FILE"] = os.path.join(os.devnull, "contexts.toml")
+
+
+def pytest_sessionstart() -> None:
+    """Let child processes receive the signals that a background job or `nohup` ignores.
+
+    An ignored signal stays ignored across exec, but a handled one returns to its default.
+    """
+    for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, lambda *_: None)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

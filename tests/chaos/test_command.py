@@ -169,7 +169,6 @@ async def test_nothing_outlives_an_interrupted_run(tmp_path: Path) -> None:
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     )
     try:
         await until(lambda: list(tmp_path.glob("*/p1.history.jsonl")))

@@ -32,7 +32,9 @@ VALUES: dict[str, Any] = {
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[Nodes]:
     with tarfile.open(Path(__file__).parent / "data.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+        # Python has extraction filters since 3.11.4, and warns without one since 3.12.
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
     for directory in ("kv", "sqlite", "sqlite/machine"):
         (tmp_path / directory).chmod(0o700)
     made = Nodes(tmp_path)

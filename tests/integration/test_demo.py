@@ -117,8 +117,6 @@ def test_no_node_survives_an_interrupted_demo(tmp_path: Path, number: signal.Sig
             [*DEMO, "--directory", str(tmp_path)],
             stdout=out,
             stderr=subprocess.STDOUT,
-            # What a shell starts in the background ignores SIGINT, and so would its children.
-            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),
         )
     try:
         wait_until(lambda: len(survivors(tmp_path)) == 3)

@@ -87,8 +87,9 @@ async def test_emptied_first_members_found_no_second_cluster_beside_the_living_o
         await node.stopService()
         del nodes.all[node.id]
     removed, wiped = (files.start(node.id, f"{node.id}-empty") for node in (removed, wiped))
-    await until(lambda: wiped.founding.standing is Standing.OUTLIVED)
-    await until(lambda: removed.founding.standing is not Standing.FREE)
+    # The core learns its standing one turn after the node does.
+    await until(lambda: wiped.context.server.standing is Standing.OUTLIVED)
+    await until(lambda: removed.context.server.standing is not Standing.FREE)
     assert has_no_say(removed)
     assert has_no_say(wiped)
     assert "without it" in str(wiped.status()["leaderless_reason"])
@@ -257,7 +258,7 @@ async def test_emptied_nodes_with_an_edited_line_found_no_cluster_beside_the_dat
     files.start("c", cluster_id=EDITED)
     emptied = [files.start(id, f"{id}-empty", EDITED) for id in "ab"]
     for node in emptied:
-        await until(lambda: node.founding.standing is Standing.OUTLIVED)  # noqa: B023
+        await until(lambda: node.context.server.standing is Standing.OUTLIVED)  # noqa: B023
     assert all(map(has_no_say, emptied))
     assert {node.identity.cluster_id for node in emptied} == {EDITED}
     await nodes.stop()
