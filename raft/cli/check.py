@@ -114,6 +114,8 @@ def check_(
       2  unknown: the budget or the memory was spent first
       3  the file or the command line is wrong; the output says what would be right
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
+    if picture is not None and picture.exists() and file.exists() and picture.samefile(file):
+        raise BadInput(f"--svg {picture} would replace the history; name another file")
     model = MODELS[model_name]
     began = time.monotonic()
     # What is read lives until the end, and holds no cycles: looking for some takes long.

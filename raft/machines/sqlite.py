@@ -50,7 +50,13 @@ from raft.machines.sqlite_commands import (
     lacks_ids,
     refuse_explanation,
 )
-from raft.machines.sqlite_files import KEPT_STATEMENTS, LONG_TEXT
+from raft.machines.sqlite_files import (
+    KEPT_STATEMENTS,
+    LONG_TEXT,
+    is_foreign,
+    newest_generation,
+    remove_leftovers,
+)
 from raft.machines.sqlite_files import connection as _connection
 from raft.machines.sqlite_files import sync as _sync
 from raft.machines.sqlite_files import whole_connection as _whole_connection
@@ -140,16 +146,22 @@ class SQLiteDatabase:
         return self._directory / f"database-{generation:010}.sqlite"
 
     def open(self) -> Iterable[tuple[bytes, bytes]]:
-        """Open the newest generation, or make the first; return the notes in it."""
+        """Open the newest generation, or make the first; return the notes in it.
+
+        Raises:
+            StateMachineFailed: the newest generation was not made by a node.
+        """
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        generations = sorted(self._directory.glob("database-*.sqlite"))
-        self._generation = int(generations[-1].stem.partition("-")[2]) if generations else 1
-        # Files that were being written or read when the process ended, and earlier generations.
-        for leftover in self._directory.iterdir():
-            if not leftover.name.startswith(self.path.name):
-                leftover.unlink(missing_ok=True)
+        self._generation = newest_generation(self._directory)
+        if is_foreign(self.path):
+            raise StateMachineFailed(
+                f"{self.path} is not a database that a node has written, so the other nodes would "
+                "lack its rows: move it out of that directory and start the node again. To "
+                "replicate a database, load it into the running cluster: raft sql load FILE"
+            )
         self._connect()
         found = self._own(_READ_NOTES).fetchall()
+        remove_leftovers(self.path)
         return cast("list[tuple[bytes, bytes]]", found)
 
     def _connect(self) -> None:
@@ -372,11 +384,14 @@ class SQLiteDatabase:
         self.close()
         old = self.path
         self._generation += 1
+        while os.path.lexists(self.path):
+            # Somebody else's file has that name.
+            self._generation += 1
         restored.rename(self.path)
         _sync(self._directory)
         self._connect()
-        for leftover in self._directory.glob(f"{old.name}*"):
-            leftover.unlink()
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            old.with_name(old.name + suffix).unlink(missing_ok=True)
 
 
 def _open(opened: Opened | None) -> Opened:

@@ -9,8 +9,9 @@ reads the database would take it for abandoned, and remove the `-wal` file.
 from __future__ import annotations
 
 import os
+import re
 import sqlite3
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,49 @@ KEPT_STATEMENTS: Final = 32
 
 LONG_TEXT: Final = 16 * 1024
 """A longer statement is not kept: prepared it has some thirty times as many bytes."""
+
+_GENERATION: Final = re.compile(r"database-([0-9]{10})\.sqlite")
+_OWN_NAME: Final = re.compile(
+    r"(?P<database>database-[0-9]{10}\.(sqlite|tmp)|backup-[0-9a-f]{16}\.tmp)(-wal|-shm|-journal)?"
+)
+
+
+def newest_generation(directory: Path) -> int:
+    """Return the number of the newest database in `directory`; 1 if there is none."""
+    found = map(_GENERATION.fullmatch, os.listdir(directory))
+    return max((int(each[1]) for each in found if each), default=1)
+
+
+def is_foreign(path: Path) -> bool:
+    """Tell whether a file holds anything that did not come from a log. Its content stays.
+
+    A node stores its notes in the same transaction as every change of the schema.
+    """
+    if not path.is_file():
+        return os.path.lexists(path)
+    with closing(sqlite3.connect(path, timeout=1.0)) as database:
+        try:
+            names = {name for (name,) in database.execute("SELECT name FROM sqlite_schema")}
+        except sqlite3.DatabaseError as error:
+            if error.sqlite_errorcode == sqlite3.SQLITE_NOTADB:
+                return True
+            raise
+        if "_raft_notes" in names and database.execute("SELECT 1 FROM _raft_notes").fetchone():
+            return False
+        return bool(names - {"_raft_notes"})
+
+
+def remove_leftovers(current: Path) -> None:
+    """Remove the machine's unfinished files and earlier generations from beside `current`."""
+    for name in sorted(os.listdir(current.parent)):
+        found = _OWN_NAME.fullmatch(name)
+        if found is None or found["database"] == current.name:
+            continue
+        database = current.with_name(found["database"])
+        # A file that cannot be examined or removed stays, and is not in the way.
+        with suppress(sqlite3.Error, OSError):
+            if database.suffix == ".tmp" or not is_foreign(database):
+                current.with_name(name).unlink()
 
 
 def connection(path: Path, any_thread: bool = False) -> sqlite3.Connection:

@@ -84,7 +84,9 @@ class LogFile:
 
     def _shift(self) -> None:
         # The file itself goes first: if it cannot be renamed, no old one is lost.
-        os.replace(self.path, f"{self.path}.0")
-        for number in reversed(range(OLD_FILES)):
+        moved = f"{self.path}.rotating"
+        os.replace(self.path, moved)
+        for number in reversed(range(1, OLD_FILES)):
             with contextlib.suppress(FileNotFoundError):
                 os.replace(f"{self.path}.{number}", f"{self.path}.{number + 1}")
+        os.replace(moved, f"{self.path}.1")

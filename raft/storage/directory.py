@@ -350,8 +350,10 @@ def _take_lock(path: str) -> int:
     try:
         os.fchmod(fd, 0o600)
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        os.ftruncate(fd, 0)
-        os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+        # Anything but a process id, or the zeros that a crash leaves, is somebody else's content.
+        if not os.pread(fd, 32, 0).strip(b"0123456789\n\0") and os.fstat(fd).st_size < 32:
+            os.ftruncate(fd, 0)
+            os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     except OSError as error:
         holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
         os.close(fd)

@@ -53,7 +53,11 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
 def finish(files: Files, directory: str) -> None:
     """End a rewriting that was begun, or take it back. Blocks."""
     names = files.names(directory)
-    copies = [os.path.join(directory, name) for name in names if name.endswith(".wal" + _SUFFIX)]
+    copies = [
+        os.path.join(directory, name)
+        for name in names
+        if name.endswith(_SUFFIX) and segments.number_of(name.removesuffix(_SUFFIX)) is not None
+    ]
     if PENDING_NAME not in names:
         for path in copies:
             files.unlink(path)

@@ -1,7 +1,9 @@
 """Temporary directories that are removed when the program ends, even if it is killed.
 
 A process that is killed cannot remove anything. So each of these directories is locked while its
-process lives, and the process that makes the next one removes all that are not locked.
+process lives, and the process that makes the next one removes all that are not locked. A marker
+file with the directory's own name tells them from a user's directory, and from a copy or a renamed
+one.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from typing import Final
 YOUNG_SECONDS: Final = 60.0
 """A directory may be this old before its process has locked it, or the first node in it."""
 TRIES: Final = 10
+MARKER_NAME: Final = ".raft-scratch"
 
 _held: dict[str, tuple[int, int]] = {}
 """Path -> the descriptor that locks it, and the process that made it."""
@@ -34,6 +37,7 @@ def make_scratch(prefix: str) -> str:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     _held[path] = fd, os.getpid()
     atexit.register(remove_scratch, path)
+    Path(path, MARKER_NAME).write_bytes(os.fsencode(os.path.basename(path)))
     return path
 
 
@@ -58,6 +62,8 @@ def _remove_abandoned(prefix: str) -> None:
             status = path.lstat()
             is_young = abs(time.time() - status.st_mtime) < YOUNG_SECONDS
             if status.st_uid != os.geteuid() or path.is_symlink() or is_young:
+                continue
+            if (path / MARKER_NAME).read_bytes() != os.fsencode(path.name):
                 continue
             with _locked(path), contextlib.ExitStack() as nodes:
                 for lock in path.rglob("lock"):

@@ -51,7 +51,7 @@ _END_BYTES = FOOTER.size + 4 + 1
 MOST_CHUNK_BYTES = 1 << 20
 MOST_META_BYTES = 1 << 24
 _NAME = re.compile(r"snapshot-(\d{20})-(\d{20})\.snap")
-_TEMPORARY = re.compile(r"snapshot-.*\.tmp")
+_TEMPORARY = re.compile(_NAME.pattern + r"\.[0-9a-f]+\.tmp")
 REMEDY = (
     "the server falls back to the snapshot before it if the log reaches that far; otherwise "
     "remove this server and add it again with an empty directory"

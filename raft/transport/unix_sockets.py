@@ -19,7 +19,9 @@ from typing import Any
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
+from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort, IStreamServerEndpoint
+from twisted.python.failure import Failure
 from zope.interface import implementer
 
 
@@ -37,7 +39,14 @@ class CleanedSocket:
             if is_alone and _is_dead(self.path):
                 _remove(self.path)
             listening: Deferred[IListeningPort] = self.endpoint.listen(protocolFactory)
-            return listening
+            return listening.addErrback(self._explain)
+
+    def _explain(self, failure: Failure) -> Failure:
+        lock = f"{self.path}.lock"
+        if failure.check(CannotListenError) or os.path.islink(lock) or not os.path.exists(lock):
+            return failure
+        reason = f"the file {lock} is in the way of the socket's lock; choose another path"
+        raise CannotListenError(None, self.path, OSError(errno.EEXIST, reason))
 
 
 @contextlib.contextmanager
@@ -78,7 +87,10 @@ def _is_dead(path: str) -> bool:
 
 
 def _remove(path: str) -> None:
-    for name in (path, f"{path}.lock"):
-        # If it cannot be removed, the attempt to listen reports it.
-        with contextlib.suppress(OSError):
-            os.unlink(name)
+    # If one cannot be removed, the attempt to listen reports it.
+    with contextlib.suppress(OSError):
+        os.unlink(path)
+    with contextlib.suppress(OSError):
+        # Twisted's lock is a link to a process id. Any other file of that name is not ours.
+        if os.readlink(f"{path}.lock").isdecimal():
+            os.unlink(f"{path}.lock")

@@ -282,3 +282,13 @@ def test_help_states_the_format_and_the_exit_codes(capsys: pytest.CaptureFixture
     assert code == 0
     for words in ("client ", "expected ", "call ", "return ", "0  linearizable", "3  the file"):
         assert re.search(rf"^ +{words}", out, re.MULTILINE), words
+
+
+def test_the_picture_never_replaces_the_history(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    path = written(tmp_path / "h.jsonl", *STALE)
+    before = Path(path).read_bytes()
+    code, _, err = checked(capsys, path, "--svg", f"{tmp_path}/./h.jsonl")
+    assert (code, "would replace the history" in err) == (3, True)
+    assert Path(path).read_bytes() == before

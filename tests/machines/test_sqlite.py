@@ -310,7 +310,9 @@ def test_files_are_private_and_leftovers_are_removed(tmp_path: Path) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600, path
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
     node.replica.close()
-    for name in ("backup-1.tmp", "database-0000000000.sqlite", "database-0000000002.tmp"):
+    earlier = (directory / "database-0000000001.sqlite").read_bytes()
+    (directory / "database-0000000000.sqlite").write_bytes(earlier)
+    for name in (f"backup-{1:016}.tmp", f"backup-{1:016}.tmp-wal", "database-0000000002.tmp"):
         (directory / name).write_bytes(b"junk")
     node.start()
     assert {path.name.partition(".sqlite")[0] for path in directory.iterdir()} == {

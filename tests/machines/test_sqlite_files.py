@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import os
 import resource
+import sqlite3
 import stat
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
 
+from raft.errors import StateMachineFailed
 from raft.machines.sqlite import SQLiteDatabase
 from tests.machines.sqlite_node import TABLE, Node
 
@@ -58,6 +60,55 @@ def test_every_file_is_private_whatever_the_umask(tmp_path: Path) -> None:
         node.replica.close()
     finally:
         os.umask(before)
+
+
+SHOP = "CREATE TABLE item (name); INSERT INTO item VALUES ('pen');"
+
+
+def make_database(path: Path, script: str = SHOP) -> bytes:
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(script)
+    return path.read_bytes()
+
+
+def test_files_of_others_outlive_a_start_and_a_restore(node: Node) -> None:
+    node.execute(TABLE)
+    names = (
+        "shop.db backup-monday.tmp database-old.sqlite database-7.sqlite "
+        "database-0000000001.sqlite.bak database-0000000001.sqlite-copy database-0000000000.sqlite"
+    )
+    others = {name: make_database(node.directory / name) for name in names.split()}
+    (node.directory / "lost+found").mkdir()
+    node.restart()
+    # The name that the restored database would get.
+    taken = "database-0000000002.sqlite"
+    others[taken] = make_database(node.directory / taken)
+    meta, chunks = node.replica.snapshot()
+    node.replica.restore(meta, list(chunks))
+    node.restart()
+    assert node.rows() == []
+    assert {name: (node.directory / name).read_bytes() for name in others} == others
+    assert not (node.directory / "database-0000000001.sqlite").exists()
+
+
+@pytest.mark.parametrize(
+    "script", [SHOP, "CREATE VIEW one AS SELECT 1", f"{SHOP} CREATE TABLE _raft_notes (a, b)", ""]
+)
+def test_a_foreign_database_is_refused_and_nothing_changes(node: Node, script: str) -> None:
+    node.execute(TABLE)
+    node.replica.close()
+    foreign = node.directory / "database-0000000002.sqlite"
+    if script:
+        make_database(foreign, script)
+    else:
+        foreign.write_text("This is no database at all.")
+    before = {path: path.read_bytes() for path in node.directory.iterdir()}
+    with pytest.raises(StateMachineFailed, match=rf"{foreign.name} is not.*raft sql load"):
+        SQLiteDatabase(node.directory).open()
+    assert {path: path.read_bytes() for path in node.directory.iterdir()} == before
+    foreign.unlink()
+    node.start()
+    assert node.rows() == []
 
 
 @contextmanager

@@ -24,10 +24,12 @@ def test_it_follows_a_move_and_leaves_no_hole_after_copytruncate(tmp_path: Path)
 
 def test_old_files_are_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_file, "ROTATE_BYTES", 1)
+    (tmp_path / "log.0").write_text(" of another program ")
     log = LogFile(str(tmp_path / "log"))
     for number in range(10):
         log.write(str(number))
-    assert "".join(each.read_text() for each in sorted(tmp_path.iterdir())) == "987654"
+    kept = "".join(each.read_text() for each in sorted(tmp_path.iterdir()))
+    assert kept == "9 of another program 87654"
 
 
 def test_a_rotation_that_fails_is_told_once_and_loses_no_line(

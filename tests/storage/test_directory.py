@@ -13,6 +13,7 @@ from attrs import evolve
 from raft.errors import BadConfiguration, StorageDamaged, StorageFailed
 from raft.storage.directory import DataDirectory, decode_identity, encode_identity
 from raft.storage.files import RealFiles
+from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal import WriteAheadLog
 from tests.simulators.disk import ImaginedDisk
 
@@ -267,3 +268,12 @@ def test_an_identity_that_was_read_is_durable(path):
     identity = opened(path, "a", files=disk).identity
     for _, files in disk.crash_states(len(disk.operations)):
         assert opened(path, "a", files=ImaginedDisk.holding(files)).identity == identity
+
+
+def test_files_of_others_outlive_a_start(tmp_path):
+    others = ["lock", "notes.tmp", "snapshot-of-monday.tmp", "shop.wal.tmp"]
+    for name in others:
+        (tmp_path / name).write_text("precious")
+    opened(str(tmp_path), "a")
+    SnapshotFiles(RealFiles(), str(tmp_path), 1, print).load()
+    assert [(tmp_path / name).read_text() for name in others] == ["precious"] * len(others)

@@ -65,3 +65,13 @@ def test_a_directory_in_use_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     for path in (first, second, second):
         scratch.remove_scratch(path)
         assert not os.path.exists(path)
+
+
+def test_a_directory_of_the_user_stays_whatever_its_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renamed = made("killed").rename(tmp_path / "raft-scratch-test-kept")
+    (own := tmp_path / "raft-scratch-test-abcd1234").mkdir()
+    monkeypatch.setattr(scratch, "YOUNG_SECONDS", 0)
+    scratch.remove_scratch(scratch.make_scratch("raft-scratch-test-"))
+    assert {*tmp_path.iterdir()} == {renamed, own}

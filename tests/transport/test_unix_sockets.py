@@ -86,3 +86,10 @@ async def test_a_file_that_is_no_socket_is_left_alone(path: Path) -> None:
     path.write_text("precious")
     assert await is_refused(path)
     assert path.read_text() == "precious"
+
+
+@ensureDeferred
+async def test_a_file_with_the_name_of_the_lock_is_left_alone(path: Path) -> None:
+    (lock := path.with_suffix(".lock")).write_text("precious")
+    assert await is_refused(path)
+    assert lock.read_text() == "precious"
