@@ -25,7 +25,7 @@ from typing import Any, ClassVar, NoReturn, cast
 from twisted.application.service import IService, MultiService
 from twisted.internet.interfaces import IReactorCore, IReactorTime
 from twisted.logger import ILogObserver, Logger
-from twisted.python import log, usage
+from twisted.python import usage
 from twisted.python.components import Componentized
 
 from raft.clock import elapsed_seconds
@@ -43,6 +43,7 @@ from raft.ops.process_usage import own_usage
 from raft.ops.supervisor import Supervisor
 from raft.transport.clients import ClientLimits
 from raft.transport.steady_reactor import steady
+from raft.transport.twisted_internals import drop_log_prefixes
 
 FAILED_EXIT_CODE = 1
 OPEN_FILES = 16_384
@@ -292,23 +293,6 @@ def use_monotonic_time(reactor: Any) -> None:
     """
     if not IReactorTime(reactor).getDelayedCalls():
         reactor.seconds = elapsed_seconds
-
-
-def drop_log_prefixes() -> None:
-    """Let the reactor read a socket without a context that names it for `twisted.python.log`.
-
-    That context costs a lone request about 6 % of its time, and `twisted.logger` does not use it.
-    """
-    log.callWithLogger = _call_logging_errors
-
-
-def _call_logging_errors(logger: object, func: Callable[..., Any], *args: Any, **kw: Any) -> Any:
-    try:
-        return func(*args, **kw)
-    except KeyboardInterrupt:
-        raise
-    except BaseException:
-        _log.failure("Unhandled error in {source!r}", source=logger)
 
 
 def allow_open_files() -> None:

@@ -9,12 +9,14 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
 from attrs import frozen
 
 import raft
+import twisted
 
 ROOT = Path(raft.__file__).parent
 SIMULATORS = Path(__file__).parent / "simulators"
@@ -393,3 +395,59 @@ FINE: list[tuple[Checker, str, str]] = [
 @pytest.mark.parametrize(("check", "module", "text"), FINE)
 def test_no_checker_complains_of_what_is_fine(check: Checker, module: str, text: str) -> None:
     assert not list(check(Source(module, text)))
+
+
+TWISTED_INTERNALS = "raft.transport.twisted_internals"
+UNDOCUMENTED = {"dataBuffer", "numberAccepts", "reverseErrors", "callWithLogger", "GAIResolver"}
+"""Names of Twisted that look public, and are in none of its interfaces."""
+
+
+@cache
+def private_names_of_twisted() -> frozenset[str]:
+    """Return the private attributes of Twisted's objects, but for those that the package has too.
+
+    The package names its own in snake case, so every name in camel case counts.
+    """
+    root = Path(twisted.__file__).parent
+    packages = ("application", "internet", "logger", "protocols", "python", "web")
+    text = "".join(
+        path.read_text("utf-8") for each in packages for path in root.glob(f"{each}/*.py")
+    )
+    own = "".join(source.text for source in sources() if source.module != TWISTED_INTERNALS)
+    defined = r"(?:self\.|\s)(_[a-z_]+)\b"
+    theirs = set(re.findall(r"(?:self\.|def )(_[a-z]\w*)", text))
+    return frozenset(theirs - set(re.findall(defined, own)) - {"_exit"} | UNDOCUMENTED)
+
+
+def twisted_internals(source: Source) -> Iterator[str]:
+    for line, name in imports(source):
+        if within(name, ("twisted",)) and re.search(r"\._[^_]", name):
+            yield f"{source.module}:{line}: imports {name}"
+    for node in ast.walk(source.tree):
+        # An attribute, a variable, a method, or a string as `getattr` takes it.
+        for field in ("attr", "id", "name", "value"):
+            name = getattr(node, field, None)
+            if isinstance(name, str) and name in private_names_of_twisted():
+                yield f"{source.module}:{node.lineno}: uses {name}"
+
+
+def test_one_module_alone_uses_private_names_of_twisted() -> None:
+    allowed = (TWISTED_INTERNALS, "raft.coordination.bridge")
+    others = [source for source in sources() if source.module not in allowed]
+    assert [complaint for source in others for complaint in twisted_internals(source)] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "from twisted.internet._resolver import X",
+        "from twisted.internet.tcp import _AbortingMixin",
+        "x = transport._aborting",
+        "x = transport.dataBuffer",
+        "x = getattr(transport, '_tempDataLen', 0)",
+        "class R(PollReactor):\n    _registerAsIOThread = False",
+        "class L(TLSMemoryBIOProtocol):\n    def _flushSendBIO(self): ...",
+    ],
+)
+def test_a_private_name_of_twisted_is_found(text: str) -> None:
+    assert list(twisted_internals(Source("raft.node.service", text)))

@@ -33,6 +33,7 @@ from raft.transport.arguments import (
     unpack_members,
     unpack_sessions,
 )
+from raft.transport.twisted_internals import set_error_factories
 
 PROTOCOL_VERSION: Final = 1
 """The version of all that is in this module; `Hello` names it."""
@@ -146,9 +147,8 @@ def _same(value: object) -> object:
 def _question(command: type[Question]) -> type[Question]:
     # Errors have constructors of their own, which AMP's habit of calling them with the
     # description would not meet.
-    command.reverseErrors = {  # type: ignore[attr-defined]
-        code.encode(): partial(error_from_description, code) for code in errors.BY_CODE
-    }
+    factories = {code.encode(): partial(error_from_description, code) for code in errors.BY_CODE}
+    set_error_factories(command, factories)
     return command
 
 

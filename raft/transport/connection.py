@@ -26,6 +26,7 @@ from raft.transport.rate_limited_log import RateLimitedLog
 from raft.transport.tls.handshakes import HandshakeTurns
 from raft.transport.tls.session import FIRST_BYTE, TlsSession
 from raft.transport.tls.short_way import ShortWay
+from raft.transport.twisted_internals import can_bypass_tls
 from raft.transport.wire import BadMessage
 
 _log = Logger()
@@ -147,7 +148,8 @@ class BoxConnection(Protocol):
         if self.tls is not None:
             self.tls.completed()
             self.is_proven = self.tls.certificate is not None
-            self._write = ShortWay(self.transport, self).write_pieces
+            if can_bypass_tls(self.transport):
+                self._write = ShortWay(self.transport, self).write_pieces
             self.channel_known()
             self.resumeProducing()
 

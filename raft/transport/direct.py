@@ -16,6 +16,7 @@ from typing import Any, Final
 from twisted.internet import tcp
 
 from raft.transport.boxes import Piece
+from raft.transport.twisted_internals import EMPTY_BUFFERS, can_bypass, write_buffers
 
 Write = Callable[[list[Piece]], object]
 """Writes pieces end to end."""
@@ -26,16 +27,15 @@ MOST_PIECES: Final = 512
 
 def direct_write(transport: Any) -> Write:
     """Return a function that writes to `transport` in order, and at once if possible."""
-    if not isinstance(transport, tcp.Connection):
+    if not (isinstance(transport, tcp.Connection) and can_bypass(transport)):
         return lambda pieces: transport.write(b"".join(pieces))
 
     def write_at_once(pieces: list[Piece]) -> None:
         if (
-            transport.dataBuffer
-            or transport._tempDataLen
+            write_buffers(transport) != EMPTY_BUFFERS
             or transport.disconnecting
             or not transport.connected
-            or getattr(transport, "TLS", False)
+            or transport.TLS
         ):
             transport.write(b"".join(pieces))
             return

@@ -21,6 +21,7 @@ from zope.interface import directlyProvides, implementer, providedBy
 
 from raft.clock import elapsed_seconds
 from raft.transport.name_resolver import NameResolver
+from raft.transport.twisted_internals import is_default_resolver
 
 LOOK_SECONDS: Final = 0.2
 """The interval at which the reactor's clock is checked; setting it back delays calls by no more."""
@@ -71,7 +72,7 @@ class SteadyReactor:
     def nameResolver(self) -> IHostnameResolver:
         """See `IReactorPluggableNameResolver`; one that the application has installed is used."""
         found: IHostnameResolver = self.reactor.nameResolver
-        return self._names if type(found).__name__ == "GAIResolver" else found
+        return self._names if is_default_resolver(found) else found
 
     def getThreadPool(self) -> ThreadPool:
         """Return threads that no application fills, and that the end of the process leaves alone.

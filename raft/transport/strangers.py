@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 from twisted.internet import tcp
 
 from raft.transport.connection import BoxConnection
+from raft.transport.twisted_internals import limit_accepts
 
 Connection = TypeVar("Connection", bound=BoxConnection)
 
@@ -19,13 +20,7 @@ ACCEPTS: Final = 8
 def pace_accepts(port: Any) -> None:
     """Let a crowd wait in the kernel: Twisted accepts 100 a turn, and more if they keep coming."""
     if isinstance(port, tcp.Port):
-        accept: Any = port.doRead
-
-        def accept_few() -> None:
-            port.numberAccepts = ACCEPTS
-            accept()
-
-        port.doRead = accept_few  # type: ignore[method-assign]
+        limit_accepts(port, ACCEPTS)
 
 
 def surplus_stranger(hosts: Mapping[Connection, str], most: int) -> Connection | None:

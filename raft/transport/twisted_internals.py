@@ -1,18 +1,35 @@
-"""Every use of Twisted's private names, each with a fallback to its public API.
+"""Every use of Twisted's private or undocumented names, each with a fallback to its public API.
 
-Twisted may rename a private attribute in any release, and this package sets no upper bound on its
-version. A missing attribute therefore costs speed, and never a connection.
+Twisted may rename them in any release, and this package sets no upper bound on its version. A
+missing name therefore disables a fast path or an optimization, and never breaks a connection.
 """
 
 from __future__ import annotations
 
 import importlib
 import select
+from collections.abc import Callable, Mapping
+from operator import attrgetter
 from typing import Any, Final
 
-from twisted.python import threadable
+from OpenSSL import SSL
+from twisted.logger import Logger
+from twisted.python import log, threadable
+from twisted.python.failure import Failure
 
 from raft.clock import elapsed_seconds
+
+_log = Logger()
+
+write_buffers: Final = attrgetter("dataBuffer", "_tempDataLen")
+"""Returns `EMPTY_BUFFERS` if a transport has nothing left to send; see `can_bypass`.
+
+Every write calls it, so it is not a Python function.
+"""
+EMPTY_BUFFERS: Final = (b"", 0)
+
+_SOCKET_NAMES: Final = ("dataBuffer", "_tempDataLen", "socket", "TLS")
+_TLS_NAMES: Final = ("_flushReceiveBIO", "_tlsShutdownFinished")
 
 _REACTORS: Final = (
     ("epoll", "twisted.internet.epollreactor", "EPollReactor"),
@@ -59,3 +76,70 @@ def _restore_io_thread_at_start(reactor: Any) -> None:
         run(installSignalHandlers)
 
     reactor.run = run_unregistered
+
+
+def can_bypass(transport: object) -> bool:
+    """Tell whether a fast path may use `write_buffers`, `socket` and `TLS` of `transport`."""
+    return all(hasattr(transport, name) for name in _SOCKET_NAMES)
+
+
+def can_bypass_tls(transport: Any) -> bool:
+    """Tell whether a fast path may also use `end_tls` with the TLS layer of `transport`."""
+    return can_bypass(transport) and all(hasattr(transport.protocol, name) for name in _TLS_NAMES)
+
+
+def end_tls(layer: Any, failure: Failure) -> None:
+    """Let Twisted's TLS layer close its connection after an error that the fast path has met."""
+    if isinstance(failure.value, SSL.ZeroReturnError):
+        # OpenSSL reports the other side's close_notify again, and the layer answers it.
+        layer._flushReceiveBIO()
+    else:
+        layer._tlsShutdownFinished(failure)
+
+
+def is_aborting(transport: object) -> bool:
+    """Tell whether `abortConnection` was called; False if Twisted does not show that."""
+    return bool(getattr(transport, "_aborting", False))
+
+
+def limit_accepts(port: Any, count: int) -> None:
+    """Let a TCP port accept at most `count` connections in a turn, if Twisted allows that."""
+    if not hasattr(port, "numberAccepts"):
+        return
+    accept = port.doRead
+
+    def accept_few() -> None:
+        port.numberAccepts = count
+        accept()
+
+    port.doRead = accept_few
+
+
+def is_default_resolver(resolver: object) -> bool:
+    """Tell whether `resolver` is known to be the one that a reactor installs by itself."""
+    return type(resolver).__name__ == "GAIResolver"
+
+
+def set_error_factories(command: Any, factories: Mapping[bytes, Callable[[str], object]]) -> None:
+    """Let `callRemote` make the errors of an AMP command from their descriptions, by their codes.
+
+    The package's own clients do not depend on it: they decode errors themselves.
+    """
+    command.reverseErrors = dict(factories)
+
+
+def drop_log_prefixes() -> None:
+    """Let the reactor read a socket without a context that names it for `twisted.python.log`.
+
+    That context costs a lone request about 6 % of its time, and `twisted.logger` does not use it.
+    """
+    log.callWithLogger = _call_logging_errors
+
+
+def _call_logging_errors(logger: object, func: Callable[..., Any], *args: Any, **kw: Any) -> Any:
+    try:
+        return func(*args, **kw)
+    except KeyboardInterrupt:
+        raise
+    except BaseException:
+        _log.failure("Unhandled error in {source!r}", source=logger)

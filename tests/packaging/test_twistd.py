@@ -291,11 +291,3 @@ def test_a_started_process_is_not_walked_over_by_every_full_collection() -> None
         assert gc.get_freeze_count() >= before + len(kept)
     finally:
         gc.unfreeze()
-
-
-def test_an_error_at_a_socket_is_logged_without_prefixes_too(monkeypatch, logged_errors):
-    monkeypatch.setattr(tap.log, "callWithLogger", None)
-    tap.drop_log_prefixes()
-    assert tap.log.callWithLogger("a socket", divmod, 7, 2) == (3, 1)
-    tap.log.callWithLogger("a socket", divmod, 7, 0)
-    assert logged_errors.flush(ZeroDivisionError)

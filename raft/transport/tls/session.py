@@ -22,6 +22,7 @@ from zope.interface import implementer
 from raft.security.certificates import CertificateFacts
 from raft.transport.tls.causes import HUNG_UP, alert_cause, verification_cause
 from raft.transport.tls.handshakes import HandshakeTurns
+from raft.transport.twisted_internals import is_aborting
 
 FIRST_BYTE: Final = b"\x16"
 """TLS begins with this; AMP begins with 0, and HTTP with a letter."""
@@ -98,7 +99,7 @@ class TlsSession:
         turns.take(self, partial(self._shake, transport, turns, octets), self._steps == 2)
 
     def _shake(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
-        if transport.disconnecting or transport._aborting:
+        if transport.disconnecting or is_aborting(transport):
             return
         transport.resumeProducing()
         if self._layer is None:

@@ -13,6 +13,7 @@ from OpenSSL import SSL
 from twisted.python.failure import Failure
 
 from raft.transport.boxes import Piece
+from raft.transport.twisted_internals import EMPTY_BUFFERS, end_tls, write_buffers
 
 RECORD_BYTES: Final = 1 << 14
 """The most plaintext in one record."""
@@ -28,7 +29,7 @@ class ShortWay:
     """Stands in for `dataReceived` and `write` of the TLS layer on a TCP transport."""
 
     def __init__(self, transport: Any, protocol: Any) -> None:
-        """Give plaintext to `protocol` from here on."""
+        """Give plaintext to `protocol` from here on; `can_bypass_tls` must hold."""
         self._transport = transport
         self._protocol = protocol
         self._layer = layer = transport.protocol
@@ -56,20 +57,13 @@ class ShortWay:
         if pieces:
             self._protocol.dataReceived(b"".join(pieces))
         if failure is not None:
-            self._end(failure)
-
-    def _end(self, failure: Failure) -> None:
-        if isinstance(failure.value, SSL.ZeroReturnError):
-            # OpenSSL tells the layer again that the other side has said goodbye.
-            self._layer._flushReceiveBIO()
-        else:
-            self._layer._tlsShutdownFinished(failure)
+            end_tls(self._layer, failure)
 
     def write_pieces(self, pieces: list[Piece]) -> None:
         """Encrypt `pieces`, and give them to the socket at once if nothing waits before them."""
         layer, transport, tls = self._layer, self._transport, self._tls
         plain = b"".join(pieces)
-        if layer.disconnecting or layer._lostTLSConnection or not plain:
+        if layer.disconnecting or transport.disconnecting or not transport.connected or not plain:
             return
         try:
             if len(plain) <= PORTION_BYTES:
@@ -78,9 +72,9 @@ class ShortWay:
             else:
                 octets = self._encrypt_much(plain)
         except SSL.Error:
-            layer._tlsShutdownFinished(Failure())
+            end_tls(layer, Failure())
             return
-        if transport.connected and not (transport.dataBuffer or transport._tempDataLen):
+        if write_buffers(transport) == EMPTY_BUFFERS:
             try:
                 octets = octets[transport.socket.send(octets) :]
             except OSError:
