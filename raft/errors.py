@@ -17,7 +17,7 @@ and never compared. `to_wire` and `from_wire` are the only translation.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import ClassVar
+from typing import Any, ClassVar
 
 Fact = str | int | bool | None
 
@@ -30,9 +30,14 @@ class RaftError(Exception):
 
     def __str__(self) -> str:
         """Return the class's sentence, then the facts or the given text."""
-        given = ": ".join(str(arg) for arg in self.args)
-        sentence = (type(self).__doc__ or "").strip().splitlines()[0]
+        given, sentence = _given(self), _sentence(type(self))
         return f"{sentence} ({given})" if given else sentence
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle and copy without the constructor, whose parameters are not `args`."""
+        state = object.__getstate__(self)
+        attributes, slots = state if isinstance(state, tuple) else (state, {})
+        return _rebuilt, (type(self), _ARGS.__get__(self), {**(attributes or {}), **slots})
 
     def to_wire(self) -> dict[str, Fact]:
         """Return the facts by name, with the text under `message`; plain values only."""
@@ -40,6 +45,45 @@ class RaftError(Exception):
         if self.args:
             named["message"] = ": ".join(str(arg) for arg in self.args)
         return named
+
+
+_ARGS = vars(BaseException)["args"]
+"""The arguments of an exception, also where a subclass has a field of that name."""
+
+
+def _given(error: RaftError) -> str:
+    texts = []
+    for arg in _ARGS.__get__(error):
+        try:
+            texts.append(str(arg))
+        except Exception:
+            texts.append(f"<unprintable {type(arg).__name__}>")
+    return ": ".join(texts)
+
+
+def _sentence(kind: type[RaftError]) -> str:
+    """Return the first line of the nearest docstring; under `python -OO`, the class's name."""
+    for each in kind.__mro__:
+        text = str(each.__doc__ or "").strip()
+        # A dataclass without a docstring gets its signature as one.
+        if issubclass(each, RaftError) and text and not text.startswith(f"{each.__name__}("):
+            return text.splitlines()[0]
+    return kind.__name__
+
+
+def _rebuilt(
+    kind: type[RaftError], args: tuple[object, ...], attributes: dict[str, object]
+) -> RaftError:
+    """Return a copy of an error. Pickles name this function, so it must keep its name."""
+    builtin: Any = kind
+    while builtin.__module__ != "builtins":
+        builtin = builtin.__base__
+    error: RaftError = builtin.__new__(kind)
+    _ARGS.__set__(error, args)
+    for name, value in attributes.items():
+        # A frozen subclass refuses a plain assignment.
+        object.__setattr__(error, name, value)
+    return error
 
 
 class NotApplied(RaftError):
@@ -151,7 +195,7 @@ class StaleSequence(OutcomeUnknown):
 
 
 class ResultDropped(OutcomeUnknown):
-    """The command was applied, but its result is no longer kept, or too large to be sent.
+    """The command was applied, but its result is no longer kept, or cannot be sent or decoded.
 
     A session keeps a number of results, and of bytes. The command was applied exactly once, if the
     session's commands reached the log in the order of their numbers, as a leader appends them.
@@ -194,7 +238,9 @@ class CommandError(Refused):
     def __init__(self, reason: str, detail: str = "") -> None:
         """Carry the machine's own short `reason` code and a sentence of `detail`.
 
-        Both are part of the replicated result: they must be the same on every server.
+        Both are part of the replicated result: they must be the same on every server. A
+        subclass without a `reason`, such as an attrs class, has its class's name as the reason and
+        its fields as the detail.
         """
         self.reason = reason
         self.detail = detail
@@ -251,7 +297,7 @@ class BadConfiguration(Refused):
 
     def __str__(self) -> str:
         """Return the given text alone: it says all that the class's sentence does, and more."""
-        return ": ".join(str(arg) for arg in self.args) or super().__str__()
+        return _given(self) or super().__str__()
 
 
 class BadBackup(Refused):

@@ -72,7 +72,8 @@ class IStateMachine(Interface):
         `CommandFailed`, and the state must then be unchanged. MemoryError,
         RecursionError, OSError and everything that is no `Exception` stop this node.
 
-        It may keep the command. The result is encoded before the next call.
+        It may keep the command. The result is encoded before the next call; if that fails, the
+        command stays applied, and the caller gets `ResultDropped`.
         """
 
     def query(query: Value) -> Value:

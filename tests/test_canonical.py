@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from raft.canonical import canonical_encoder
 from raft.codec import RESULT_DEPTH_LIMIT, Codec
-from raft.errors import CommandFailed
+from raft.errors import ResultDropped
 from raft.replica.digest import Digest
 from raft.replica.outcomes import Outcomes
 
@@ -102,6 +102,6 @@ def test_how_deep_a_result_may_nest_does_not_depend_on_who_calls() -> None:
     outcomes = Outcomes(Codec(), False)
     deepest = nested(RESULT_DEPTH_LIMIT)
     assert outcomes.answered(deepest, 1) == ("", msgspec.msgpack.encode(deepest))
-    assert outcomes.answered({1: nested(RESULT_DEPTH_LIMIT)}, 2)[0] == CommandFailed.code
-    assert outcomes.answered(nested(RESULT_DEPTH_LIMIT + 1), 2)[0] == CommandFailed.code
-    assert outcomes.encoded(nested(RESULT_DEPTH_LIMIT + 1))[0] == CommandFailed.code
+    assert outcomes.answered({1: nested(RESULT_DEPTH_LIMIT)}, 2)[0] == ResultDropped.code
+    assert outcomes.answered(nested(RESULT_DEPTH_LIMIT + 1), 2)[0] == ResultDropped.code
+    assert outcomes.encoded(nested(RESULT_DEPTH_LIMIT + 1))[0] == ResultDropped.code

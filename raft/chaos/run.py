@@ -37,7 +37,7 @@ from raft.chaos.verdict import (
     resident_bytes,
 )
 from raft.client import RaftClient
-from raft.errors import CommandError, CommandFailed, RaftError
+from raft.errors import CommandError, CommandFailed, RaftError, ResultDropped
 from raft.interfaces import Value
 
 HEALING_SECONDS: Final = 30.0
@@ -282,8 +282,8 @@ class Run:
         command = ["set", f"{phase}/healed", 1] if draw is None else draw(random.Random(phase))
         try:
             await self._client.write(command, seconds)
-        except (CommandError, CommandFailed):
-            # The machine refused what was committed and applied.
+        except (CommandError, CommandFailed, ResultDropped):
+            # The command was committed, and the machine has answered it.
             pass
 
     async def judge(self, notes: Notes, history: Path) -> None:

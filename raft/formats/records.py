@@ -102,7 +102,11 @@ class BadRecord(ValueError):
     def __init__(self, offset: int, reason: str) -> None:
         """Say where in the bytes given, and why."""
         self.offset = offset
+        self._reason = reason
         super().__init__(f"{reason} at byte {offset}")
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.offset, self._reason), vars(self)
 
 
 @frozen

@@ -8,7 +8,8 @@ from typing import Final
 
 from raft.errors import CommandError, CommandFailed, Overloaded, Refused
 from raft.interfaces import IPreparingStateMachine, Value
-from raft.replica.outcomes import NOTHING, Result, encoded_error
+from raft.replica.error_facts import class_name, encoded_error
+from raft.replica.outcomes import NOTHING, Result
 from raft.replica.state import ReplicaState
 
 ANSWERS_BYTES: Final = 16 << 20
@@ -34,10 +35,7 @@ class AnsweringReplica(ReplicaState):
         """
         if self._failure is not None:
             raise self._failure
-        try:
-            return self._answer(self.codec.decode(payload))
-        except Refused as error:
-            return encoded_error(error)
+        return self._answer(payload) or NOTHING
 
     def answers(self, payloads: Sequence[bytes], may_work: bool = True) -> list[Result] | None:
         """Answer queries as `query` does, from one state; None if the machine needs another turn.
@@ -55,26 +53,41 @@ class AnsweringReplica(ReplicaState):
             if size_bytes >= ANSWERS_BYTES or self._clock() >= deadline:
                 found.append(_LATER)
                 continue
-            try:
-                query = self.codec.decode(payload)
-                if prepare is not None and not _is_ready(prepare, query, may_work):
-                    return None
-                answer = self._answer(query)
-            except Refused as error:
-                answer = encoded_error(error)
+            answer = self._answer(payload, prepare, may_work)
+            if answer is None:
+                return None
             size_bytes += len(answer[1])
             found.append(answer)
         return found
 
-    def _answer(self, query: Value) -> Result:
+    def _answer(
+        self,
+        payload: bytes,
+        prepare: Callable[[Value, bool], bool] | None = None,
+        may_work: bool = True,
+    ) -> Result | None:
+        """Return the outcome of a query; None if `prepare` needs another turn for it."""
         try:
-            answer = self.machine.query(query)
-        except CommandError as error:
-            return encoded_error(error)
-        except Exception as error:
+            try:
+                query = self.codec.decode(payload)
+            except Refused as error:
+                return encoded_error(error)
+            if prepare is not None and not _is_ready(prepare, query, may_work):
+                return None
+            try:
+                answer = self.machine.query(query)
+            except CommandError as error:
+                return encoded_error(error)
+            if answer is None:
+                return NOTHING
+            code, content = self._outcomes.encoded(answer)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
             self._outcomes.log_unforeseen(error, self.last_applied)
-            return encoded_error(CommandFailed(type(error).__name__))
-        return NOTHING if answer is None else self._outcomes.encoded(answer)
+            return encoded_error(CommandFailed(class_name(error)))
+        # A query applies nothing, so an answer that cannot be encoded is a failure.
+        return CommandFailed.code if code else "", content
 
 
 def _is_ready(prepare: Callable[[Value, bool], bool], query: Value, may_work: bool) -> bool:

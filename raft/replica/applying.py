@@ -24,8 +24,8 @@ from raft.formats.records import (
     decode_version,
 )
 from raft.replica.backups import RestorableReplica
-from raft.replica.digest import BLOCK_ENTRIES, SCALARS
-from raft.replica.outcomes import NOTHING, Result
+from raft.replica.digest import BLOCK_ENTRIES
+from raft.replica.outcomes import NOTHING, Result, repeated
 from raft.replica.sessions import Session
 
 _CHECK_EVERY: Final = 64
@@ -182,7 +182,7 @@ class ApplyingReplica(RestorableReplica):
         unpack, decode, apply = _unpack_header, self.codec.decode_trusted, self.machine.apply
         context, last_time_us, end = self._context, self.last_time_us, len(records)
         outcomes, source = self._outcomes, self._source(records, offset)
-        tell, scalars = outcomes.digest.told.append, SCALARS
+        tell = outcomes.digest.told.append
         following, applied_term = self.last_applied + 1, self.last_applied_term
         try:
             while offset < end and following < stop:
@@ -208,7 +208,7 @@ class ApplyingReplica(RestorableReplica):
                     if result is None:
                         if results is not None:
                             results.append(NOTHING)
-                    elif type(result) in scalars:
+                    elif type(result) is int or type(result) is bool:
                         tell(index)
                         tell(result)
                         if results is not None:
@@ -261,7 +261,7 @@ class ApplyingReplica(RestorableReplica):
                     if low_mark > session.low_mark:
                         session.raise_low_mark(low_mark)
                     if sequence in kept:
-                        outcome = kept[sequence]
+                        outcome = repeated(kept[sequence])
                     elif sequence < session.kept_from:
                         outcome = outcomes.refused(session.refusal(sequence), index)
                     else:
@@ -289,7 +289,7 @@ class ApplyingReplica(RestorableReplica):
             return outcomes.failed(error, index, bytes(payload))
         if result is None:
             return NOTHING
-        if type(result) in SCALARS:
+        if type(result) is int or type(result) is bool:
             outcomes.digest.told += (index, result)
             return outcomes.encoded(result)
         return outcomes.answered(result, index)

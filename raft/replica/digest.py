@@ -49,7 +49,8 @@ import msgspec
 from attrs import define, field
 
 from raft.codec import ENCODE_ERRORS
-from raft.errors import CommandError, CommandFailed, RaftError
+from raft.errors import RaftError
+from raft.replica.error_facts import digest_text
 
 FORMAT: Final = 2
 """The format of digests; servers send it, and only digests of the same format are compared."""
@@ -63,11 +64,8 @@ KEPT_BLOCKS: Final = 64
 KEPT_BYTES: Final = 32_768
 """The most bytes that are kept of a block; a larger one has known digests at its ends alone."""
 
-SCALARS: Final = frozenset({bool, int})
-"""Results that are told as they are: such values cannot change."""
-
 SHORT_BYTES: Final = 64
-"""The longest strings that are told as they are, too."""
+"""The longest strings that are told as they are, like booleans and integers."""
 
 _ELSEWHERE: Final = bytes(sorted(range(256), key=lambda byte: sha256(bytes((byte,))).digest()))
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -165,17 +163,12 @@ class Digest:
     _blocks: deque[_Block] = field(factory=lambda: deque([_Block(0, 0)], maxlen=KEPT_BLOCKS))
 
     def answered(self, index: int, content: bytes) -> None:
-        """Tell an encoded result; a `SCALARS` one may go into `told` as it is instead."""
+        """Tell an encoded result; a boolean or an integer may go into `told` as it is instead."""
         self.told += (index, folded(content))
 
     def refused(self, index: int, error: RaftError) -> None:
         """Tell the error of a command."""
-        code = error.code
-        if isinstance(error, CommandError):
-            code += f":{error.reason}"
-        elif isinstance(error, CommandFailed):
-            code += f":{error.exception}"
-        self.told += (index, folded(code.encode(errors="backslashreplace")))
+        self.told += (index, folded(digest_text(error)))
 
     def reach(self, index: int, records: bytes, start: int, end: int) -> None:
         """Add the entries up to `index`, all of them told; their records are `records[start:end]`.

@@ -7,29 +7,35 @@ The meaning of a machine's exception is decided here and nowhere else:
   one machine: this node stops with `StateMachineFailed`, the others go on;
 - anything else is the same on every server, hence a result: `CommandFailed` with the
   class name. A machine with `stop_on_error = True` stops the node instead, and so every node.
+
+A result that cannot be encoded, whatever its own code raises, is `ResultDropped`: the command was
+applied.
 """
 
 from __future__ import annotations
 
 import traceback
+from collections.abc import Callable
 from math import isnan
-from typing import Final
+from typing import Final, cast
 
-import msgspec
 from twisted.logger import Logger
 
 from raft.canonical import NAN
-from raft.codec import DECODE_ERRORS, ENCODE_ERRORS, RESULT_DEPTH_LIMIT, Codec, nests_deeper
+from raft.codec import DECODE_ERRORS, RESULT_DEPTH_LIMIT, Codec, nests_deeper
 from raft.errors import (
     BadCommand,
     CommandError,
     CommandFailed,
     NodeFailed,
     RaftError,
+    ResultDropped,
     StateMachineFailed,
 )
 from raft.interfaces import Value
 from raft.replica.digest import SHORT_BYTES, Digest
+from raft.replica.error_facts import HOST_ERRORS, class_name
+from raft.replica.error_facts import encoded_error as encoded_error
 
 Result = tuple[str, bytes]
 """An outcome, encoded: ("", the result) or (an error's code, its facts as a dict)."""
@@ -41,6 +47,9 @@ LOCAL_ERRORS: Final = (MemoryError, RecursionError, OSError)
 """Exceptions that tell of trouble with this computer, not with the command."""
 
 _LOGGED_LIMIT = 256
+_AS_A_RESULT: Final = " as a result"
+_UNFIT_DIGEST: Final = CommandFailed.code.encode()
+"""What the digest has for a result that cannot be encoded, as on the nodes of every release."""
 
 _log = Logger()
 
@@ -66,9 +75,22 @@ class Outcomes:
         """Return the outcome of a command with this `result`."""
         try:
             content = self._codec.encode_result(result)
-        except ENCODE_ERRORS:
-            return _unfit(result)
-        return _unfit(result) if nests_deeper(content, RESULT_DEPTH_LIMIT) else ("", content)
+        except BaseException as error:
+            _stop_for_host_error(error)
+            return self._unencodable(result, class_name(error))
+        if nests_deeper(content, RESULT_DEPTH_LIMIT):
+            return self._unencodable(result, "too deeply nested")
+        return "", content
+
+    def _unencodable(self, result: object, cause: str) -> Result:
+        name = class_name(result)
+        self._log_once(name)(
+            "The machine returned a value of type {type} that cannot be encoded ({cause}); "
+            "return plain values, or give the codec an encode_hook",
+            type=name,
+            cause=cause,
+        )
+        return unencodable(result)
 
     def answered(self, result: Value, index: int, is_wanted: bool = True) -> Result:
         """Tell the digest that entry `index` had `result`; return the outcome if it `is_wanted`."""
@@ -81,11 +103,12 @@ class Outcomes:
             return self.encoded(result) if is_wanted else NOTHING
         try:
             content = self._codec.encode_canonical(result)
-        except ENCODE_ERRORS:
+        except BaseException as error:
+            _stop_for_host_error(error)
             content = b""
         if not content or nests_deeper(content, RESULT_DEPTH_LIMIT):
             code, content = outcome = self.encoded(result)
-            self.digest.answered(index, code.encode() or content)
+            self.digest.answered(index, _UNFIT_DIGEST if code else content)
             return outcome
         self.digest.answered(index, content)
         return self.encoded(result) if is_wanted else NOTHING
@@ -102,17 +125,18 @@ class Outcomes:
         Raises:
             NodeFailed: the exception says that this node must stop.
         """
-        if isinstance(error, NodeFailed):
+        # `isinstance` would ask the application's object for its `__class__`.
+        kind = type(error)
+        if issubclass(kind, CommandError):
+            try:
+                return self.refused(cast("CommandError", error), index)
+            except HOST_ERRORS as trouble:
+                _stop_for_host_error(trouble)
+        if issubclass(kind, NodeFailed):
             raise error
-        if isinstance(error, CommandError):
-            return self.refused(error, index)
-        if isinstance(error, DECODE_ERRORS) and self._is_unreadable(payload):
+        if issubclass(kind, DECODE_ERRORS) and self._is_unreadable(payload):
             return self.refused(BadCommand("the command in the log cannot be decoded"), index)
-        if (
-            self._stop_on_error
-            or isinstance(error, LOCAL_ERRORS)
-            or not isinstance(error, Exception)
-        ):
+        if self._stop_on_error or issubclass(kind, LOCAL_ERRORS) or not issubclass(kind, Exception):
             _log.error(
                 "The machine failed at entry {index}, this node stops: {exception} at {where}",
                 index=index,
@@ -124,7 +148,7 @@ class Outcomes:
                 f" {where(error)}; {self._remedy(error, index)}"
             ) from error
         self.log_unforeseen(error, index)
-        return self.refused(CommandFailed(type(error).__name__), index)
+        return self.refused(CommandFailed(class_name(error)), index)
 
     def _remedy(self, error: BaseException, index: int) -> str:
         every = (
@@ -142,44 +166,61 @@ class Outcomes:
             return True
         return False
 
-    def log_unforeseen(self, error: Exception, index: int) -> None:
+    def log_unforeseen(self, error: BaseException, index: int) -> None:
         """Log the place of an exception that is neither a `CommandError` nor local trouble.
 
         Neither the exception's text nor the command: both may hold secrets. Each place is logged
         once; a broken command may come a million times.
         """
         place = where(error)
-        level = _log.debug if place in self._logged else _log.warn
-        if len(self._logged) < _LOGGED_LIMIT:
-            self._logged.add(place)
-        level(
+        self._log_once(place)(
             "The machine raised {exception} at entry {index}, in {where}; the command failed",
-            exception=type(error).__name__,
+            exception=class_name(error),
             index=index,
             where=place,
         )
 
+    def _log_once(self, subject: str) -> Callable[..., None]:
+        """Return how to log `subject`: as a warning the first time, and then for debugging."""
+        level = _log.debug if subject in self._logged else _log.warn
+        if len(self._logged) < _LOGGED_LIMIT:
+            self._logged.add(subject)
+        return level
 
-def _unfit(result: object) -> Result:
-    """Return the outcome of a command whose result cannot travel.
 
-    It took effect. Its result is wrong on every server alike, which must not stop one server after
-    the other.
+def unencodable(result: object) -> Result:
+    """Return the outcome of a command that was applied, and whose result cannot be encoded.
+
+    The facts are those of `CommandFailed`, which earlier releases answer: their size counts towards
+    a session's limit, and so must be the same on every server.
     """
-    return encoded_error(CommandFailed(f"{type(result).__name__} as a result"))
+    _, facts = encoded_error(CommandFailed(class_name(result) + _AS_A_RESULT))
+    return ResultDropped.code, facts
+
+
+def is_refusal(outcome: Result) -> bool:
+    """Tell whether `outcome` promises that the command has changed nothing."""
+    return outcome[0] not in ("", ResultDropped.code)
+
+
+def repeated(kept: Result) -> Result:
+    """Return a session's kept outcome for a retry; an earlier release may have stored it."""
+    code, facts = kept
+    if code == CommandFailed.code and facts.endswith(_AS_A_RESULT.encode()):
+        return ResultDropped.code, facts
+    return kept
+
+
+def _stop_for_host_error(error: BaseException) -> None:
+    """Stop this node if `error` is its host's: the other servers have another outcome."""
+    if issubclass(type(error), HOST_ERRORS):
+        raise StateMachineFailed(
+            f"{class_name(error)} while an outcome was encoded; see to this host and start the "
+            "node again"
+        ) from error
 
 
 def where(error: BaseException) -> str:
     """Return file and line of the machine's own frame that raised, without any text."""
-    frames = traceback.extract_tb(error.__traceback__)
+    frames = traceback.extract_tb(vars(BaseException)["__traceback__"].__get__(error))
     return f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "?"
-
-
-def encoded_error(error: RaftError) -> Result:
-    """Return the outcome of a command that ended with `error`."""
-    # The reason and detail of a CommandError are the application's, and may be anything.
-    facts = {
-        name: fact if fact is None or isinstance(fact, (bool, int)) else str(fact)
-        for name, fact in error.to_wire().items()
-    }
-    return error.code, msgspec.msgpack.encode(facts)

@@ -21,6 +21,7 @@ import msgspec
 
 from raft.codec import PLAIN, Codec
 from raft.errors import BadConfiguration
+from raft.replica.outcomes import is_refusal
 from raft.replica.versions import Versions
 from raft.testing.machine_fault import (
     DIFFERENT_BYTES,
@@ -130,7 +131,7 @@ def _checked(
     marks = [*range(stride, len(payloads), stride), len(payloads)]
     straight = Run("an instance in this process", payloads, marks, switches=switches)
     first = ran(straight, 0)
-    failing = [at for at, seen in enumerate(first.seen, 1) if seen.outcome[0]]
+    failing = [at for at, seen in enumerate(first.seen, 1) if is_refusal(seen.outcome)]
     restored = f"another one, restored from a snapshot every {RESTORED_EVERY} commands"
     others = [Run(restored, payloads, marks, RESTORED_EVERY, failing, switches)]
     for number in range(processes):

@@ -43,6 +43,9 @@ class MachineFault(AssertionError):
         super().__init__(text)
         self.kind, self.index, self.command = kind, index, command
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.kind, str(self)), vars(self)
+
     def replayed_by(self, line: str) -> MachineFault:
         """Return the same with a line that tells how to see it again."""
         return MachineFault(self.kind, f"{self}\n\n{line}", self.index, self.command)

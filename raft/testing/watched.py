@@ -15,10 +15,11 @@ from typing import Any, Final
 from attrs import Factory, define, frozen
 from zope.interface import directlyProvides, providedBy
 
-from raft.codec import ENCODE_ERRORS, Codec
+from raft.codec import Codec
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context, Value
-from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error
+from raft.replica.error_facts import HOST_ERRORS
+from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
 from raft.testing.machine_fault import NOT_DETERMINISTIC, MachineFault, Words, shown, table
 
 _REAL: Final[dict[str, Any]] = {
@@ -141,18 +142,20 @@ class Watched:
         try:
             with self.clock:
                 result = self.machine.apply(command, context)
-        except LOCAL_ERRORS:
-            raise
         except CommandError as error:
             self._note(index, payload, encoded_error(error))
+            raise
+        except LOCAL_ERRORS:
             raise
         except Exception as error:
             self._note(index, payload, encoded_error(CommandFailed(type(error).__name__)))
             raise
         try:
             outcome = "", self.codec.encode_result(result)
-        except ENCODE_ERRORS:
-            outcome = encoded_error(CommandFailed(f"{type(result).__name__} as a result"))
+        except HOST_ERRORS:
+            raise
+        except BaseException:
+            outcome = unencodable(result)
         self._note(index, payload, outcome)
         return result  # type: ignore[no-any-return]
 

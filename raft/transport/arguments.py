@@ -133,6 +133,7 @@ def pack_results(outcomes: Iterable[bytes | errors.RaftError]) -> bytes:
 
 
 _results_decoder = msgspec.msgpack.Decoder(list[tuple[str, Any]])
+_items_decoder = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]])
 
 
 def unpack_results(packed: bytes) -> list[Result]:
@@ -143,9 +144,26 @@ def unpack_results(packed: bytes) -> list[Result]:
     """
     try:
         pairs = _results_decoder.decode(packed)
+    except UNREADABLE:
+        return _unpack_each(packed)
+    return [value if not code else _error(code, value) for code, value in pairs]
+
+
+def _unpack_each(packed: bytes) -> list[Result]:
+    """Unpack item by item: a value that Python cannot build costs no other item its result."""
+    try:
+        items = _items_decoder.decode(packed)
     except UNREADABLE as error:
         raise BadValue(f"no array of results: {error}") from error
-    return [value if not code else _error(code, value) for code, value in pairs]
+    results: list[Result] = []
+    for code, content in items:
+        try:
+            value = msgspec.msgpack.decode(content)
+        except UNREADABLE as error:
+            value = {"message": f"the result cannot be decoded: {error}"}
+            code = code or errors.ResultDropped.code
+        results.append(_error(code, value) if code else value)
+    return results
 
 
 def _error(code: str, facts: object) -> errors.RaftError:

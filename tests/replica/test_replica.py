@@ -23,6 +23,7 @@ from raft.errors import (
     CommandFailed,
     CommandTooLarge,
     InvariantViolated,
+    ResultDropped,
     StateMachineFailed,
     StorageDamaged,
     from_wire,
@@ -400,7 +401,7 @@ def test_a_command_that_cannot_be_decoded_is_refused_on_every_server_alike() -> 
     assert silent.digest == replica.digest
 
 
-def test_a_result_that_cannot_travel_fails_the_command_and_not_the_node() -> None:
+def test_a_result_that_cannot_travel_is_dropped_and_stops_no_node() -> None:
     itself: list[Value] = []
     itself.append(itself)
     replica = Replica(
@@ -411,7 +412,7 @@ def test_a_result_that_cannot_travel_fails_the_command_and_not_the_node() -> Non
         )
     )
     for result in apply_all(replica, commands(1, "thing", "huge", "itself"), **everything()):
-        assert isinstance(error_in(result), CommandFailed)
+        assert isinstance(error_in(result), ResultDropped)
     assert error_in(replica.query(PLAIN.encode("huge"))).__class__ is CommandFailed
 
 

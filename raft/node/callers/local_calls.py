@@ -11,10 +11,12 @@ from twisted.internet.defer import Deferred, fail
 
 from raft.codec import PLAIN, Codec
 from raft.errors import (
+    BadCommand,
     NodeStopped,
     NotAppended,
     OutcomeUnknown,
     RaftError,
+    ResultDropped,
 )
 from raft.formats.records import HEADER_BYTES, Kind, session_payloads
 from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswer
@@ -34,15 +36,19 @@ def tell(
     outcome: Outcome,
     index: int | None = None,
     age_seconds: float = 0.0,
+    unreadable: type[RaftError] = ResultDropped,
 ) -> None:
-    """Fire `deferred` with what `outcome` says; with `BadCommand` if it cannot be read.
+    """Fire `deferred` with what `outcome` says; with `unreadable` if it cannot be decoded.
 
     With `index` it fires with an `Indexed`.
     """
     try:
         value = error_of(outcome) if outcome[0] else codec.decode_result(outcome[1])
-    except RaftError as error:
-        value = error
+    except Exception as error:
+        # The application's result type or decode hook may raise anything.
+        said = error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
+        value = unreadable(said)
+        value.__cause__ = error
     if isinstance(value, RaftError):
         deferred.errback(value)
     elif index is None:
@@ -245,7 +251,7 @@ class LocalReads:
                 deferred.errback(result)
             else:
                 index = batch.index if indexed else None
-                tell(self.codec, deferred, result[0], index, batch.age_seconds)
+                tell(self.codec, deferred, result[0], index, batch.age_seconds, BadCommand)
 
         batch = ReadBatch([payload], deadline, answer, terms)
         read_batch(batch)

@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterable
 from typing import Final, NoReturn
 
 from raft.codec import Codec
-from raft.errors import Unauthorized
+from raft.errors import CommandError, Unauthorized
 from raft.formats.records import NONCE_BYTES
+from raft.node.requests.answers import as_received
 from raft.security.names import RANKS, Principal
 from raft.transport.tls.node_side import NodeTls
 
@@ -38,7 +39,11 @@ class NamedCaller:
             self._role_of, self.check = machine.role_of, self._check_role
 
     def _check_role(self, payload: bytes) -> None:
-        command = self._codec.decode(payload)
+        try:
+            command = self._codec.decode(payload)
+        except CommandError as error:
+            # The application's command type refused, perhaps with a subclass of its own.
+            raise as_received(error) from error
         try:
             is_allowed = RANKS[self._role_of(command)] <= RANKS[self.name.role]
         except Exception:

@@ -94,6 +94,11 @@ def error_of(outcome: Outcome) -> RaftError:
     return from_wire(code, facts if isinstance(facts, dict) else {})  # type: ignore[arg-type]
 
 
+def as_received(error: RaftError) -> RaftError:
+    """Return an application's error as a client gets it, in one of this library's classes."""
+    return error_of(encoded_error(error))
+
+
 class Answerable(Protocol):
     """A batch that somebody waits for."""
 

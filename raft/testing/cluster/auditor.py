@@ -17,6 +17,7 @@ from raft.errors import NodeFailed
 from raft.formats.records import HEADER, HEADER_BYTES
 from raft.interfaces import SnapshotMeta
 from raft.replica import Replica
+from raft.replica.outcomes import is_refusal
 from raft.testing.machine_fault import (
     DIFFERENT_BYTES,
     HALF_CHANGED,
@@ -96,7 +97,7 @@ class Auditor:
     def _meet(self, record: bytes) -> None:
         index = HEADER.unpack_from(record)[2]
         told = self.ledger.told.get(index)
-        if told is not None and told.outcome[0] and self._looks():
+        if told is not None and is_refusal(told.outcome) and self._looks():
             self.settle()
             before = self.current_state()
             self.replica.apply(record)

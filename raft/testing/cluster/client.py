@@ -13,6 +13,7 @@ from raft.errors import (
     NotApplied,
     OutcomeUnknown,
     RaftError,
+    ResultDropped,
     SessionExpired,
     Timeout,
 )
@@ -108,7 +109,8 @@ class SimClient:
             value = told()[0] if told() else OutcomeUnknown("no answer")
             if not isinstance(value, RaftError):
                 return value
-            if not isinstance(value, NotApplied | OutcomeUnknown | Timeout | NodeFailed):
+            may_repeat = isinstance(value, NotApplied | OutcomeUnknown | Timeout | NodeFailed)
+            if not may_repeat or isinstance(value, ResultDropped):
                 raise value
             tries.append(value)
             # Otherwise a node that refuses at once would be asked forever at one moment.

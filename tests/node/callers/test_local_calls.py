@@ -15,6 +15,7 @@ from raft.errors import (
     OutcomeUnknown,
     Overloaded,
     RaftError,
+    ResultDropped,
     Timeout,
 )
 from raft.node.requests.batches import Batch
@@ -203,7 +204,7 @@ def test_a_result_of_the_wrong_type_fails_its_own_caller_and_nobody_else() -> No
     asked = node.read(0)
     node.world.run(0.5)
     assert [told[0].value, told[2].value] == [7, 7]
-    assert isinstance(told[1].value, BadCommand)
+    assert isinstance(told[1].value, ResultDropped)
     assert isinstance(asked.value, BadCommand)
     assert not node.failures
 
