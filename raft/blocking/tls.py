@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import re
 import socket
 import ssl
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused
 from raft.security.credentials import Credentials
-from raft.security.names import Principal, node_objection, principal_in
-from raft.security.private_files import change_marks, read_guarded
+from raft.security.names import Principal, principal_in
+from raft.security.node_check import NodeCheck
+from raft.security.pem import as_pem, certificates_in, is_standard, key_in
+from raft.security.private_files import change_marks
 from raft.transport.endpoints import parse_dial, words_of
 
 
 class SocketTls:
-    """Accepts only nodes of one cluster: that of the own certificate, or the first one found."""
+    """Secures a client's sockets, and accepts the nodes that `NodeCheck` accepts."""
 
     def __init__(self, credentials: Credentials, falls_back: bool) -> None:
         """Read the files; raise `BadConfiguration` if they are wrong.
@@ -28,8 +30,7 @@ class SocketTls:
         """
         self._falls_back = falls_back
         self._files = credentials.certificate, credentials.key_file, credentials.authorities_file
-        self._cluster = ""
-        self._by_host = False
+        self._nodes = NodeCheck()
         self._read()
 
     def _read(self) -> None:
@@ -38,23 +39,19 @@ class SocketTls:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # The name of a node is a URI, and `wrap` checks it.
-        context.check_hostname = self._by_host
+        context.check_hostname = False
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         try:
-            context.load_verify_locations(cadata=b"".join(_certificates(authorities)))
+            if certificate:
+                _load_own(context, certificate, key)
+            context.load_verify_locations(cadata=b"".join(certificates_in(authorities)))
         except OSError as error:
+            _explain(certificate, key, authorities)
             raise BadConfiguration(
-                f"{authorities}: a certificate is damaged; copy it again"
+                f"{certificate or authorities}: OpenSSL cannot use it: {error}"
             ) from error
-        if certificate:
-            own = own_name(certificate)
-            read_guarded(key, secret=True)
-            try:
-                context.load_cert_chain(certificate, key, password="")
-            except OSError as error:
-                raise BadConfiguration(
-                    f"{key}: holds no key of {certificate}; give that key, without a passphrase"
-                ) from error
-            self._cluster = own.cluster if own else self._cluster
+        if certificate and (own := own_name(certificate)):
+            self._nodes.cluster = own.cluster
         self._context, self._marks = context, marks
 
     def wrap(self, dial: Callable[[], socket.socket], address: str) -> socket.socket:
@@ -63,9 +60,9 @@ class SocketTls:
             # In the middle of a renewal the old pair still serves.
             with contextlib.suppress(BadConfiguration, OSError):
                 self._read()
-        plain = dial()
+        plain, host = dial(), parse_dial(address).host
         try:
-            secured = self._context.wrap_socket(plain, server_hostname=parse_dial(address).host)
+            secured = self._context.wrap_socket(plain, server_hostname=host)
         except (ssl.SSLEOFError, ConnectionError) as error:
             if self._falls_back:
                 return dial()
@@ -74,27 +71,39 @@ class SocketTls:
             ) from error
         shown: Any = secured.getpeercert()
         found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
-        if found is None and not self._cluster:
-            # An authority that writes no such names vouches for the host; OpenSSL checks that.
-            if self._by_host:
-                return secured
-            secured.close()
-            self._by_host = self._context.check_hostname = True
-            return self.wrap(dial, address)
-        objection = node_objection(found, self._cluster)
-        if objection or found is None:
+        objection = self._nodes.objection(found, host, lambda: secured.getpeercert(True) or b"")
+        if objection:
             secured.close()
             raise PeerRefused(f"{address}: {objection}")
-        self._cluster = found.cluster
         return secured
 
 
-def _certificates(path: str) -> list[bytes]:
-    blocks = re.findall(rb"-BEGIN CERTIFICATE-+([^-]+)-", read_guarded(path, secret=False))
-    with contextlib.suppress(ValueError):
-        if blocks:
-            return [base64.b64decode(block) for block in blocks]
-    raise BadConfiguration(f"{path}: holds no certificate in PEM form; check the path")
+def _load_own(context: ssl.SSLContext, certificate: str, key: str) -> None:
+    content = b"".join(map(as_pem, certificates_in(certificate))) + key_in(key)
+    if is_standard(certificate) and is_standard(key):
+        context.load_cert_chain(certificate, key, password="")
+        return
+    # `ssl` loads a key only from a file. Other users cannot enter this directory.
+    try:
+        directory = tempfile.TemporaryDirectory()
+    except OSError as error:
+        raise BadConfiguration(
+            f"{certificate}: it or its key is not standard PEM, and no corrected copy can be "
+            f"made: {error}; put each BEGIN and END on a line of its own, or set TMPDIR"
+        ) from error
+    with directory:
+        copy = Path(directory.name, "client.pem")
+        copy.write_bytes(content)
+        context.load_cert_chain(copy, password="")
+
+
+def _explain(certificate: str, key: str, authorities: str) -> None:
+    """Raise the error that a node reports for these files: `ssl` says too little about them."""
+    from raft.security.certificates import read_certificates, read_key
+
+    if certificate:
+        read_key(key, read_certificates(certificate)[0])
+    read_certificates(authorities)
 
 
 def own_name(path: str) -> Principal | None:
@@ -103,7 +112,7 @@ def own_name(path: str) -> Principal | None:
     `ssl` does not show it, and importing a parser would make a command half as long again. In DER a
     URI follows the byte 0x86 and its length.
     """
-    content = _certificates(path)[0]
+    content = certificates_in(path)[0]
     heads = re.finditer(rb"\x86\x81?(.)(?=raft://)", content, re.DOTALL)
     return principal_in(content[at.end() : at.end() + at[1][0]].decode("latin-1") for at in heads)
 

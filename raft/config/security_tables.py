@@ -44,14 +44,16 @@ class TlsTable:
 
     certificate: str = field(metadata=read_by(_file))
     """The PEM file with this node's certificate, then its intermediates. The certificate has the
-    URI `raft://CLUSTER/peer/ID`, and the purposes `serverAuth` and `clientAuth`."""
+    URI `raft://CLUSTER/peer/ID` or a name that `access` maps, and the purposes `serverAuth` and
+    `clientAuth`."""
     key: str = field(default="", metadata=read_by(_file))
     """Its key, without a passphrase, in a file that other users cannot read; by default the file
     of `certificate`."""
     authorities: str = field(default="", metadata=read_by(_file))
-    """The roots that sign nodes and clients; by default `authorities.pem` beside `certificate`."""
+    """The CAs that sign nodes and clients, roots or intermediates; by default `authorities.pem`
+    beside `certificate`."""
     client_authorities: str = field(default="", metadata=read_by(_file))
-    """More roots, which the port for peers does not trust."""
+    """More CAs, which the port for peers does not trust."""
     access: str = field(default="", metadata=read_by(_file))
     """The file of tokens, names from other authorities, and denied names."""
     minimum: str = field(default="1.3", metadata=read_by(_version))

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from raft.errors import BadConfiguration
 from raft.security.names import Principal, principal_in
-from raft.security.private_files import read_guarded
+from raft.security.pem import certificates_in, key_in
 
 LAST_SHARE: Final = 0.1
 """A certificate ends soon in this last part of its life."""
@@ -58,6 +58,11 @@ class CertificateFacts:
         )
         return cls(parsed, principal_in(uris), names, *dates)
 
+    @classmethod
+    def of_der(cls, der: bytes) -> CertificateFacts:
+        """Parse a certificate; raise ValueError or `x509.InvalidVersion` if it is damaged."""
+        return cls.of(x509.load_der_x509_certificate(der))
+
     @property
     def hosts(self) -> list[str]:
         """Its DNS names and IP addresses."""
@@ -70,28 +75,20 @@ class CertificateFacts:
 
 def read_certificates(path: str | os.PathLike[str]) -> list[CertificateFacts]:
     """Return the certificates of a PEM file; raise BadConfiguration if it has none."""
-    content = read_guarded(path, secret=False)
+    found = certificates_in(path)
     try:
-        found = [CertificateFacts.of(each) for each in x509.load_pem_x509_certificates(content)]
+        return [CertificateFacts.of_der(each) for each in found]
     except (ValueError, x509.InvalidVersion) as error:
-        raise BadConfiguration(
-            f"{path}: no readable certificate; expected PEM, with -----BEGIN CERTIFICATE-----"
-        ) from error
-    if len(found) < content.count(b"-----BEGIN CERTIFICATE"):
-        raise BadConfiguration(f"{path}: a certificate is cut off; copy the file again")
-    return found
+        raise BadConfiguration(f"{path}: a certificate is damaged; copy the file again") from error
 
 
 def read_key(path: str | os.PathLike[str], certificate: CertificateFacts) -> PrivateKeyTypes:
     """Return the key of `certificate` from a PEM file, or raise BadConfiguration."""
-    if b"PRIVATE KEY-----" not in read_guarded(path, secret=False):
-        raise BadConfiguration(f"{path}: no private key; name the file that has it as the key")
+    content = key_in(path)
     try:
-        key = load_pem_private_key(read_guarded(path, secret=True), None)
+        key = load_pem_private_key(content, None)
         fits = key.public_key() == certificate.parsed.public_key()
-    except TypeError:
-        raise BadConfiguration(f"{path}: the key has a passphrase; save it without one") from None
-    except (ValueError, UnsupportedAlgorithm):
+    except (ValueError, TypeError, UnsupportedAlgorithm):
         raise BadConfiguration(f"{path}: the key cannot be read; copy the file again") from None
     if not fits:
         raise BadConfiguration(f"{path}: the key does not fit the certificate; replace both")

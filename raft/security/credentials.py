@@ -29,7 +29,8 @@ class Credentials:
     Attributes:
         certificate: the certificate, then its intermediates; empty for a client with a token.
         key: its key, without a passphrase; by default in the file of `certificate`.
-        authorities: the roots that sign nodes; by default `authorities.pem` beside `certificate`.
+        authorities: the CAs that sign nodes, roots or intermediates; by default `authorities.pem`
+            beside `certificate`.
     """
 
     certificate: str = field(default="", converter=_path)

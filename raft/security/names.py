@@ -61,7 +61,10 @@ def principal_in(uris: Iterable[str]) -> Principal | None:
 def node_objection(found: Principal | None, cluster: str = "", id: str = "") -> str | None:
     """Return why `found` is not the node `id` of `cluster`, or None. An empty one means any."""
     if found is None:
-        return "its certificate does not have exactly one name raft://CLUSTER/ROLE/ID"
+        return (
+            "its certificate does not have exactly one name raft://CLUSTER/ROLE/ID, and [names] of "
+            "the access file does not map it to one"
+        )
     if cluster and found.cluster != cluster:
         return f"its certificate is for the cluster {found.cluster}, not for {cluster}"
     if found.role != "peer":

@@ -100,7 +100,7 @@ class SecuredNodes(Nodes):
         connection = ClientConnection(reactor)
         if who is not None:
             tls = ClientTls(who)
-            tls._cluster = ""
+            tls._nodes.cluster = ""
             connection.tls = tls.session_to("127.0.0.1")
         await endpoints.connectProtocol(client_endpoint(reactor, address_of(port)), connection)
         self._opened.append(connection)

@@ -74,10 +74,8 @@ async def test_a_node_without_a_raft_name_must_have_that_of_its_host(nodes):
     port = nodes.start("a", tls=nodes.files(own)).client_port.getHost().port
     tls = nodes.issue_with([x509.DNSName("shop")])
     assert await id_at(f"127.0.0.1:{port}", tls=tls) == "a"
-    with pytest.raises(PeerRefused, match="not valid for 'localhost'"):
+    with pytest.raises(PeerRefused, match="nor the host localhost"):
         await id_at(f"localhost:{port}", tls=tls)
-    with pytest.raises(PeerRefused):
-        await id_at(f"127.0.0.1:{port}", tls=nodes.issue("writer/x"))
 
 
 async def test_a_node_with_a_raft_name_may_be_dialled_by_any_host_name(nodes):

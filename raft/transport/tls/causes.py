@@ -19,7 +19,9 @@ _NOT_YET: Final = 9
 _EXPIRED: Final = 10
 _X509: Final = {
     **dict.fromkeys(
-        (2, 7, 18, 19, 20, 21), "is from an unknown authority; check the file of authorities"
+        (2, 7, 18, 19, 20, 21),
+        "is from an unknown authority; check the file of authorities, and that its intermediates "
+        "follow the certificate",
     ),
     26: "is not made for this purpose; a node needs serverAuth and clientAuth, a client clientAuth",
 }

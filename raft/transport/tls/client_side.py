@@ -5,15 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Protocol
 
-from service_identity import CertificateError, VerificationError
-from service_identity.cryptography import verify_certificate_hostname, verify_certificate_ip_address
-from twisted.internet.abstract import isIPAddress, isIPv6Address
+from cryptography.hazmat.primitives.serialization import Encoding
 from twisted.logger import Logger
 
 from raft.errors import BadConfiguration
 from raft.security.certificates import CertificateFacts
 from raft.security.credentials import Credentials, checked_token
-from raft.security.names import node_objection
+from raft.security.node_check import NodeCheck
 from raft.security.private_files import change_marks
 from raft.transport.tls.contexts import LoadedCredentials
 from raft.transport.tls.session import TlsSession
@@ -45,7 +43,7 @@ class ClientTls:
         # Anybody on the way can make a handshake fail, and would then be sent the token.
         self.allow_plaintext = allow_plaintext and not token
         self._files = files
-        self._cluster = ""
+        self._nodes = NodeCheck()
         self._marks = self._present_marks()
         self._read()
 
@@ -57,7 +55,7 @@ class ClientTls:
         loaded = LoadedCredentials.read(self._files)
         self._context = loaded.context()
         if loaded.chain and loaded.chain[0].principal is not None:
-            self._cluster = loaded.chain[0].principal.cluster
+            self._nodes.cluster = loaded.chain[0].principal.cluster
 
     def session_to(self, host: str) -> TlsSession:
         """See `TlsDialler`; files that have changed are read again first."""
@@ -70,14 +68,8 @@ class ClientTls:
         return TlsSession(self._context, partial(self._judge, host))
 
     def _judge(self, host: str, certificate: CertificateFacts) -> str | None:
-        found = certificate.principal
-        if found is None and not self._cluster:
-            return _host_objection(certificate, host)
-        objection = node_objection(found, self._cluster)
-        if found is not None and objection is None:
-            # A client with a token alone stays with the first cluster that it finds.
-            self._cluster = found.cluster
-        return objection
+        der = partial(certificate.parsed.public_bytes, Encoding.DER)
+        return self._nodes.objection(certificate.principal, host, der)
 
 
 def client_tls(files: object, token: str = "", allow_plaintext: bool = False) -> ClientTls | None:
@@ -88,16 +80,4 @@ def client_tls(files: object, token: str = "", allow_plaintext: bool = False) ->
         raise BadConfiguration(f"tls is a {type(files).__name__}; give raft.Credentials(FILE)")
     if token:
         raise BadConfiguration("a token travels under TLS only; name the authorities too")
-    return None
-
-
-def _host_objection(certificate: CertificateFacts, host: str) -> str | None:
-    """Judge as a browser does, for authorities that cannot write our names."""
-    try:
-        if isIPAddress(host) or isIPv6Address(host):
-            verify_certificate_ip_address(certificate.parsed, host)
-        else:
-            verify_certificate_hostname(certificate.parsed, host)
-    except (VerificationError, CertificateError, ValueError):
-        return f"its certificate names neither a node nor the host {host}"
     return None

@@ -46,6 +46,8 @@ class LoadedCredentials:
         context.set_session_id(b"raft")
         context.set_mode(SSL.MODE_RELEASE_BUFFERS)
         store: Any = context.get_cert_store()
+        # An intermediate CA in the file is trusted by itself: its root may sign far more.
+        store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
         try:
             for root in (*self.authorities, *more):
                 store.add_cert(crypto.X509.from_cryptography(root.parsed))
@@ -59,7 +61,7 @@ class LoadedCredentials:
         return context
 
     def proven_chain(self) -> list[CertificateFacts]:
-        """Shake hands with ourselves, as two nodes would; return the chain up to its root.
+        """Shake hands with ourselves, as two nodes would; return the chain up to a trusted CA.
 
         Raises:
             BadConfiguration: a node with the same authorities would refuse this certificate.

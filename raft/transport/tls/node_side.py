@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -35,7 +36,8 @@ WARNING_SECONDS: Final = 86_400.0
 class NodeContexts:
     """All that a node's files said at one moment; it is replaced as a whole.
 
-    `first_to_end` is the certificate in the node's chain with the earliest end.
+    `first_to_end` is the certificate in the node's chain with the earliest end. `hosts` are the DNS
+    names and IP addresses of its own certificate.
     """
 
     principal: Principal
@@ -43,6 +45,7 @@ class NodeContexts:
     clients: SSL.Context
     access: AccessRules
     first_to_end: CertificateFacts
+    hosts: list[str]
 
     @classmethod
     def read(cls, files: NodeCredentials, id: str, cluster: str = "") -> NodeContexts:
@@ -54,7 +57,7 @@ class NodeContexts:
         if objection := node_objection(access.holder(own), cluster, id):
             raise BadConfiguration(
                 f"{files.certificate}: others would refuse this node: {objection}; "
-                f"`raft certs issue DIRECTORY peer/{id}` makes the right one"
+                + _remedy(files, own, cluster, id)
             )
         more = read_certificates(files.client_authorities) if files.client_authorities else []
         return cls(
@@ -63,7 +66,22 @@ class NodeContexts:
             loaded.context(more, files.minimum),
             access,
             min(loaded.proven_chain(), key=lambda each: each.ends_at),
+            own.hosts,
         )
+
+
+def _remedy(files: NodeCredentials, own: CertificateFacts, cluster: str, id: str) -> str:
+    """Say how the node `id` gets its name, with the cluster's own CA or with another."""
+    uri = Principal(cluster or "CLUSTER", "peer", id).uri
+    issue = f"get one with the URI {uri}, as `raft certs issue DIRECTORY peer/{id}` makes it"
+    if own.principal is not None:
+        return issue
+    if not own.names:
+        return f"it has no subject alternative name that [names] could map, so {issue}"
+    where = files.access or "a file that tls.access names"
+    needs = "" if cluster else " and give NodeCredentials the cluster's name"
+    line = f'{json.dumps(own.names[0])} = "peer/{id}"'
+    return f"write {line} below [names] in {where}{needs}, or {issue}"
 
 
 class NodeTls:
@@ -116,7 +134,7 @@ class NodeTls:
         if first.ends_soon(now) and abs(now - self._warned_at) >= WARNING_SECONDS:
             self._warned_at = now
             _log.warn(
-                "{path} is valid until {end} only; see `raft certs renew`",
+                "{path} is valid until {end} only; renew it at its CA, or with `raft certs renew`",
                 path=self._files.certificate,
                 end=moment(first.ends_at),
             )
@@ -183,6 +201,11 @@ class NodeTls:
         return TlsSession(self._contexts.clients, needs_certificate=not is_optional)
 
     # -- Names -----------------------------------------------------------------------------
+
+    @property
+    def hosts(self) -> list[str]:
+        """The DNS names and IP addresses of the node's present certificate."""
+        return self._contexts.hosts
 
     def peer_objection(self, certificate: CertificateFacts | None, id: str) -> str | None:
         """Return why the holder of `certificate` may not be the node `id`, or None."""

@@ -1,0 +1,55 @@
+"""Which nodes a client accepts; the Twisted, asyncio and blocking clients all decide here."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable
+
+from attrs import define
+
+from raft.security.names import Principal, node_objection
+
+
+@define
+class NodeCheck:
+    """Checks the names of certificates whose signatures OpenSSL has verified.
+
+    A certificate with a raft:// name must be that of a node of the client's cluster, at any host.
+    One without such a name must name the dialled host, as in HTTPS.
+
+    Attributes:
+        cluster: that of the client's own certificate, or else of the first node that it accepted.
+    """
+
+    cluster: str = ""
+
+    def objection(self, found: Principal | None, host: str, der: Callable[[], bytes]) -> str | None:
+        """Return why the node at `host` is refused, or None; `der` returns its certificate."""
+        if found is None:
+            return _host_objection(der(), host)
+        objection = node_objection(found, self.cluster)
+        if objection is None:
+            self.cluster = found.cluster
+        return objection
+
+
+def _host_objection(der: bytes, host: str) -> str | None:
+    # These imports would make every command half as long again, and few clusters need them.
+    from cryptography import x509
+    from service_identity import CertificateError, VerificationError
+    from service_identity import cryptography as identity
+
+    verify: Callable[[x509.Certificate, str], None] = identity.verify_certificate_ip_address
+    try:
+        name = str(ipaddress.ip_address(host.partition("%")[0]))
+    except ValueError:
+        verify, name = identity.verify_certificate_hostname, host.removesuffix(".")
+    unreadable = (x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
+    try:
+        verify(x509.load_der_x509_certificate(der), name)
+    except (VerificationError, CertificateError, ValueError, *unreadable):
+        return (
+            f"its certificate names neither a node nor the host {host}; dial a name that it has, "
+            "which `raft certs show` lists"
+        )
+    return None
