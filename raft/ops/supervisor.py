@@ -24,16 +24,18 @@ class Supervisor:
     unready: Callable[[], str]
     """Returns why the node is not ready, or nothing."""
     _said: str = ""
+    _has_warned: bool = False
     _call: Any = None
 
     def watch(self) -> None:
-        """Tell how the start goes, until the node is ready."""
+        """Tell how the start goes, until the manager has accepted the message that it is ready."""
         self._call = None
         if not os.environ.get(VARIABLE):
             return
         reason = " ".join(self.unready().split())
-        self._tell(f"STATUS=Not ready: {reason}" if reason else "READY=1\nSTATUS=")
-        if reason:
+        message = f"STATUS=Not ready: {reason}" if reason else "READY=1\nSTATUS="
+        self._tell(message)
+        if reason or self._said != message:
             self._call = self.reactor.callLater(LOOK_SECONDS, self.watch)
 
     def stop(self) -> None:
@@ -47,10 +49,15 @@ class Supervisor:
         path = os.environ.get(VARIABLE)
         if not path or message == self._said:
             return
-        self._said = message
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
-                channel.settimeout(LOOK_SECONDS)
+                # A busy manager must not delay heartbeats; `watch` sends the message again.
+                channel.setblocking(False)
                 channel.sendto(message.encode(), "\0" + path[1:] if path[0] == "@" else path)
         except OSError as error:
-            _log.warn("The supervisor at {path} cannot be told: {error}", path=path, error=error)
+            if not self._has_warned:
+                line = "The service manager at {path} takes no message at present: {error}"
+                _log.warn(line, path=path, error=error)
+            self._has_warned = True
+        else:
+            self._said, self._has_warned = message, False
