@@ -41,15 +41,15 @@ from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
 from raft.ops.process_usage import own_usage
 from raft.ops.supervisor import Supervisor
-from raft.transport.clients import ClientLimits
+from raft.transport.clients import OTHER_FILES, ClientLimits, most_connections
 from raft.transport.steady_reactor import steady
 from raft.transport.twisted_internals import drop_log_prefixes
 
 FAILED_EXIT_CODE = 1
 OPEN_FILES = 16_384
 """How many files and connections a node's process asks for: more than all its bounds allow."""
-OTHER_FILES = 512
-"""What a node may have open besides the connections of clients."""
+MACOS_OPEN_FILES = 10_240
+"""macOS may refuse a higher limit than its OPEN_MAX, even if the hard limit is infinite."""
 KEPT_BYTES = 32 << 20
 """How much of its freed memory a process may keep."""
 
@@ -155,7 +155,8 @@ class NodeProcess(MultiService):
     def startService(self) -> None:
         """Start the node; let no traceback of a foreseen failure reach the operator."""
         self._take_signals()
-        check_open_files(self.node.settings.client_limits.connections + OTHER_FILES)
+        wanted = self.node.settings.client_limits.connections
+        check_open_files(most_connections(self._reactor, wanted) + OTHER_FILES)
         if self.log is not None:
             self.log.check()
         for warning in self._config.warnings:
@@ -202,6 +203,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         peer_endpoint=listen.peers,
         client_endpoint=listen.clients,
         http_endpoint=listen.http or "",
+        http_hosts=listen.http_hosts,
         peer_address=config.advertise.peers,
         first_members=config.first_configuration.members,
         cluster_id=config.cluster_id or "",
@@ -299,14 +301,16 @@ def allow_open_files() -> None:
     """Raise this process's own limit of open files, as far as its hard limit lets it.
 
     The usual 1,024 is less than the connections a node accepts, so that clients alone could take
-    them all; a log that finds none for its next segment stops its node. Elsewhere than on Linux
-    a reactor may not be able to watch more, and the limit stays.
+    them all; a log that finds none for its next segment stops its node.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     unlimited = resource.RLIM_INFINITY
     wanted = OPEN_FILES if hard == unlimited else min(hard, OPEN_FILES)
-    if sys.platform == "linux" and soft != unlimited and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    for limit in (wanted, min(wanted, MACOS_OPEN_FILES)):
+        with contextlib.suppress(ValueError, OSError):
+            if soft != unlimited and soft < limit:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            return
 
 
 def settle_heap() -> None:

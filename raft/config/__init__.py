@@ -53,6 +53,7 @@ from raft.interfaces import IOnDiskStateMachine, IStateMachine
 from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
 from raft.transport.endpoints import UNCHECKED_TLS, parse_dial, parse_listen
+from raft.transport.host_names import host_patterns
 
 FILE_BYTES = 1 << 20
 HEARTBEATS_IN_TIMEOUT = 2
@@ -153,6 +154,10 @@ class ListenTable:
     allow_plaintext: bool = field(default=False, metadata=read_by(as_flag))
     """Allow plaintext beyond this computer, for a network that you trust. With `[tls]`: take
     plaintext beside TLS, and let everybody who speaks it do everything."""
+    http_hosts: tuple[str, ...] = field(default=(), metadata=read_by(host_patterns))
+    """More names and addresses under which `http` answers, for probes and proxies, such as
+    `["raft.example.com"]`; other hosts get 421. `*.example.com` stands for any first label. `*`
+    allows every host, and so gives up the defence against DNS rebinding."""
 
 
 @frozen

@@ -46,6 +46,8 @@ machine = "$machine"
 peers = "$listen_peers"
 clients = "$listen_clients"
 http = "$listen_http"
+# More host names under which the web page answers, for probes and proxies.
+# http_hosts = []
 # Without encryption, anyone on the way can read and change what is sent. It is refused on
 # anything but this machine itself unless you allow it, for a network that you trust.
 ${plaintext}allow_plaintext = ${allowed}

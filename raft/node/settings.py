@@ -18,6 +18,7 @@ from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.wal import SEGMENT_SIZE_BYTES
 from raft.transport.clients import ClientLimits
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
+from raft.transport.host_names import host_patterns
 from raft.transport.peers import PeerLimits
 
 OLDEST_TWISTED: Final = (24, 11)
@@ -63,6 +64,8 @@ class NodeSettings:
         slow_disk_seconds: a leader hands over if its syncs keep taking longer. None for half an
             election timeout, 0 for never.
         slow_reactor_seconds: the same if its process keeps standing still for longer.
+        http_hosts: more names and addresses under which `http_endpoint` answers, for probes and
+            proxies. `*.example.com` stands for any first label, and `*` for every host.
     """
 
     id: str
@@ -89,6 +92,7 @@ class NodeSettings:
     reports: bool = True
     slow_disk_seconds: float | None = None
     slow_reactor_seconds: float | None = None
+    http_hosts: tuple[str, ...] = field(default=(), kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -104,6 +108,10 @@ def check_settings(settings: NodeSettings) -> None:
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)
+    try:
+        host_patterns(settings.http_hosts)
+    except ValueError as error:
+        raise BadConfiguration(f"http_hosts: {error}") from None
     if not isinstance(cast("object", settings.tls), NodeCredentials | None):
         raise BadConfiguration("tls: give raft.NodeCredentials(FILE)")
     if not isinstance(cast("object", settings.keys), Keyring):

@@ -28,6 +28,7 @@ from raft.ops.https import SecuredVisit, needs_https
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
+from raft.transport.host_names import is_among
 from raft.transport.strangers import pace_accepts
 from raft.transport.tls.node_side import NodeTls
 
@@ -37,6 +38,10 @@ MOST_BODY_BYTES = 4096
 """What a request may send after its headers, all of it unread; more ends the connection."""
 
 LOOPBACK_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
+MISDIRECTED = (
+    b"This node is not known under that name. "
+    b"To allow it, add it to listen.http_hosts in the node's configuration.\n"
+)
 
 _HOST = re.compile(r"(?:\[(?P<v6>[0-9A-Fa-f:.]+)\]|(?P<name>[^:\[\]/@\s]+))(?::\d{1,5})?", re.ASCII)
 
@@ -168,7 +173,7 @@ class _Pages(Resource):
 
     def _answer(self, request: Request) -> tuple[int, str, bytes]:
         if not self._is_named(request):
-            return 421, TEXT, b"This node is not known under that name.\n"
+            return 421, TEXT, MISDIRECTED
         visit: object = request.transport
         if isinstance(visit, SecuredVisit) and (refusal := visit.refusal(request)):
             return refusal[0], TEXT, refusal[1].encode()
@@ -180,7 +185,7 @@ class _Pages(Resource):
         return page() if page else (404, TEXT, b"There is no such page; / names them all.\n")
 
     def _is_named(self, request: Request) -> bool:
-        """Whether the request's Host is this node's: of the loopback, listened on, or advertised.
+        """Whether the request's Host is this node's, or one that its configuration allows.
 
         The address at which the connection arrived is fine too: a page elsewhere can make its
         own name point here, but then the browser sends that name.
@@ -194,11 +199,13 @@ class _Pages(Resource):
         if host is None:
             return False
         arrived: Any = request.getHost()
-        return (
-            host in LOOPBACK_NAMES
-            or host == getattr(arrived, "host", None)
-            or (host in own_names(self._node))
-        )
+        known = [*LOOPBACK_NAMES, *self._node.settings.http_hosts]
+        if hasattr(arrived, "host"):
+            known.append(arrived.host)
+        visit: object = request.transport
+        if isinstance(visit, SecuredVisit):
+            known += visit.certified_hosts
+        return is_among(host, known) or is_among(host, own_names(self._node))
 
     def _stream(self) -> tuple[int, str, bytes]:
         if len(self._events.streams) >= MOST_STREAMS:

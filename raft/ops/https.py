@@ -37,6 +37,11 @@ class SecuredVisit(ProtocolWrapper):
         self._proved_by: str | None = None
         """The hash of the token that was accepted last; empty for the certificate."""
 
+    @property
+    def certified_hosts(self) -> list[str]:
+        """The hosts for which this connection's handshake vouches; none for plaintext."""
+        return self._tls.hosts if self._session is not None else []
+
     def dataReceived(self, data: bytes) -> None:
         """Begin TLS if the first byte asks for it."""
         is_first, self._is_new = self._is_new, False
@@ -65,7 +70,9 @@ class SecuredVisit(ProtocolWrapper):
             self._tls.identify(self._session, token_hash)
         except Unauthorized as error:
             self._tls.note_refusal("HTTP", error)
-            request.setHeader("WWW-Authenticate", 'Basic realm="raft", Bearer')
+            # Chromium takes one challenge from each header line, and ignores a line with two.
+            challenges = ['Basic realm="raft"', 'Bearer realm="raft"']
+            request.responseHeaders.setRawHeaders("WWW-Authenticate", challenges)
             return 401, f"This page needs the role reader: {error.args[0]}.\n"
         self._proved_by = token_hash
         return None

@@ -20,6 +20,10 @@ class ShownSettings(Protocol):
         """Where it answers HTTP."""
 
     @property
+    def http_hosts(self) -> tuple[str, ...]:
+        """More hosts under which it answers HTTP."""
+
+    @property
     def hold(self) -> bool:
         """Whether its machine applies nothing."""
 

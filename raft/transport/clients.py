@@ -9,11 +9,13 @@ import math
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from attrs import evolve
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory
+from twisted.internet.selectreactor import SelectReactor
 from twisted.logger import Logger
 
 from raft.interfaces import IClientService
@@ -22,11 +24,26 @@ from raft.transport.endpoints import server_endpoint
 from raft.transport.greeting import Identity
 from raft.transport.questions import ClientLimits, ClientServer
 from raft.transport.roles import GuardedServer
+from raft.transport.steady_reactor import SteadyReactor
 from raft.transport.strangers import pace_accepts, surplus_stranger
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.turns import NodeTurns, ReadingTurns
 
-__all__ = ["ClientLimits", "ClientListener"]
+__all__ = ["OTHER_FILES", "ClientLimits", "ClientListener", "most_connections"]
+
+OTHER_FILES: Final = 512
+"""What a node may have open besides the connections of clients."""
+FD_SETSIZE: Final = 1024
+"""select(2) cannot watch descriptors from this number on."""
+
+
+def most_connections(reactor: Any, wanted: int) -> int:
+    """Return how many of `wanted` clients `reactor` can watch beside the node's other sockets.
+
+    Past its limit the select reactor drops every new connection, also those of peers and probes.
+    """
+    real = reactor.reactor if isinstance(reactor, SteadyReactor) else reactor
+    return min(wanted, FD_SETSIZE - OTHER_FILES) if isinstance(real, SelectReactor) else wanted
 
 
 class ClientListener:
@@ -55,6 +72,10 @@ class ClientListener:
         self._told = told
         self.counters = Counters()
         self.limits = limits or ClientLimits()
+        most = most_connections(reactor, self.limits.connections)
+        self._is_capped = most < self.limits.connections
+        if self._is_capped:
+            self.limits = evolve(self.limits, connections=most)
         self.service: Any = IClientService(service)
         self._reactor = reactor
         self._connections: dict[ClientServer, str] = {}
@@ -85,7 +106,14 @@ class ClientListener:
         return endpoint.listen(_ClientFactory(self)).addCallback(self._listening)
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
-        if self._tls is not None:
+        if self._is_capped:
+            self.log.warn(
+                "The select reactor limits this node to {most} clients; for more, start twistd "
+                "with --reactor=kqueue (macOS, BSD) or --reactor=epoll (Linux)",
+                most=self.limits.connections,
+            )
+        # A client that makes way for a new one keeps its descriptor until the next turn.
+        if self._tls is not None or self._is_capped:
             pace_accepts(port)
         self._ports.append(port)
         return port

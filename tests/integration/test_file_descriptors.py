@@ -6,13 +6,20 @@ import resource
 import socket
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 import pytest_twisted
 
+from raft.blocking import BlockingClient
 from raft.client import RaftClient
+from raft.config.node_files import HTTP_ABOVE_PEERS
+from raft.tap import allow_open_files
 from raft.testing.processes import NodeProcess, ProcessCluster
+from raft.transport.boxes import encode_box
+from raft.transport.clients import FD_SETSIZE, OTHER_FILES
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 
@@ -84,7 +91,6 @@ async def test_a_leader_without_file_descriptors_writes_on_and_accepts_again(
         assert "Traceback" not in cluster.node(id).log
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only on Linux does a node raise its limit")
 @pytest_twisted.ensureDeferred
 async def test_connections_do_not_take_the_descriptors_that_a_log_needs(
     make_cluster: Callable[..., ProcessCluster], connect: Callable[..., RaftClient]
@@ -136,3 +142,31 @@ async def test_a_node_that_may_open_no_more_files_begins_new_segments(
     await cluster.until(segments, 30.0, "it began no new segments", [node])
     assert node.running
     assert "Traceback" not in node.log
+
+
+@pytest.mark.slow
+def test_under_the_select_reactor_clients_leave_descriptors_for_probes(
+    make_cluster: Callable[..., ProcessCluster],
+) -> None:
+    allow_open_files()
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 2 * FD_SETSIZE:
+        pytest.skip("this process may not open enough connections")
+    cluster = make_cluster(size=1)
+    (node,) = cluster.nodes.values()
+    node.arguments.insert(0, "--reactor=select")
+    cluster.start_processes()
+    with BlockingClient(node.address, timeout_seconds=30) as first, ExitStack() as held:
+        first.write(["set", "k", 1])
+        admitted, address = 1, (node.place.host, int(node.address.rpartition(":")[2]))
+        for _ in range(FD_SETSIZE + 50):
+            each = held.enter_context(socket.create_connection(address, 30))
+            with suppress(ConnectionError):
+                each.sendall(encode_box([(b"_ask", b"1"), (b"_command", b"Leader")]))
+                admitted += bool(each.recv(999))
+        assert admitted == FD_SETSIZE - OTHER_FILES
+        probe = HTTPConnection(node.place.host, node.place.port + HTTP_ABOVE_PEERS, timeout=30)
+        held.callback(probe.close)
+        probe.request("GET", "/health/live")
+        assert held.enter_context(probe.getresponse()).status == 200
+        assert first.read(["get", "k"]) == 1
+    assert "--reactor=kqueue" in node.log

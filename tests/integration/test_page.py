@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +17,8 @@ import pytest
 from raft.blocking import BlockingClient
 from raft.config.node_files import HTTP_ABOVE_PEERS
 from raft.ops.chronicle import Chronicle
+from raft.security.access import hashed
+from raft.security.private_files import write_private
 from raft.testing.processes import ProcessCluster
 from tests.ops.statuses import TROUBLES, status_with
 
@@ -34,17 +37,22 @@ if not os.environ.get("RAFT_BROWSER"):
 
 
 @contextmanager
-def browsing(cluster: ProcessCluster, id: str) -> Iterator[Any]:
-    """Yield a tab that must show no error, and ask no other server than the node `id`."""
+def browsing(cluster: ProcessCluster, id: str, password: str = "") -> Iterator[Any]:
+    """Yield a tab that must show no error, and ask no other server than the node `id`.
+
+    With a `password` it uses HTTPS, and types that if the browser asks for one.
+    """
     from playwright.sync_api import sync_playwright
 
-    url = f"http://127.0.0.1:{cluster.node(id).place.port + HTTP_ABOVE_PEERS}/"
+    scheme = "https" if password else "http"
+    login = {"username": "anybody", "password": password} if password else None
+    url = f"{scheme}://127.0.0.1:{cluster.node(id).place.port + HTTP_ABOVE_PEERS}/"
     wrong: list[str] = []
     with sync_playwright() as playwright:
         nowhere_else = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
         flags = ["--disable-gpu", "--no-proxy-server", nowhere_else]
         browser = playwright.chromium.launch(executable_path=BROWSER, args=flags)
-        page = browser.new_page(base_url=url)
+        page = browser.new_page(base_url=url, http_credentials=login, ignore_https_errors=True)
         page.set_default_timeout(WAIT_MS)
         page.on("console", lambda said: said.type == "error" and wrong.append(said.text))
         page.on("pageerror", lambda error: wrong.append(str(error)))
@@ -110,6 +118,24 @@ def test_the_page_follows_a_cluster_through_its_failures(make_cluster: Any) -> N
         sees(page, "#verdict", "Healthy")
         sees(page, "#link", "Live")
     assert not any("Traceback" in node.log for node in cluster.nodes.values())
+
+
+def test_a_token_is_the_password_for_the_page_of_a_node_with_tls(make_cluster: Any) -> None:
+    cluster, token = make_cluster(size=1, tls=True), "a-token-of-enough-letters"
+    (node,) = cluster.nodes.values()
+    access = f'[tokens]\n"reader/me" = "{hashed(token.encode())}"'
+    write_private(cluster.directory / "access.toml", access.encode())
+    node.config_path.write_text(node.config_path.read_text().replace("# access =", "access ="))
+    # The loopback is treated as if other hosts reached it.
+    exposed = "import raft.ops.http as h; h.needs_https = bool"
+    node.program = [sys.executable, "-c", f"{exposed}; import twisted.scripts.twistd as t; t.run()"]
+    cluster.start_processes()
+    with BlockingClient(node.address, tls=cluster.credentials("admin"), timeout_seconds=60) as up:
+        up.write(["set", "a", 0])
+    with browsing(cluster, node.id, token) as page:
+        assert page.goto("/").status == 200
+        sees(page, "#link", "Live")
+        sees(page, "#fact-leader", node.id)
 
 
 def by_keyboard(page: Any) -> None:

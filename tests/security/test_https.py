@@ -9,7 +9,10 @@ import http.client
 import pytest
 from twisted.internet.threads import deferToThread
 
+from raft import NodeCredentials
 from raft.ops.https import needs_https
+from raft.security.names import Principal
+from raft.security.private_files import write_private
 from tests.node.running import LOOPBACK, outcome
 from tests.security.secured import SECONDS
 from tests.security.test_roles import TOKEN, TOKENS
@@ -73,3 +76,30 @@ async def test_a_denied_reader_loses_its_stream(nodes, exposed):
             nodes.set_access('denied = ["reader/x"]')
             ended = await outcome(deferToThread(stream.read))
     assert isinstance(ended, ConnectionError | http.client.IncompleteRead)
+
+
+async def test_the_names_of_the_certificate_are_answered_and_follow_a_renewal(nodes, exposed):
+    def issued(*hosts):
+        return nodes.authority.issue(Principal("demo", "peer", "a"), ["127.0.0.1", *hosts])
+
+    write_private(
+        path := nodes.path / "a.pem", issued("A.db.example", "*.pods.example", "10.0.0.9")
+    )
+    node = nodes.start("a", http_endpoint=LOOPBACK, tls=NodeCredentials(path))
+    reader = nodes.standard_context("reader/x")
+    for host in ("a.db.example:9001", "a.db.example.", "x.pods.example", "10.0.0.9"):
+        assert await get(node, reader, "/metrics", Host=host) == 200
+    for host in ("pods.example", "y.x.pods.example", "b.db.example"):
+        assert await get(node, reader, "/metrics", Host=host) == 421
+    write_private(path, issued("b.db.example"))
+    node.tls.reload()
+    assert await get(node, reader, "/metrics", Host="b.db.example") == 200
+
+
+async def test_each_challenge_has_a_header_line_of_its_own(nodes, exposed):
+    node = nodes.start("a", http_endpoint=LOOPBACK)
+    with contextlib.closing(connection_to(node, nodes.standard_context())) as connection:
+        await deferToThread(connection.request, "GET", "/")
+        with await deferToThread(connection.getresponse) as response:
+            challenges = response.headers.get_all("WWW-Authenticate")
+    assert challenges == ['Basic realm="raft"', 'Bearer realm="raft"']
