@@ -75,7 +75,7 @@ class Notes:
         if self._file is None:
             self._file = self.path.open("ab", buffering=0)
         self._file.write(json.dumps([key, value]).encode() + b"\n")
-        os.fdatasync(self._file.fileno())
+        os.fsync(self._file.fileno())
         self.acknowledged[key] = value
 
     def progress(self) -> None:

@@ -87,6 +87,14 @@ def test_a_broken_promise_is_found(notes: Notes, found: dict[str, int], said: st
     assert text.endswith(said)
 
 
+def test_a_write_is_noted_without_fdatasync_as_on_macos(
+    notes: Notes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("os.fdatasync", raising=False)
+    notes.acknowledge("p1/ledger/z", 9)
+    assert notes.path.read_text().endswith('["p1/ledger/z", 9]\n')
+
+
 def test_what_is_acknowledged_is_on_the_disk_at_once(notes: Notes, tmp_path: Path) -> None:
     assert (tmp_path / "acknowledged").read_text() == '["p1/ledger/a", 1]\n'
 
