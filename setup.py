@@ -10,4 +10,5 @@ from setuptools import find_packages, setup
 setup(
     package_dir={"": "."},
     packages=[*find_packages(include=["raft", "raft.*"]), "twisted.plugins"],
+    py_modules=["pytest_txraft"],
 )

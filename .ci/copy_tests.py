@@ -8,7 +8,7 @@ import shutil
 import sys
 from pathlib import Path
 
-LEFT_OUT = {"raft", "twisted", "setup.py", "build", "dist"}
+LEFT_OUT = {"raft", "twisted", "pytest_txraft.py", "setup.py", "build", "dist"}
 
 
 def copy(checkout: Path, directory: Path) -> None:

@@ -1,28 +1,5 @@
-"""The fixture `raft_cluster`. pytest loads this for every project, so it imports little."""
+"""The pytest plugin under a name within the package, for `-p` and `pytest_plugins`."""
 
-from __future__ import annotations
+from pytest_txraft import pytest_configure, raft_cluster
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
-
-import pytest
-
-if TYPE_CHECKING:
-    from raft.testing.cluster.in_process import InProcessCluster
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    """Make the mark known."""
-    config.addinivalue_line(
-        "markers", "raft_cluster(machine=..., nodes=3): the arguments of the fixture's cluster"
-    )
-
-
-@pytest.fixture
-def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
-    """Give three nodes with the coordination machine, or what the mark `raft_cluster` names."""
-    from raft.testing.cluster.in_process import InProcessCluster
-
-    mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
-    with InProcessCluster(*mark.args, **mark.kwargs) as cluster:
-        yield cluster
+__all__ = ["pytest_configure", "raft_cluster"]

@@ -37,7 +37,7 @@ def test_the_sources_are_out_of_reach() -> None:
 @wheel_only
 def test_the_wheel_holds_the_package_and_the_plugin_and_nothing_else() -> None:
     roots = {path.parts[0] for path in installed() if not path.parts[0].endswith(".dist-info")}
-    assert roots - {".."} == {"raft", "twisted"}
+    assert roots - {".."} == {"raft", "twisted", "pytest_txraft.py"}
     ours_in_twisted = [str(path) for path in installed() if path.parts[0] == "twisted"]
     assert ours_in_twisted == ["twisted/plugins/raft_plugin.py"]
     assert "raft/py.typed" in map(str, installed())

@@ -1,0 +1,32 @@
+"""The pytest plugin of txraft: the fixture `raft_cluster`.
+
+pytest loads it for every project in the environment, also for one with a module `raft` of its own.
+So it stands outside the package, and imports that only when a test asks for the fixture.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from raft.testing.cluster.in_process import InProcessCluster
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Make the mark known."""
+    config.addinivalue_line(
+        "markers", "raft_cluster(machine=..., nodes=3): the arguments of the fixture's cluster"
+    )
+
+
+@pytest.fixture
+def raft_cluster(request: pytest.FixtureRequest) -> Iterator[InProcessCluster]:
+    """Give three nodes with the coordination machine, or what the mark `raft_cluster` names."""
+    from raft.testing.cluster.in_process import InProcessCluster
+
+    mark = request.node.get_closest_marker("raft_cluster") or pytest.mark.raft_cluster.mark
+    with InProcessCluster(*mark.args, **mark.kwargs) as cluster:
+        yield cluster

@@ -1,0 +1,34 @@
+"""The pytest plugin in other people's projects."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.integration
+
+
+def run_pytest(directory: Path, test: str, *options: str) -> None:
+    (directory / "test_own.py").write_text(test)
+    command = [sys.executable, "-m", "pytest", "-q", "--strict-markers", *options]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=120)
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
+
+
+def test_a_project_may_have_a_module_raft_of_its_own(tmp_path: Path) -> None:
+    (tmp_path / "raft.py").write_text("LOGS = 7\n")
+    run_pytest(tmp_path, "import raft\ndef test_logs():\n    assert raft.LOGS == 7\n")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("-p", "no:txraft")], ids=["beside", "alone"])
+def test_the_plugin_loads_by_its_name_in_the_package(tmp_path: Path, options: tuple[str]) -> None:
+    test = (
+        "import pytest\n@pytest.mark.raft_cluster(nodes=1)\n"
+        "def test_lock(raft_cluster):\n"
+        "    assert raft_cluster.run(raft_cluster.coordination().lock('a').try_acquire())\n"
+    )
+    run_pytest(tmp_path, test, "-p", "raft.testing.pytest_plugin", *options)
