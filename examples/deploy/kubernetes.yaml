@@ -1,9 +1,5 @@
-# Three nodes with TLS. Build the image from Containerfile, name it below, then:
-#
-#     raft init orders --cluster orders --tls --host raft-0.raft --host raft-1.raft --host raft-2.raft
-#     kubectl create secret generic raft-tls --from-file=orders/tls/{node1,node2,node3,authorities}.pem
-#     kubectl apply -f kubernetes.yaml
-#     kubectl exec raft-0 -- raft status
+# Three nodes with TLS, in any namespace. docs/howto/deploy.md has the steps: this file needs an
+# image from Containerfile, named below, and the Secret raft-tls.
 #
 # After the first start, remove [[members]]. Changing `replicas` alone adds and removes no member.
 apiVersion: v1
@@ -19,23 +15,29 @@ data:
     peers = "tcp:7001"
     clients = "tcp:8001"
     http = "tcp:9001"
+    # Probes and monitors that ask a pod at its IP address need no entry.
+    http_hosts = [
+      "raft", "raft.@NAMESPACE@", "raft.@NAMESPACE@.svc", "raft.@NAMESPACE@.svc.cluster.local",
+      "@POD@.raft.@NAMESPACE@", "@POD@.raft.@NAMESPACE@.svc.cluster.local",
+    ]
+    # Clients are sent to the leader's address, which must resolve in their namespace too.
     [advertise]
     peers = "@POD@.raft:7001"
-    clients = "@POD@.raft:8001"
+    clients = "@POD@.raft.@NAMESPACE@.svc:8001"
     [tls]
     certificate = "/etc/raft-tls/@ID@.pem"
     [[members]]
     id = "node1"
     peers = "raft-0.raft:7001"
-    clients = "raft-0.raft:8001"
+    clients = "raft-0.raft.@NAMESPACE@.svc:8001"
     [[members]]
     id = "node2"
     peers = "raft-1.raft:7001"
-    clients = "raft-1.raft:8001"
+    clients = "raft-1.raft.@NAMESPACE@.svc:8001"
     [[members]]
     id = "node3"
     peers = "raft-2.raft:7001"
-    clients = "raft-2.raft:8001"
+    clients = "raft-2.raft.@NAMESPACE@.svc:8001"
 ---
 apiVersion: v1
 kind: Service
@@ -85,10 +87,12 @@ spec:
             - -ec
             - |
               umask 077
-              sed "s/@POD@/$POD/; s/@ID@/node$((${POD##*-} + 1))/" /etc/raft/node.toml > "$RAFT_CONFIG"
+              sed -e "s/@POD@/$POD/g; s/@NAMESPACE@/${NAMESPACE:-default}/g" \
+                  -e "s/@ID@/node$((${POD##*-} + 1))/g" /etc/raft/node.toml > "$RAFT_CONFIG"
               exec twistd -n --pidfile= raft --config "$RAFT_CONFIG"
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: RAFT_CONFIG, value: /tmp/node.toml}
           ports:
             - {name: https, containerPort: 9001}

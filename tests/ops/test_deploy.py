@@ -78,6 +78,27 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
     assert "raft@" not in run("systemd-analyze", "verify", "--man=no", unit)
 
 
+@pytest.mark.integration
+def test_the_boot_does_not_wait_for_the_unit_and_the_shutdown_does(tmp_path: Path) -> None:
+    if not shutil.which("systemd-analyze"):
+        pytest.skip("systemd-analyze is not installed")
+    text = (DEPLOY / "raft@.service").read_text()
+    (tmp_path / "raft@.service").write_text(text.replace("/opt/raft/bin/twistd", sys.executable))
+    (tmp_path / "boot.target").write_text("[Unit]\nWants=raft@node1.service\n")
+    # At this level it prints each unit with the dependencies that systemd has added.
+    done = subprocess.run(
+        ["systemd-analyze", "verify", "--man=no", "boot.target", "raft@node1.service"],
+        env={**os.environ, "SYSTEMD_LOG_LEVEL": "debug", "SYSTEMD_UNIT_PATH": f"{tmp_path}:"},
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert "Wants: raft@node1.service" in done.stdout
+    assert "After: raft@node1.service" not in done.stdout
+    assert "Before: shutdown.target" in done.stdout.partition("Unit raft@node1.service")[2]
+
+
 def test_each_pod_makes_its_own_file_and_is_probed_at_real_routes(tmp_path: Path) -> None:
     files, _, _, pods = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
     (container,) = pods["spec"]["template"]["spec"]["containers"]
@@ -88,6 +109,20 @@ def test_each_pod_makes_its_own_file_and_is_probed_at_real_routes(tmp_path: Path
     script = script.replace("/etc/raft/node.toml", "model").partition("exec ")[0]
     for number in range(pods["spec"]["replicas"]):
         environment = {**os.environ, "POD": f"raft-{number}", "RAFT_CONFIG": "made"}
+        environment["NAMESPACE"] = "shop"
         subprocess.run([*shell, script], env=environment, cwd=tmp_path, check=True)
         config = read_config(tmp_path / "made")
         assert (config.node.id, config.warnings) == (f"node{number + 1}", ())
+        # A client in another namespace must be able to resolve it.
+        assert config.advertise.clients == f"tcp:raft-{number}.raft.shop.svc:8001"
+        assert "raft.shop.svc" in config.listen.http_hosts
+    namespace = {
+        "name": "NAMESPACE",
+        "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}},
+    }
+    assert namespace in container["env"]
+
+
+def test_the_image_gets_every_source_that_the_package_is_built_from() -> None:
+    copied = " ".join(re.findall(r"(?m)^COPY (.*) /source", (DEPLOY / "Containerfile").read_text()))
+    assert {"raft", "twisted", "pytest_txraft.py", "setup.py"} <= set(copied.split())
