@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -71,12 +71,18 @@ def coordination() -> None:
     """List leases, locks, queues and timers, and end what is stuck."""
 
 
-def _list(cluster: Cluster, as_json: bool, query: list[str], columns: str) -> None:
+def _list(
+    cluster: Cluster,
+    as_json: bool,
+    query: list[str],
+    columns: str,
+    shaped: Callable[[list[Any]], list[Any]] = list,
+) -> None:
     heads, rows = columns.split(), list[Any]()
     with connect(cluster) as client:
         page: Any = client.read([*query, PAGE])
         while page:
-            rows += page
+            rows += map(shaped, page)
             page = client.read([*query, PAGE, rows[-1][0]])
     if as_json:
         click.echo(to_json([dict(zip(heads, row, strict=False)) for row in rows], indent=2))
@@ -127,7 +133,13 @@ def failed(cluster: Cluster, as_json: bool, queue: str) -> None:
 @cluster_options
 def timers(cluster: Cluster, as_json: bool) -> None:
     """List the timers, with the last run of each."""
-    _list(cluster, as_json, ["timers"], "name next every operation last error")
+    _list(cluster, as_json, ["timers"], "name next every cron zone operation last error", _timer)
+
+
+def _timer(row: list[Any]) -> list[Any]:
+    name, planned, every, *rest = row
+    dates = [None, every["cron"], every["zone"]] if isinstance(every, dict) else [every, None, None]
+    return [name, planned, *dates, *rest]
 
 
 def _write(cluster: Cluster, command: list[object], missing: str) -> None:

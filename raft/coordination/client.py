@@ -6,11 +6,13 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any, Final
 from weakref import WeakValueDictionary
+from zoneinfo import ZoneInfo
 
-from twisted.internet.defer import Deferred, fail, gatherResults
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.interfaces import IReactorTime
 
 from raft.client import RaftClient
+from raft.coordination import timers
 from raft.coordination.access import Access
 from raft.coordination.elections import Election
 from raft.coordination.keys import KeyEntry, SharedCounter
@@ -18,7 +20,7 @@ from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import Lock
 from raft.coordination.queues import Item, WorkQueue
 from raft.coordination.watches import Watch
-from raft.errors import BadCommand, BadConfiguration
+from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.transport.steady_reactor import steady
 
@@ -155,7 +157,10 @@ class Coordination:
     def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
     ) -> Deferred[tuple[bool, list[Value]]]:
-        """Do `then` if all conditions are true, else `otherwise`; fire with which, and results."""
+        """Do `then` if all conditions are true, else `otherwise`; fire with which, and results.
+
+        It fails with `LeaseLost`, and changes nothing, if it would `finish` an item too late.
+        """
 
         def committed(answer: Any) -> tuple[bool, list[Value]]:
             is_true, results = answer
@@ -179,16 +184,35 @@ class Coordination:
         return Watch(self._access, key, after, reload)
 
     def schedule(
-        self, name: str, *, at: datetime, every: int | None = None, operation: Sequence[object]
+        self,
+        name: str,
+        *,
+        at: datetime | None = None,
+        every: int | None = None,
+        cron: str | None = None,
+        zone: str | ZoneInfo | None = None,
+        operation: Sequence[object],
     ) -> Deferred[int]:
-        """Let the cluster do an operation `at` a date, and then `every` number of seconds.
+        """Let the cluster do an operation `at` a date, `every` so many seconds, or by `cron`.
 
-        It replaces the timer of that name. With the same dates a repeating timer goes on where it
-        was, so each process may schedule it at its start. Fires with the revision.
+        It replaces the timer of that name, and runs once for each date. So each process may
+        schedule it at its start. Fires with the revision.
+
+        Args:
+            name: of the timer.
+            at: the first date. With `cron` it is optional, and no date before it counts.
+            every: seconds between two dates. It does not follow summer time; `cron` does.
+            cron: an expression such as `"0 9 * * MON-FRI"`.
+            zone: of `cron`. By default that of `at` if it is a `ZoneInfo`, or else UTC.
+            operation: a `set`, `delete`, `add` or `put`, as in `commit`.
+
+        Raises:
+            BadCommand: the dates make no sense.
+            BadConfiguration: `cron` was given, and not all nodes are upgraded.
         """
-        if not isinstance(at, datetime) or at.utcoffset() is None:
-            return fail(BadCommand(f"at is {at!r}; give a datetime with a time zone"))
-        return self._access.write("schedule", name, at.timestamp(), every, operation)
+        return timers.schedule(
+            self._access, name, at=at, every=every, cron=cron, zone=zone, operation=operation
+        )
 
     def unschedule(self, name: str) -> Deferred[bool]:
         """Remove a timer; fire with whether it was there."""

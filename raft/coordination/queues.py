@@ -13,7 +13,7 @@ from raft.coordination.access import Access
 from raft.coordination.deferreds import unheard
 from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_QUEUE, PlaceInLine
-from raft.errors import LeaseLost
+from raft.errors import CommandError, LeaseLost
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
 
@@ -115,7 +115,7 @@ class WorkQueue:
         given: Any = None
         while given is None:
             place = PlaceInLine(self._access, lease, AT_QUEUE, self.name)
-            given = await place.take(seconds)
+            given = await _confirmed(place, seconds)
         id, value, token, attempt, date = given
         due = None if date is None else datetime.fromtimestamp(date, UTC)
         item = self._given[id, token] = Item(self.name, id, value, token, attempt, due, place)
@@ -142,3 +142,17 @@ class WorkQueue:
     def drop(self, id: int) -> Deferred[bool]:
         """Remove a failed item; fire with whether it had failed."""
         return self._access.write("drop", self.name, id)
+
+
+async def _confirmed(place: PlaceInLine, seconds: float) -> Any:
+    """Take an item. One that comes while the place waits is only reserved, until it asks again."""
+    try:
+        given = await place.take(seconds, True)
+    except CommandError as error:
+        if error.reason != "bad-command":
+            raise
+        # Version 1 of the machine has no reservations.
+        return await PlaceInLine(place.access, place.lease, AT_QUEUE, place.name).take(seconds)
+    while given is not None and not given[3]:
+        given = await place.take(seconds, True)
+    return given

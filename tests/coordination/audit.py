@@ -15,7 +15,7 @@ from raft.coordination import GONE, CoordinationMachine, Lease
 from raft.errors import CommandError
 from raft.machines.coordination.checks import decode
 
-TABLES = ("keys", "leases", "places", "takers", "items", "timers", "history")
+TABLES = ("keys", "leases", "places", "takers", "items", "timers", "finished", "history")
 
 
 def rows_of(machine: CoordinationMachine) -> Any:
@@ -117,18 +117,21 @@ class Audit:
             if id in before.items and step.command[0] not in ("leave", "retry"):
                 old = before.items[id]
                 is_new = row.token not in (0, old.token)
-                self.expect("attempts-end", row.attempt == old.attempt + is_new, old, row)
+                spent = row.attempt - old.attempt - is_new
+                is_free = spent == -1 and row.token != old.token and was_unseen(before, old)
+                self.expect("attempts-end", spent == 0 or is_free, old, row)
 
     def _timers(self, step: Any, before: Any, after: Any) -> None:
         if before.head.dated_at is not None:
             self.expect("date-never-back", after.head.date >= before.head.date, step.command)
         for name, row in after.timers.items():
             old = before.timers.get(name)
-            if step.command[0] == "tick" and row != old and row.every:
+            if step.command[0] == "tick" and row.every and row.last != old.last:
                 self.counts["run"] += 1
                 is_planned = (row.last - row.at) % row.every == 0
-                is_latest = row.last <= after.head.date < row.last + row.every
-                self.expect("timer-once", is_planned and is_latest and row.last != old.last, row)
+                is_new = not any(first <= row.last <= last for first, last in old.spans)
+                is_latest = row.last <= step.command[1] < row.last + row.every
+                self.expect("timer-once", is_planned and is_latest and is_new, row)
 
     def _keys(self, step: Any, before: Any, after: Any) -> None:
         changed = dict.fromkeys(before.keys.keys() - after.keys.keys(), GONE)
@@ -155,10 +158,18 @@ class Audit:
             self.expect("one-revision", dict(items) == true.get(revision, dict(items)), revision)
 
 
+def was_unseen(rows: Any, item: Any) -> bool:
+    """Tell whether an item went to a worker that did not confirm it, or that was long silent."""
+    taker = rows.takers.get(item.taker)
+    heard = taker and max(taker.asked, rows.leases[taker.lease].heard)
+    return bool(taker) and (taker.confirms or heard < item.lost)
+
+
 def counted(rows: Any) -> dict[str, int]:
     valued = [*rows.keys.values(), *rows.places.values(), *rows.items.values()]
     size = sum(len(row.value) for row in valued) + sum(len(key.encode()) for key in rows.keys)
     counts = {name: len(getattr(rows, name)) for name in TABLES}
+    del counts["finished"]
     counts["places"] += counts.pop("takers")
     return counts | {"bytes": size + sum(len(row.operation) for row in rows.timers.values())}
 

@@ -36,16 +36,17 @@ def drawn(chance: random.Random, rows: Any, date: float) -> list[Any]:
             ]
         )
 
+    take = ["take", lease, "q", place, pick([1, 60]), *pick([[], [True]])]
     commands = [
         *2 * [["lease", pick([2, 3, 8])], operation(), ["acquire", lease, "one", place, 1, 1, {}]],
-        *2 * [["tick", date + pick([0, 0, -9, 2.5])], ["take", lease, "q", place, pick([1, 60])]],
+        *2 * [["tick", date + pick([0, 0, -9, 2.5])], take],
         ["acquire", lease, "rw", place, pick([1, 1, 3]), 3, {"wait": chance.random() < 0.9}],
         ["acquire", lease, "gate", place, 1, 2, {"together": True}],
         ["renew", sorted(rows.leases)[:3]],
         ["commit", [["created", pick(KEYS), ">", 0]], [operation() for _ in range(3)], []],
         pick([["end", lease], ["revoke", lease], ["retry", "q", item], ["drop", "q", item]]),
         [pick(["back", "extend"]), "q", item, token, 1],
-        ["done", "q", item, token],
+        ["done", "q", item, token - (chance.random() < 0.3)],
         [
             "schedule",
             pick("st"),
@@ -53,13 +54,15 @@ def drawn(chance: random.Random, rows: Any, date: float) -> list[Any]:
             pick([None, 3, 3]),
             pick([["add", "b", 1], ["put", "r", 0]]),
         ],
+        ["cron", pick("tu"), "*/2 * * * * *", "Asia/Tokyo", pick([None, 1000]), ["add", "b", 1]],
         ["limits", {pick(LIMITED): pick([2, 6, 30, 30])}],
     ]
     for key, row in chance.sample(sorted(rows.places.items()), min(1, len(rows.places))):
         words = [row.lease, row.name, bytes.fromhex(key[:16])]
         commands += [["release", *words], ["tell", *words, "me"]]
     for key, row in sorted(rows.takers.items())[:1]:
-        commands.append(["leave", row.lease, row.queue, bytes.fromhex(key[:16])])
+        words = [row.lease, row.queue, bytes.fromhex(key[:16])]
+        commands += [["leave", *words], ["take", *words, 1, True]]
     return pick(commands)
 
 
@@ -88,6 +91,7 @@ class Watcher:
 def drill(audit: Audit, seed: int = 0, steps: int = 1500) -> None:
     chance, time_us, view = random.Random(seed), 0, None
     first, second, log = audit.machine(), audit.machine(), deque[Any]()
+    first.active_version = second.active_version = first.version
     watchers = {Watcher(audit): 0.5, Watcher(audit): 0.05}
 
     def apply(machine: Any, payload: bytes, context: CommandContext) -> None:
@@ -97,6 +101,8 @@ def drill(audit: Audit, seed: int = 0, steps: int = 1500) -> None:
     for index in range(1, steps):
         time_us += chance.choice([0, 10_000, 250_000])
         command = drawn(chance, audit.last or rows_of(first), 1000 + time_us / 1e6)
+        if command[0] == "tick":
+            command = first.tick(command[1])
         log.append((encode(command), CommandContext(b"", index, 1, time_us)))
         apply(first, *log[-1])
         if index % 50 == 0:

@@ -239,17 +239,22 @@ def watch_complete(cluster: Any, audit: Audit) -> bool:
 )
 def watch_after_snapshot(cluster: Any, audit: Audit) -> bool:
     door, node = cluster.coordination(), cluster.nodes[follower(cluster)]
+    hold = cluster.run(door.lock("l").acquire())
+    cluster.advance(0.2)
     told = Outcome(node.wait(["changes", "k", 0, 9], 60))
+    freed = Outcome(node.wait(["holders", "l", hold.token], 60))
     cluster.advance(0.2)
     for socket in list(node.reactor.sockets):
         socket.loseConnection()
     cluster.cut_off(node.id)
+    cluster.run(hold.release())
     for key in "klm":
         cluster.run(door.set(key, 1))
         cluster.run(cluster.nodes[cluster.leader].take_snapshot())
     cluster.heal()
     cluster.until(lambda: node.replica.copied_index)
-    return happens(cluster, lambda: told.fired, 1) and told.value[1][0][1] == [["k", 1]]
+    are_woken = happens(cluster, lambda: told.fired and freed.fired, 1)
+    return are_woken and told.value[1][0][1] == [["k", 1]]
 
 
 @scene()
@@ -258,11 +263,30 @@ def quiet_watch_lives(cluster: Any, audit: Audit) -> bool:
     cluster.run(cluster.client().write(["limits", {"history": 5}]))
     told = collected(door.watch("quiet"))
     for number in range(40):
-        cluster.advance(0.4)
+        if number % 10 == 0:
+            cluster.advance(0.4)
         door.set("loud", number)
     door.set("quiet", 1)
     cluster.until(lambda: told)
     return getattr(told[0], "items", None) == [("quiet", 1)]
+
+
+@scene(1)
+def quiet_watch_outlives_node(cluster: Any, audit: Audit) -> bool:
+    door, found = cluster.coordination(), []
+    for limits in ({"history": 10}, {"history": 1000, "history_bytes": 1000}):
+        cluster.run(cluster.client().write(["limits", limits]))
+        told = collected(door.watch("quiet"))
+        for _ in range(15):
+            cluster.advance(0.1)
+            door.set("loud", bytes(100))
+        cluster.advance(0.1)
+        cluster.crash("n1")
+        cluster.restart("n1")
+        cluster.run(door.set("quiet", 1))
+        cluster.until(told.__len__)
+        found.append(getattr(told[0], "items", None))
+    return found == [[("quiet", 1)]] * 2
 
 
 @scene()

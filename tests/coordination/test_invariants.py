@@ -1,4 +1,4 @@
-"""The 34 invariants of coordination hold, and each one's planted fault is found by its name."""
+"""The invariants of coordination hold, and each one's planted fault is found by its name."""
 
 from __future__ import annotations
 

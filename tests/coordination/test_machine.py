@@ -44,8 +44,14 @@ def in_order(machine: Any) -> bytes:
     return encode([tables.pop("head"), *(sorted(rows.items()) for rows in tables.values())])
 
 
-def furnished() -> Any:
+def upgraded() -> Any:
     machine = CoordinationMachine()
+    machine.active_version = 2
+    return machine
+
+
+def furnished(machine: Any = None) -> Any:
+    machine = machine or upgraded()
     for command in FURNITURE:
         apply(machine, command)
     return machine
@@ -100,7 +106,7 @@ def test_any_word_in_any_place_is_refused_or_can_be_restored() -> None:
     chance, machine = random.Random(1), furnished()
     for step in range(4000):
         if step % 20 == 0:
-            CoordinationMachine().restore(machine.snapshot())
+            upgraded().restore(machine.snapshot())
             machine = furnished()
         command = drawn(chance, rows_of(machine), 200.0)
         command[chance.randrange(len(command))] = chance.choice(odd)
@@ -144,7 +150,7 @@ def test_the_first_format_is_read_and_a_cut_snapshot_is_refused() -> None:
     for end in range(len(whole)):
         with pytest.raises(ValueError, match="snapshot"):
             machine.restore(iter([whole[:end]]))
-    assert rows_of(machine) == rows_of(furnished())
+    assert rows_of(machine) == rows_of(furnished(CoordinationMachine()))
 
 
 def test_a_snapshot_that_is_given_up_loses_nothing() -> None:

@@ -257,6 +257,10 @@ def test_failed_items_and_timers_on_the_command_line(raft: Any, door: Any) -> No
     assert "no failed item" in raft("coordination", "drop", "bad", id)
     raft("write", '["schedule", "far", 8000000000, null, ["delete", "k"]]')
     assert "2223-07-06" in raft("coordination", "timers")
+    door.schedule("leap", cron="0 9 29 2 *", zone="Asia/Tokyo", operation=["delete", "k"])
+    until(lambda: "-02-29 00:00:00 UTC" in " ".join(raft("coordination", "timers").split()))
+    _, leap = json.loads(raft("coordination", "timers", "--json"))
+    assert (leap["every"], leap["cron"], leap["zone"]) == (None, "0 9 29 2 *", "Asia/Tokyo")
 
 
 def test_threads_share_a_blocking_door(door: Any) -> None:

@@ -1,11 +1,13 @@
-"""Servers of the first release are upgraded one by one, while clients write."""
+"""Servers of an earlier release are upgraded one by one, while clients write."""
 
 from __future__ import annotations
 
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -13,30 +15,39 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
+from twisted.internet.utils import getProcessOutput
 
 from raft.client import RaftClient
+from raft.coordination import Coordination
+from raft.errors import BadConfiguration
 from raft.testing.processes import NodeProcess, ProcessCluster, twistd
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
 COMMIT = "297b231"
 """The first release."""
+COORDINATION_COMMIT = "f571513"
+"""The release with version 1 of the coordination machine."""
 COMPARED_SECONDS = 2.5
 """In that time all servers that can have compared their digests."""
+
+
+def unpacked(commit: str, directory: Path) -> list[str]:
+    """Return the words that run a command with the release of `commit`."""
+    checkout = os.environ.get("RAFT_CHECKOUT", Path(__file__).parents[2])
+    archive = subprocess.run(
+        ["git", "-C", checkout, "archive", commit, "raft", "twisted"], capture_output=True
+    )
+    if archive.returncode:
+        pytest.skip(f"needs git, and the commit {commit}: {archive.stderr.decode()[:200]}")
+    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
+    return ["env", f"PYTHONPATH={directory}"]
 
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Return the command that runs `twistd` with the first release."""
-    checkout = os.environ.get("RAFT_CHECKOUT", Path(__file__).parents[2])
-    directory = tmp_path_factory.mktemp("release")
-    archive = subprocess.run(
-        ["git", "-C", checkout, "archive", COMMIT, "raft", "twisted"], capture_output=True
-    )
-    if archive.returncode:
-        pytest.skip(f"needs git, and the commit {COMMIT}: {archive.stderr.decode()[:200]}")
-    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
-    return ["env", f"PYTHONPATH={directory}", *twistd()]
+    return [*unpacked(COMMIT, tmp_path_factory.mktemp("release")), *twistd()]
 
 
 async def restarted(cluster: ProcessCluster, node: NodeProcess, program: list[str]) -> None:
@@ -107,3 +118,65 @@ async def test_a_cluster_of_the_first_release_is_upgraded_under_writes(
     assert {id: status and status["diverged"] for id, status in statuses.items()} == {
         id: {} for id in cluster.nodes
     }
+
+
+async def work(c: Coordination, number: int) -> None:
+    """Use what differs between the versions of the coordination machine."""
+    await c.schedule("once", at=datetime(2020, 1, 1, tzinfo=UTC), operation=["add", "runs", 1])
+    taking = c.queue("q").get()
+    await c.queue("q").put(number)
+    async with c.lock("l") as hold, await taking as item:
+        await c.commit([hold.proof], [["add", "sum", item.value], item.finish])
+    await c.set("k", number, ttl=1)
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
+    make_cluster: Callable[..., ProcessCluster], connect: Callable[..., RaftClient], tmp_path: Path
+) -> None:
+    """No node is taken for diverged, and each release's clients work with the other's nodes."""
+    (tmp_path / "release").mkdir()
+    released = unpacked(COORDINATION_COMMIT, tmp_path / "release")
+    cluster = make_cluster(machine="coordination", settings={"snapshot_entries": 200})
+    first, second, third = cluster.nodes.values()
+    for node in cluster.nodes.values():
+        node.program = [*released, *twistd()]
+    await cluster.start()
+    client = connect(cluster, timeout_seconds=20.0)
+    c, rounds, running = Coordination(client, lease_seconds=60), 0, True
+
+    async def load() -> None:
+        nonlocal rounds
+        while running:
+            await work(c, rounds)
+            rounds += 1
+
+    async def is_upgraded() -> bool:
+        statuses = await cluster.statuses()
+        return all(status and status["machine_version"] == 2 for status in statuses.values())
+
+    loading = Deferred.fromCoroutine(load())
+    for upgraded, leader in ((third, second), (first, first)):
+        await restarted(cluster, upgraded, twistd())
+        if await cluster.wait_for_leader() != leader.id:
+            await client.transfer_leadership(leader.id)
+        await deferLater(cluster._reactor, COMPARED_SECONDS)
+        with pytest.raises(BadConfiguration, match="upgrade"):
+            await c.schedule("cron", cron="* * * * * *", operation=["put", "cron", 1])
+    # The released code opens a snapshot that this release has written.
+    assert (await client.status(first.id))["snapshot_index"]
+    await restarted(cluster, first, second.program)
+    for node in (first, second):
+        await restarted(cluster, node, twistd())
+    await cluster.until(is_upgraded, 20.0, "the machine does not switch", [first])
+    await c.schedule("cron", cron="* * * * * *", operation=["put", "cron", 1])
+    worker = [sys.executable, str(Path(__file__).with_name("released_worker.py"))]
+    words = [*released[1:], *worker, *cluster.addresses]
+    assert await getProcessOutput("env", words, os.environ, tmp_path) == b"[('told', 'job')]\n"
+    assert (await c.queue("cron").get()).due
+    running = False
+    await loading
+    assert await c.counter("sum").get() == sum(range(rounds)) > 100
+    await c.close()
+    statuses = await cluster.statuses()
+    assert [status and status["diverged"] for status in statuses.values()] == [{}] * 3

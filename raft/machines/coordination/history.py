@@ -11,6 +11,7 @@ from raft.errors import CommandError
 from raft.machines.coordination import checks
 from raft.machines.coordination.rows import ChangeRow
 from raft.machines.coordination.state import Tables
+from raft.machines.coordination.topics import HISTORY
 
 LOOK_KEYS: Final = 2000
 """The changes that one query looks at: a watch that catches up holds up no other."""
@@ -27,6 +28,14 @@ def record(state: Tables) -> None:
     state.history.exchange(head.end_change, row)
     head.end_change += 1
     trim(state)
+    topics, limits = state.topics, head.limits
+    topics.recent_rows += 1
+    topics.recent_bytes += size
+    if (
+        2 * topics.recent_rows >= limits["history"]
+        or 2 * topics.recent_bytes >= limits["history_bytes"]
+    ):
+        topics.age(state.revision)
 
 
 def trim(state: Tables) -> None:
@@ -77,8 +86,8 @@ def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
 
 
 def awaited(state: Tables, key: str, after: int, limit: int) -> list[str]:
-    """Return the topic of a watch that has nothing to tell."""
+    """Return the topics of a watch that has nothing to tell."""
     following, found = changes(state, key, after, min(limit, 1))
-    if found or following < state.head.revision:
+    if found or following < state.head.revision or after < state.topics.aged:
         return []
-    return [state.topics.watch(key, after)]
+    return [state.topics.watch(key, after), HISTORY]

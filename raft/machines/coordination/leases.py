@@ -33,7 +33,8 @@ def _renewed(state: Tables, lease: int) -> bool:
     row = state.leases.get(lease)
     if row is None or row.is_revoked:
         return False
-    state.leases.put(lease, replace(row, due=state.time + row.ttl))
+    heard = state.revision if state.version > 1 else 0
+    state.leases.put(lease, replace(row, due=state.time + row.ttl, heard=heard))
     return True
 
 
@@ -55,7 +56,7 @@ def revoke(state: Tables, lease: int, now: bool = False) -> bool:
 
 
 def remove(state: Tables, lease: int, counts: bool) -> None:
-    """Remove a lease and all that it owns. If it `counts`, its items lose an attempt."""
+    """Remove a lease and all that it owns. If it `counts`, its items may lose an attempt."""
     for kind, key in sorted(state.owned.get(lease, ())):
         if kind == "key":
             keys.delete(state, key)

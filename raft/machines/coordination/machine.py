@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
-from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
@@ -13,6 +12,7 @@ from raft.errors import CommandError
 from raft.interfaces import Context, Value
 from raft.machines.coordination import (
     checks,
+    cron,
     history,
     keys,
     leases,
@@ -21,14 +21,12 @@ from raft.machines.coordination import (
     ticking,
     timers,
     transactions,
+    version_1,
 )
 from raft.machines.coordination.snapshots import TablesView, filling
 from raft.machines.coordination.state import LIMITS, Tables
+from raft.machines.coordination.wall_clock import WallClockCheck
 from raft.machines.overlaid import POUR_KEYS
-
-_log = Logger()
-
-WARN_SECONDS: Final = 60.0
 
 
 def set_limits(state: Tables, limits: object) -> dict[str, int]:
@@ -36,6 +34,7 @@ def set_limits(state: Tables, limits: object) -> dict[str, int]:
     given = checks.options(limits, *LIMITS)
     state.head.limits |= {name: checks.whole(name, most, 1) for name, most in given.items()}
     history.trim(state)
+    state.topics.age(state.revision)
     return dict(state.head.limits)
 
 
@@ -64,11 +63,16 @@ COMMANDS: Final = checks.Verbs(
         "retry": queues.retry,
         "drop": queues.drop,
         "schedule": timers.schedule,
+        "cron": timers.cron,
         "unschedule": timers.unschedule,
         "revoke": leases.revoke,
         "limits": set_limits,
         "tick": ticking.tick,
     }
+)
+COMMANDS_1: Final = checks.Verbs(
+    {verb: function for verb, function in COMMANDS.functions.items() if verb != "cron"}
+    | {"take": version_1.take, "schedule": version_1.schedule, "tick": version_1.tick}
 )
 QUERIES: Final = checks.Verbs(
     {
@@ -108,17 +112,30 @@ def _not_ready() -> CommandError:
     interfaces.IPreparingStateMachine,
     interfaces.IRevivedStateMachine,
     interfaces.ITimedStateMachine,
+    interfaces.IVersionedStateMachine,
     interfaces.IWaitingStateMachine,
 )
 class CoordinationMachine:
     """The state machine that `raft.coordination` needs: `machine = "coordination"`."""
 
     machine_name = "coordination"
-    machine_version = 1
+    version = machine_version = 2
 
     def __init__(self) -> None:
-        self._state = Tables()
-        self._warned_at = 0.0
+        self._state = Tables(1)
+        self._wall_clock = WallClockCheck()
+
+    @property
+    def active_version(self) -> int:
+        """The version in force; see `IVersionedStateMachine`."""
+        return self._state.version
+
+    @active_version.setter
+    def active_version(self, version: int) -> None:
+        self._state.version = version
+
+    def switch(self, version: int) -> None:
+        """Change nothing: each state of version 1 is one of version 2."""
 
     def apply(self, command: Value, context: Context) -> Value:
         """Carry out one of `COMMANDS`. A refused one leaves no trace."""
@@ -126,7 +143,8 @@ class CoordinationMachine:
         if not head.is_ready and _verb(command) != "tick":
             raise _not_ready()
         state.revision, state.time = context.index + head.base, context.time
-        result: Value = state.atomically(COMMANDS.call, command)
+        commands = COMMANDS if state.version > 1 else COMMANDS_1
+        result: Value = state.atomically(commands.call, command)
         if state.stirred_locks or state.stirred_queues:
             # After all endings: nothing goes to a lease that ends here, and each token is new.
             for name in sorted(state.stirred_locks):
@@ -168,20 +186,23 @@ class CoordinationMachine:
 
     def wants_tick(self, time: float, date: float) -> bool:
         """See `ITimedStateMachine`."""
-        return ticking.is_wanted(self._state, time, _possible(date))
+        state, date = self._state, _possible(date)
+        self._wall_clock.look(state.head, time, date)
+        if ticking.is_wanted(state, time):
+            return True
+        if not self._wall_clock.trusts(state.head, date):
+            return False
+        if state.version == 1:
+            return version_1.timers_want_tick(state, time, date)
+        return ticking.timers_want_tick(state, date)
 
     def tick(self, date: float) -> Value:
-        """Return the leader's command; warn if its clock is far from the timers' date."""
-        head = self._state.head
-        is_far = head.dated_at is not None and abs(date - head.date) > 2 * timers.STEP_SECONDS
-        if is_far and abs(date - self._warned_at) > WARN_SECONDS:
-            self._warned_at = date
-            _log.warn(
-                "Timers wait: this node's clock differs from their date by {hours:+.0f} hours. "
-                "Check the clock, unless the cluster was down for that long",
-                hours=(date - head.date) / 3600,
-            )
-        return ["tick", _possible(date)]
+        """Return the leader's command. It moves no timer if this node's clock is in doubt."""
+        state, date = self._state, _possible(date)
+        if not self._wall_clock.trusts(state.head, date):
+            return ["tick", state.head.date if state.version == 1 else None]
+        plans = cron.plans(state, date)
+        return ["tick", date, plans] if plans else ["tick", date]
 
     def revived(self, context: Context) -> None:
         """End all leases and watches: their owners know a history that is lost."""
@@ -193,17 +214,17 @@ class CoordinationMachine:
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace everything; raise ValueError for bytes that are no whole snapshot."""
-        state = Tables()
+        state = Tables(self.active_version)
         for _ in filling(state, chunks):
             pass
         self._state = state
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """Do what `restore` does, in small steps; the old rows go first."""
-        state = Tables()
+        state = Tables(self.active_version)
         steps = filling(state, chunks)
         next(steps)
-        old, self._state = self._state, Tables()
+        old, self._state = self._state, Tables(self.active_version)
         for table in old.all:
             while table.rows.drain(POUR_KEYS):
                 yield

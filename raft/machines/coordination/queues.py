@@ -43,15 +43,45 @@ def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True)
     _offer(state, id, row if counts else replace(row, attempt=row.attempt - 1), delay)
 
 
-def take(state: Tables, lease: int, queue: str, place: bytes, seconds: float) -> Any:
-    """Ask to have an item for `seconds`; return as the query `given` does."""
+def take_back(state: Tables, id: int) -> None:
+    """End a delay, or a delivery of which the worker has said nothing."""
+    row, counts = state.items[id], True
+    if row.taker and state.version > 1:
+        counts = _may_have_begun(state, row)
+        if counts:
+            state.items.put(id, replace(row, lost=row.token))
+    offer_again(state, id, counts=counts)
+
+
+def _may_have_begun(state: Tables, row: ItemRow) -> bool:
+    """Tell whether a program may have seen a delivery.
+
+    Workers that die together stay in line until their leases end. Of those that do not confirm,
+    only the first costs an attempt: the others were not heard of since that one got the item. An
+    item that kills its workers still fails, because each of them was alive after the one before.
+    """
+    taker = state.takers[row.taker]
+    return not taker.confirms and max(taker.asked, state.leases[taker.lease].heard) >= row.lost
+
+
+def take(
+    state: Tables, lease: int, queue: str, place: bytes, seconds: float, confirms: bool = False
+) -> Any:
+    """Ask to have an item for `seconds`; return as the query `given` does.
+
+    If a place that `confirms` has to wait, its item is only reserved, and loses no attempt until
+    this command is repeated.
+    """
     key = checks.place_key(queue, place)
     checks.owner(state, lease, ("taker", key))
     if state.takers.get(key) is None:
-        row = TakerRow(queue, lease, checks.seconds("seconds", seconds, 1), state.revision)
-        state.takers.put(key, row)
+        seconds = checks.seconds("seconds", seconds, 1)
+        state.takers.put(key, TakerRow(queue, lease, seconds, state.revision, 0, confirms is True))
         deliver(state, queue)
         state.bound("waiting", len(state.queues[queue].waiting))
+    taker = state.takers[key]
+    if taker.confirms and taker.item:
+        state.takers.put(key, replace(taker, confirms=False, asked=state.revision))
     return delivery(state, queue, place)
 
 
@@ -75,10 +105,13 @@ def leave(state: Tables, lease: int, queue: str, place: bytes) -> None:
 
 def dismiss(state: Tables, key: str, counts: bool) -> None:
     """Remove a taker, and offer its item again."""
-    if item := state.takers[key].item:
-        offer_again(state, item, counts=counts)
-    else:
+    item = state.takers[key].item
+    if not item:
         state.takers.put(key, None)
+    elif counts:
+        take_back(state, item)
+    else:
+        offer_again(state, item, counts=False)
 
 
 def _is_at(state: Tables, queue: str, item: int, stage: str) -> bool:
@@ -136,12 +169,15 @@ def drop(state: Tables, queue: str, item: int) -> bool:
 def delivery(state: Tables, queue: str, place: bytes) -> Any:
     """Return `[item, value, token, attempt, due]`, 0 or None for an unknown place.
 
-    Waits while it is 0. `due` is the date of the timer that put the item, or None.
+    Waits while it is 0. `due` is the date of the timer that put the item, or None. An item that
+    is only reserved has the value None and the attempt 0.
     """
     taker = state.takers.get(checks.place_key(queue, place))
     if taker is None or not taker.item:
         return None if taker is None else 0
     row = state.items[taker.item]
+    if taker.confirms:
+        return [taker.item, None, row.token, 0, row.date]
     return [taker.item, checks.decode(row.value), row.token, row.attempt, row.date]
 
 

@@ -1,5 +1,7 @@
 """The rows of the machine's tables. Snapshots hold them as arrays: add fields only at the end.
 
+Released nodes pass over fields that they do not know, so in version 1 those keep their defaults.
+
 A row is replaced and never changed, so a snapshot copies nothing. Values of applications stay
 encoded. `due` is cluster time, or 0 for never; a date is in seconds since 1970.
 """
@@ -26,12 +28,13 @@ class KeyRow(TableRow, frozen=True):
 
 
 class LeaseRow(TableRow, frozen=True):
-    """A lease, under its id."""
+    """A lease, under its id. `heard` is the revision of its last renewal."""
 
     ttl: float
     due: float
     owner: str
     is_revoked: bool = False
+    heard: int = 0
 
 
 class PlaceRow(TableRow, frozen=True):
@@ -49,17 +52,26 @@ class PlaceRow(TableRow, frozen=True):
 
 
 class TakerRow(TableRow, frozen=True):
-    """A request for an item, made at the revision `asked`. It waits while its item is 0."""
+    """A request for an item, made at the revision `asked`. It waits while its item is 0.
+
+    While it `confirms`, an item is only reserved for it: its worker has not seen that item.
+    """
 
     queue: str
     lease: int
     seconds: float
     asked: int
     item: int = 0
+    confirms: bool = False
 
 
 class ItemRow(TableRow, frozen=True):
-    """An item of a queue, under its id. `date` is that of the timer's run that put it."""
+    """An item of a queue, under its id.
+
+    Attributes:
+        date: of the timer's run that put it.
+        lost: the token of the last attempt that ended without a word from its worker.
+    """
 
     queue: str
     value: bytes
@@ -70,10 +82,21 @@ class ItemRow(TableRow, frozen=True):
     attempt: int = 0
     token: int = 0
     taker: str = ""
+    lost: int = 0
 
 
 class TimerRow(TableRow, frozen=True):
-    """A timer, under its name: its first date, its next one, and how its last run went."""
+    """A timer, under its name.
+
+    Attributes:
+        at: its first date. A cron timer has no date before it.
+        planned: its next date; 0 for a cron timer until the leader has computed one.
+        last: the date of its last run, which was refused if there is an `error`.
+        revision: at which its dates last changed.
+        planned_on: the date of the tick that planned it.
+        retry: the date at which the leader tries again to compute its dates, or 0.
+        spans: (first, last) of the dates for which it has run, in order.
+    """
 
     at: float
     every: int | None
@@ -81,6 +104,28 @@ class TimerRow(TableRow, frozen=True):
     planned: float
     last: float | None = None
     error: str = ""
+    cron: str = ""
+    zone: str = ""
+    revision: int = 0
+    planned_on: float = 0.0
+    retry: float = 0.0
+    spans: tuple[tuple[float, float], ...] = ()
+
+    @property
+    def repeats(self) -> bool:
+        """Whether it has more than one date."""
+        return bool(self.every or self.cron)
+
+    @property
+    def dates(self) -> tuple[float, int | None, str, str]:
+        """All that defines its dates."""
+        return self.at, self.every, self.cron, self.zone
+
+
+class FinishedRow(TableRow, frozen=True):
+    """The run of a single timer, under its date and name."""
+
+    at: float
 
 
 class ChangeRow(TableRow, frozen=True):
@@ -102,9 +147,11 @@ class Head(Struct, array_like=True):
         revision: of the last command; the index of its entry plus `base`.
         time: of the last command.
         is_ready: false from a cut of the history to the next tick.
-        date: by which timers run; it was set at the time `dated_at`, or never if that is None.
+        date: the latest by which timers ran. The last tick with a date came at the time `dated_at`,
+            which is None while there is no such date.
         cut: changes up to this revision are forgotten.
         first_change: the history's rows have the numbers from this one to `end_change`.
+        forgotten: runs of single timers up to this date may be forgotten.
     """
 
     limits: dict[str, int]
@@ -118,3 +165,4 @@ class Head(Struct, array_like=True):
     cut: int = 0
     first_change: int = 0
     end_change: int = 0
+    forgotten: float = -1.0

@@ -1,7 +1,9 @@
 """A snapshot of the coordination machine is a row of slices, as that of the key-value store.
 
-The first is `["coordination 1", head]`. Then each table follows: a slice with its number of rows,
-and slices of keys and encoded rows in turn. `raft/machines/coordination/rows.py` has their fields.
+The first is `["coordination 2", head]`, with the version of the machine that is in force. Then each
+table follows: a slice with its number of rows, and slices of keys and encoded rows in turn. The
+tables are keys, leases, places, takers, items, timers, finished timers and the history; version 1
+has no finished timers. `raft/machines/coordination/rows.py` has their fields.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from raft.machines.coordination.state import Tables
 from raft.machines.overlaid import OverlaidView
 from raft.machines.slices import packed, unpacked
 
-FORMAT: Final = "coordination 1"
+FORMATS: Final = {1: "coordination 1", 2: "coordination 2"}
 SLICE_ROWS: Final = 250
 
 
@@ -31,7 +33,7 @@ class TablesView:
             each.rows.view(lambda rows: _chunks([rows])) for each in reversed(state.all[:-1])
         ]
         history = _chunks(list(state.history.rows.blocks.values()))
-        head = packed([FORMAT, encode(state.head)])
+        head = packed([FORMATS[state.version], encode(state.head)])
         self._chunks = chain(head, *reversed(self._views), history)
 
     def __iter__(self) -> TablesView:
@@ -75,11 +77,14 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
         raise ValueError("the snapshot ends before its last table")
 
     origin, head, *_ = following()
-    if origin != FORMAT:
-        raise ValueError(f"expected a snapshot of format {FORMAT!r}, not {origin!r}")
+    readable = [name for version, name in FORMATS.items() if version <= state.version]
+    if origin not in readable:
+        raise ValueError(f"expected a snapshot of format {readable[-1]!r}, not {origin!r}")
     state.head = msgspec.msgpack.decode(head, type=Head)
     yield
     for table in state.all:
+        if table is state.finished and origin == FORMATS[1]:
+            continue
         decode = msgspec.msgpack.Decoder(table.kind).decode
         (left,) = following()
         while left:
@@ -90,3 +95,4 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
             yield
     if next(slices, None) is not None:
         raise ValueError("the snapshot goes on after its last table")
+    state.topics.age(state.head.revision)

@@ -1,4 +1,4 @@
-"""The machine's state: a head and seven tables, and the indexes that follow from their rows.
+"""The machine's state: a head and its tables, and the indexes that follow from their rows.
 
 No index depends on the order in which rows came, so a restored state behaves as the original.
 """
@@ -69,8 +69,11 @@ class Tables:
     """The whole state.
 
     Attributes:
+        version: of the machine, which is in force.
         agenda: (due, kind, key) of all that ends by cluster time.
         calendar: (date, name) of the timers.
+        plannings: (date of its planning, name) of the timers that repeat.
+        finished_dates: (date, key) of the runs of single timers.
         ttls: (ttl, id) of the leases.
         owned: (kind, key) of all that belongs to each lease.
         revision: of the command that is being applied.
@@ -81,7 +84,8 @@ class Tables:
         timer_date: the planned date, while a timer's operation runs.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, version: int) -> None:
+        self.version = version
         self.head = rows.Head({name: default for name, (default, _) in LIMITS.items()})
         self.undo: Undo = []
         self.keys = RowTable(rows.KeyRow, self._index_key, self.undo)
@@ -91,11 +95,14 @@ class Tables:
         self.items = RowTable(rows.ItemRow, self._index_item, self.undo)
         self.timers = RowTable(rows.TimerRow, self._index_timer, self.undo)
         self.history = RowTable(rows.ChangeRow, self._index_change, self.undo, NumberedRows)
+        self.finished = RowTable(rows.FinishedRow, self._index_finished, self.undo)
 
         self.used = dict.fromkeys(("keys", "bytes", "leases", "places", "items", "timers"), 0)
         self.history_bytes = 0
         self.agenda: InOrder[tuple[float, str, Any]] = in_order()
         self.calendar: InOrder[tuple[float, str]] = in_order()
+        self.plannings: InOrder[tuple[float, str]] = in_order()
+        self.finished_dates: InOrder[tuple[float, str]] = in_order()
         self.ttls: InOrder[tuple[float, int]] = in_order()
         self.owned: defaultdict[int, set[tuple[str, str]]] = defaultdict(set)
         self.locks: dict[str, LockLine] = {}
@@ -113,7 +120,8 @@ class Tables:
     def all(self) -> list[RowTable[Any, Any]]:
         """The tables, in the order of a snapshot."""
         first: list[RowTable[Any, Any]] = [self.keys, self.leases, self.places, self.takers]
-        return [*first, self.items, self.timers, self.history]
+        added: list[RowTable[Any, Any]] = [self.finished] if self.version > 1 else []
+        return [*first, self.items, self.timers, *added, self.history]
 
     def atomically(self, change: Callable[..., T], *arguments: object) -> T:
         """Call `change`; take all of it back if it raises, or grows beyond a limit."""
@@ -204,7 +212,12 @@ class Tables:
     def _index_timer(self, name: str, row: rows.TimerRow, sign: int) -> None:
         self.used["timers"] += sign
         self.used["bytes"] += sign * len(row.operation)
-        note(self.calendar, (row.planned, name), sign)
+        note(self.calendar, (row.retry or row.planned, name), sign)
+        if row.planned_on:
+            note(self.plannings, (row.planned_on, name), sign)
+
+    def _index_finished(self, key: str, row: rows.FinishedRow, sign: int) -> None:
+        note(self.finished_dates, (row.at, key), sign)
 
     def _index_change(self, number: int, row: rows.ChangeRow, sign: int) -> None:
         self.history_bytes += sign * row.size_bytes

@@ -6,31 +6,50 @@ from typing import Final
 
 from raft.machines.coordination import checks, keys, leases, queues, timers
 from raft.machines.coordination.state import Tables
+from raft.machines.coordination.wall_clock import STEP_SECONDS
 
 MOST_THINGS: Final = 1000
-"""What one tick ends, and what it starts; but always a whole lease."""
+"""What one tick ends; but always a whole lease."""
 
 SILENCE_SECONDS: Final = 60.0
 
 
-def is_wanted(state: Tables, time: float, date: float) -> bool:
-    """Tell whether a tick would do something."""
+def is_wanted(state: Tables, time: float) -> bool:
+    """Tell whether a tick would do something, apart from timers."""
     if not state.head.is_ready:
         return True
-    if state.agenda:
-        # A new leader goes on from the time of the last entry. If that is old, elections could
-        # keep an abandoned lease alive for ever.
-        silence = min(SILENCE_SECONDS, state.ttls[0][0] / 10) if state.ttls else SILENCE_SECONDS
-        if state.agenda[0][0] < time or time - state.head.time > silence:
-            return True
-    return bool(state.calendar) and timers.want_tick(state, time, date)
+    if not state.agenda:
+        return False
+    # A new leader goes on from the time of the last entry. If that is old, elections could keep an
+    # abandoned lease alive for ever.
+    silence = min(SILENCE_SECONDS, state.ttls[0][0] / 10) if state.ttls else SILENCE_SECONDS
+    return state.agenda[0][0] < time or time - state.head.time > silence
 
 
-def tick(state: Tables, date: float) -> int:
-    """End what is over and run timers; return how many things. The leader appends it."""
+def timers_want_tick(state: Tables, date: float) -> bool:
+    """Tell whether a timer is pending, or the date by which clocks are checked is old."""
+    head = state.head
+    if not state.calendar:
+        return False
+    return head.dated_at is None or date > head.date + STEP_SECONDS or timers.are_due(state, date)
+
+
+def tick(state: Tables, date: float | None, plans: object = None) -> int:
+    """End what is over and run timers; return how many things. The leader appends it.
+
+    With the `date` None no timer runs. `plans` has the dates of cron timers.
+    """
+    planned = {} if plans is None else timers.checked_plans(plans)
+    if date is None and state.head.is_ready:
+        return expire(state)
     date = checks.seconds("date", date, 0, checks.LAST_DATE)
     if not state.head.is_ready:
-        _begin_life(state, date)
+        begin_life(state, date)
+    return expire(state) + timers.run_due(state, date, planned)
+
+
+def expire(state: Tables) -> int:
+    """End the leases, keys, delays and deliveries whose time is over; return how many things."""
     count = 0
     while state.agenda and state.agenda[0][0] < state.time and count < MOST_THINGS:
         _, kind, key = state.agenda[0]
@@ -41,8 +60,8 @@ def tick(state: Tables, date: float) -> int:
         elif kind == "key":
             keys.delete(state, key)
         else:
-            queues.offer_again(state, key)
-    return count + timers.run_due(state, date, MOST_THINGS)
+            queues.take_back(state, key)
+    return count
 
 
 def end_life(state: Tables) -> None:
@@ -54,7 +73,7 @@ def end_life(state: Tables) -> None:
     state.head.is_ready, state.head.dated_at = False, None
 
 
-def _begin_life(state: Tables, date: float) -> None:
+def begin_life(state: Tables, date: float) -> None:
     """Let revisions go on from the date in microseconds.
 
     Indexes repeat after a cut, and a token that is given twice fences nothing. No cluster appends

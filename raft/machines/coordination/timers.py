@@ -1,50 +1,125 @@
-"""Timers. They run by a date that ticks bring from the leader's wall clock.
+"""Timers. They run by the date that each tick brings from the leader's wall clock.
 
-While there are timers the date never goes back, and gains at most an hour in a second. So the
-outage of a day is made up in 24 seconds, and a clock that is wrong by years is noticed in time.
+A timer runs at most once for each of its dates, whatever that clock does. The dates of a cron timer
+come with the tick too: hosts differ in their zone data, so `apply` never computes one.
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Iterator
+from itertools import chain, islice, takewhile
+from typing import Annotated, Any, Final
 
+import msgspec
 from msgspec.structs import replace
 
 from raft.errors import CommandError
 from raft.machines.coordination import checks
-from raft.machines.coordination.rows import TimerRow
+from raft.machines.coordination.rows import FinishedRow, TimerRow
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.transactions import TIMED
 
-STEP_SECONDS: Final = 3600.0
+NEVER: Final = 2.0 * checks.LAST_DATE
+
+MOST_RUNS: Final = 250
+RUN_BYTES: Final = 64 << 10
+"""A tick runs no further timer after this many, or after these bytes of operations."""
+
+MOST_FINISHED: Final = 100_000
+"""The runs of single timers that are remembered."""
+
+MOST_SPANS: Final = 8
+
+JUMP_SECONDS: Final = 60.0
+"""A clock that differs by more from what a timer expects has jumped."""
+
+RETRY_SECONDS: Final = 60.0
+"""The pause after a leader could not compute the dates of a cron timer."""
+
+Date = Annotated[float, msgspec.Meta(ge=0, le=checks.LAST_DATE)]
+
+
+class Plan(msgspec.Struct, array_like=True, frozen=True):
+    """The leader's dates for the cron timer `name`, as that was at `revision`.
+
+    Attributes:
+        due: the date for which it runs in this tick, if any.
+        following: its first date after the tick's, if any.
+        error: why there are no dates.
+    """
+
+    name: str
+    revision: int
+    due: Date | None = None
+    following: Date | None = None
+    error: str = ""
 
 
 def schedule(state: Tables, name: str, at: float, every: int | None, operation: object) -> int:
     """Plan a `set`, `delete`, `add` or `put`; return the revision.
 
     It runs at the date `at`, in seconds since 1970, and then `every` whole seconds unless that is
-    None. It replaces the timer of that name, and goes on with its runs if the dates are the same.
+    None. It replaces the timer of that name, and does not run again for a date for which that ran.
     """
-    at = checks.seconds("at", at, 0, checks.LAST_DATE)
-    if every is not None:
-        checks.whole("every", every, 1, checks.LONGEST_SECONDS)
-    _check_shape(state, operation)
-    row = state.timers.get(checks.name(name))
-    if row is None or every is None or (row.at, row.every) != (at, every):
-        row = TimerRow(at, every, b"", at)
-    state.timers.put(name, replace(row, operation=checks.value(state, operation)))
+    at = checked_dates(at, every)
+    rehearse(state, operation)
+    old = state.timers.get(checks.name(name))
+    if every is None and state.finished.get(_run_key(name, at)):
+        unschedule(state, name)
+        return state.revision
+    # A clock that was ahead must not keep dates of the future from being scheduled.
+    forgotten = min(state.head.forgotten, state.head.date)
+    if every is None and at <= forgotten and (old is None or old.at != at):
+        text = f"it is no longer known whether {name} ran at that date; give one after {forgotten}"
+        raise CommandError("too-old", text)
+    return _define(state, name, TimerRow(at, every, checks.value(state, operation), at))
+
+
+def cron(
+    state: Tables, name: str, expression: str, zone: str, at: float | None, operation: object
+) -> int:
+    """Do as `schedule` does, for the dates of a cron expression in an IANA time zone.
+
+    The dates begin at `at`, or now if that is None. The leader computes them; if it cannot, the
+    timer shows the error.
+    """
+    start = 0.0 if at is None else checked_dates(at, None)
+    rehearse(state, operation)
+    row = TimerRow(start, None, checks.value(state, operation), 0.0)
+    row = replace(row, cron=checks.name(expression), zone=checks.name(zone))
+    return _define(state, checks.name(name), row)
+
+
+def _define(state: Tables, name: str, row: TimerRow) -> int:
+    old = state.timers.get(name)
+    if old is not None and row.repeats and old.dates == row.dates:
+        row = replace(old, operation=row.operation)
+    elif old is not None and old.repeats and (spans := _spans(old)):
+        _, last = spans[-1]
+        row = replace(row, revision=state.revision, spans=((last, last),))
+    else:
+        row = replace(row, revision=state.revision)
+    state.timers.put(name, row)
     return state.revision
 
 
-def _check_shape(state: Tables, operation: object) -> None:
+def checked_dates(at: object, every: object) -> float:
+    """Return the first date of a timer; refuse it, or the interval, if it is out of range."""
+    first = checks.seconds("at", at, 0, checks.LAST_DATE)
+    if every is not None:
+        checks.whole("every", every, 1, checks.LONGEST_SECONDS)
+    return first
+
+
+def rehearse(state: Tables, operation: object) -> None:
     """Try the operation and take it back: a mistake in it is told today, not at night."""
 
-    def rehearse(state: Tables) -> None:
+    def attempt(state: Tables) -> None:
         TIMED.call(state, operation)
         raise CommandError("rehearsed")
 
     try:
-        state.atomically(rehearse)
+        state.atomically(attempt)
     except CommandError as error:
         if error.reason.startswith("bad-"):
             raise
@@ -60,68 +135,142 @@ def unschedule(state: Tables, name: str) -> bool:
     return True
 
 
-def want_tick(state: Tables, time: float, date: float) -> bool:
-    """Tell whether a timer is due, or the date must move."""
-    head = state.head
-    if head.dated_at is None:
+def are_due(state: Tables, date: float) -> bool:
+    """Tell whether `pending` would yield a timer. The leader asks after each command."""
+    if state.calendar and state.calendar[0][0] <= date:
         return True
-    if date > head.date + STEP_SECONDS:
-        return time - head.dated_at >= 1
-    return state.calendar[0][0] <= max(date, head.date)
+    return bool(state.plannings) and state.plannings[-1][0] >= date + JUMP_SECONDS
 
 
-def run_due(state: Tables, date: float, most: int) -> int:
-    """Move the date, and run up to `most` timers; return how many."""
-    if not state.calendar or not _reach(state, date):
+def pending(state: Tables, date: float) -> Iterator[str]:
+    """Yield the timers for a tick: those that are due, or whose clock was set back since."""
+    due = takewhile(lambda entry: entry[0] <= date, state.calendar)
+    set_back = state.plannings.irange((date + JUMP_SECONDS, ""))
+    return (name for _, name in islice(chain(due, set_back), MOST_RUNS))
+
+
+def checked_plans(plans: object) -> dict[str, Plan]:
+    """Return the plans of a tick by name."""
+    try:
+        if type(plans) is list and len(plans) <= MOST_RUNS:
+            return {plan.name: plan for plan in msgspec.convert(plans, list[Plan])}
+    except msgspec.ValidationError:
+        pass
+    shape = "[name, revision, due, following, error]"
+    raise CommandError("bad-command", f"plans must be at most {MOST_RUNS} lists {shape}")
+
+
+def run_due(state: Tables, date: float, plans: dict[str, Plan]) -> int:
+    """Run and plan the timers that are pending at `date`; return how many."""
+    if not state.calendar:
         return 0
+    head = state.head
+    head.date = date if head.dated_at is None else max(head.date, date)
+    head.dated_at = state.time
     count = size = 0
-    while state.calendar and count < most and size < checks.PAGE_BYTES:
-        planned, name = state.calendar[0]
-        if planned > state.head.date:
+    for name in dict.fromkeys(pending(state, date)):
+        row = state.timers[name]
+        if row.every:
+            latest = row.planned + (date - row.planned) // row.every * row.every
+            due = latest if row.planned <= date else None
+            _advance(state, name, date, due, max(row.at, latest + row.every))
+        elif not row.cron:
+            _finish(state, name)
+        elif name in plans and plans[name].revision == row.revision:
+            _follow(state, date, plans[name])
+        else:
+            continue
+        count, size = count + 1, size + len(row.operation)
+        if size >= RUN_BYTES:
             break
-        count, size = count + 1, size + len(state.timers[name].operation)
-        _run(state, name)
     return count
 
 
-def _reach(state: Tables, date: float) -> bool:
-    """Move towards `date`; tell whether it is reached. Timers wait for that, and so run once."""
-    head = state.head
-    if head.dated_at is None:
-        head.date = date
-    elif date <= head.date + STEP_SECONDS or state.time - head.dated_at >= 1:
-        head.date = max(head.date, min(date, head.date + STEP_SECONDS + state.time - head.dated_at))
-    else:
-        return False
-    head.dated_at = state.time
-    return head.date >= date
+def _follow(state: Tables, date: float, plan: Plan) -> None:
+    row = state.timers[plan.name]
+    if plan.error:
+        # The planned date stays, so a leader that can compute the dates makes up for it.
+        row = replace(row, error=plan.error, planned_on=date, retry=date + RETRY_SECONDS)
+        state.timers.put(plan.name, row)
+        return
+    if row.retry:
+        state.timers.put(plan.name, replace(row, error="", retry=0.0))
+    _advance(state, plan.name, date, plan.due, plan.following or NEVER)
 
 
-def _run(state: Tables, name: str) -> None:
-    row, error = state.timers[name], ""
-    missed = (state.head.date - row.planned) // row.every * row.every if row.every else 0
-    date = state.timer_date = row.planned + missed
+def _advance(state: Tables, name: str, date: float, due: float | None, following: float) -> None:
+    row = state.timers[name]
+    if due is not None and not _has_run(state, name, due):
+        row = replace(row, error=perform(state, row, due), last=due, spans=_spans_with(row, due))
+    state.timers.put(
+        name, replace(row, planned=following, planned_on=date, revision=state.revision)
+    )
+
+
+def _finish(state: Tables, name: str) -> None:
+    row = state.timers[name]
+    if not _has_run(state, name, row.at) and (error := perform(state, row, row.at)):
+        # A single run that was refused stays in the list, so that its error can be seen.
+        state.timers.put(name, replace(row, planned=NEVER, last=row.at, error=error))
+        return
+    unschedule(state, name)
+    state.finished.put(_run_key(name, row.at), FinishedRow(row.at))
+    if len(state.finished_dates) > MOST_FINISHED:
+        at, key = state.finished_dates[0]
+        state.finished.put(key, None)
+        state.head.forgotten = max(state.head.forgotten, at)
+
+
+def perform(state: Tables, row: TimerRow, date: float) -> str:
+    """Do the operation of a timer for `date`; return the text of its refusal, if any."""
+    state.timer_date = date
     try:
         state.atomically(TIMED.call, checks.decode(row.operation))
     except CommandError as refusal:
-        error = f"{refusal.reason}: {refusal.detail}"
-    state.timer_date = None
-    if row.every or error:
-        # A single run that was refused stays in the list, so that its error can be seen.
-        planned = date + row.every if row.every else 2.0 * checks.LAST_DATE
-        state.timers.put(name, replace(row, planned=planned, last=date, error=error))
-    else:
-        unschedule(state, name)
+        return f"{refusal.reason}: {refusal.detail}"
+    finally:
+        state.timer_date = None
+    return ""
+
+
+def _run_key(name: str, date: float) -> str:
+    return f"{date!r} {name}"
+
+
+def _has_run(state: Tables, name: str, date: float) -> bool:
+    is_spanned = any(first <= date <= last for first, last in _spans(state.timers[name]))
+    return is_spanned or state.finished.get(_run_key(name, date)) is not None
+
+
+def _spans(row: TimerRow) -> tuple[tuple[float, float], ...]:
+    # Version 1 kept only the last date.
+    return row.spans or (() if row.last is None else ((0.0, row.last),))
+
+
+def _spans_with(row: TimerRow, date: float) -> tuple[tuple[float, float], ...]:
+    """Add a date. Those that a jump of the clock passed over stay free, in case it is set back."""
+    before = [span for span in _spans(row) if span[0] < date]
+    after = _spans(row)[len(before) :]
+    first = before.pop()[0] if before and date - row.planned <= JUMP_SECONDS else date
+    spans = [*before, (first, date), *after]
+    if len(spans) > MOST_SPANS:
+        spans[:2] = [(spans[0][0], spans[1][1])]
+    return tuple(spans)
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
-    """Return a page of `[name, next, every, operation, last, error]`."""
+    """Return a page of `[name, next, every, operation, last, error]`.
+
+    For a cron timer, `every` is a dict of its `cron` and its `zone`.
+    """
 
     def told(name: str) -> list[Any]:
         row = state.timers[name]
-        planned = row.planned if row.planned <= checks.LAST_DATE else None
-        return [name, planned, row.every, checks.decode(row.operation), row.last, row.error]
+        is_planned = row.planned <= checks.LAST_DATE and (row.planned or not row.cron)
+        every = {"cron": row.cron, "zone": row.zone} if row.cron else row.every
+        operation = checks.decode(row.operation)
+        return [name, row.planned if is_planned else None, every, operation, row.last, row.error]
 
     checks.name(after, 0)
-    names = sorted(name for _, name in state.calendar.irange((0.0, "")) if name > after)
+    names = sorted(name for _, name in state.calendar if name > after)
     return checks.page(limit, map(told, names))

@@ -13,15 +13,27 @@ MOST_TOPICS: Final = 1 << 17
 ANY_REVISION: Final = "revision"
 """The topic that every command changes."""
 
+HISTORY: Final = "history"
+"""The topic of all watches. It changes whenever half of the history has been replaced."""
+
 
 @define(eq=False)
 class ChangedTopics:
     """The topics that have changed, and the revisions in which watched names have not.
 
     Other keys may push the whole history out while a watch waits. The note that its name was quiet
-    lets it go on all the same, and spares it the search through those revisions.
+    lets it go on all the same, and spares it the search through those revisions. Only this
+    node has that note, so the watch also gets a newer revision before the history passes its own.
+
+    Attributes:
+        aged: a watch that knows an older revision is answered without waiting.
+        recent_rows: the rows of the history since then.
+        recent_bytes: their size.
     """
 
+    aged: int = 0
+    recent_rows: int = 0
+    recent_bytes: int = 0
     _changed: dict[str, None] | None = Factory(lambda: {ANY_REVISION: None})
     _quiet: OrderedDict[str, tuple[int, int | None]] = Factory(OrderedDict)
     """A name had no change after the first revision, up to the second one; None is up to now."""
@@ -42,6 +54,11 @@ class ChangedTopics:
         """Count everything as changed."""
         self._changed = None
         self._quiet.clear()
+
+    def age(self, revision: int) -> None:
+        """Let all watches learn of `revision`."""
+        self.aged, self.recent_rows, self.recent_bytes = revision, 0, 0
+        self.touch(HISTORY)
 
     def watch(self, name: str, after: int) -> str:
         """Note that `name` has not changed after a revision; return its topic."""

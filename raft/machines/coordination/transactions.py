@@ -57,7 +57,8 @@ OPERATIONS: Final = checks.Verbs({**TIMED.functions, "done": queues.done})
 def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> list[Any]:
     """Do `then` if all conditions are true, else `otherwise`; return `[were true, results]`.
 
-    Both are lists of `set`, `delete`, `add`, `put` and `done`.
+    Both are lists of `set`, `delete`, `add`, `put` and `done`. If the delivery of a `done` has
+    ended, the whole transaction is refused with `no-lease`.
     """
     otherwise = [] if otherwise is None else otherwise
     for part in (conditions, then, otherwise):
@@ -68,6 +69,10 @@ def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> 
     operations = then if all(truths) else otherwise
     state.bound("transaction_bytes", len(checks.encode(operations)))
     results = [OPERATIONS.call(state, operation) for operation in operations]
+    for operation, result in zip(operations, results, strict=True):
+        if result is False and operation[0] == "done" and state.version > 1:
+            _, queue, item, _ = operation
+            raise CommandError("no-lease", f"item {item} of {queue} is no longer this worker's")
     written = [key for verb, key, *_ in operations if verb not in ("put", "done")]
     if len(set(written)) < len(written):
         raise CommandError("twice", "a transaction may write each key once")

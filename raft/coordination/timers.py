@@ -1,0 +1,93 @@
+"""The client's side of timers: checks of their dates, and of the machine's version for cron."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from twisted.internet.defer import Deferred, fail
+
+from raft.coordination.access import PAUSE_SECONDS, Access
+from raft.errors import BadCommand, BadConfiguration, CommandError
+from raft.machines.coordination.cron import CronDates
+
+SWITCH_TRIES: Final = 30
+"""How often the leader is asked whether it has switched to a version that all members support."""
+
+
+def schedule(
+    access: Access,
+    name: str,
+    *,
+    at: datetime | None,
+    every: int | None,
+    cron: str | None,
+    zone: str | ZoneInfo | None,
+    operation: Sequence[object],
+) -> Deferred[int]:
+    """Do the work of `Coordination.schedule`."""
+    try:
+        if cron is None:
+            if zone is not None:
+                raise BadCommand("zone goes with cron; every counts seconds, whatever the zone")
+            return access.write("schedule", name, _seconds(at), every, operation)
+        if every is not None:
+            raise BadCommand("give either every or cron")
+        start = None if at is None else _seconds(at)
+        command = ["cron", name, cron, _checked_zone(cron, zone, at), start, operation]
+    except BadCommand as error:
+        return fail(error)
+    return Deferred.fromCoroutine(_write_cron(access, command))
+
+
+def _seconds(at: object) -> float:
+    if not isinstance(at, datetime) or at.utcoffset() is None:
+        raise BadCommand(f"at is {at!r}; give a datetime with a time zone")
+    return at.timestamp()
+
+
+def _checked_zone(cron: object, zone: object, at: datetime | None) -> str:
+    """Return the name of the zone; raise `BadCommand` unless `cron` has dates in it."""
+    if zone is None:
+        zone = at.tzinfo if at is not None and isinstance(at.tzinfo, ZoneInfo) else "UTC"
+    name = zone.key if isinstance(zone, ZoneInfo) else zone
+    # Many hosts have "localtime" among their zones, and each means another one by it.
+    if not isinstance(name, str) or name == "localtime":
+        raise BadCommand(f"zone is {zone!r}; give an IANA name such as Europe/Berlin")
+    if not isinstance(cron, str):
+        raise BadCommand(f"cron is {cron!r}; give a string such as '0 9 * * MON-FRI'")
+    try:
+        first = CronDates.parse(cron, name).after(0)
+    except ValueError as error:
+        raise BadCommand(str(error)) from None
+    if first is None:
+        raise BadCommand(f"cron is {cron!r}; no date matches it")
+    return name
+
+
+async def _write_cron(access: Access, command: Sequence[object]) -> int:
+    try:
+        return int(await access.write(*command))
+    except CommandError as error:
+        if error.reason != "bad-command":
+            raise
+    # Either the verb is unknown, or the operation is wrong and will be refused again.
+    await _await_version_2(access)
+    return int(await access.write(*command))
+
+
+async def _await_version_2(access: Access) -> None:
+    """Wait for the switch that a new cluster makes by itself, in its first moments."""
+    for _ in range(SWITCH_TRIES):
+        status: dict[str, Any] = await access.client.leader_status()
+        if status["machine_version"] >= 2:
+            return
+        if status["machine_versions"][-1] < 2:
+            break
+        await access.sleep(PAUSE_SECONDS)
+    raise BadConfiguration(
+        "cron timers need version 2 of the coordination machine; upgrade and start all nodes, "
+        "and see in `raft status` for which of them the switch waits"
+    )

@@ -1,0 +1,72 @@
+"""The leader's check of its own wall clock. No replicated state depends on it.
+
+A clock that is far ahead of the timers' date is wrong, or the cluster was down. The leader uses it
+after a second for each hour of the difference. So the outage of a day is made up in 24 seconds, and
+a clock that is wrong by years can be corrected before it has changed anything.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from attrs import define
+from twisted.logger import Logger
+
+from raft.machines.coordination.rows import Head
+
+_log = Logger()
+
+STEP_SECONDS: Final = 3600.0
+"""A clock may be this far ahead at once. While there are timers, a tick comes as often."""
+
+WARN_SECONDS: Final = 60.0
+
+LOOK_SECONDS: Final = 5.0
+"""A longer time between two looks does not count in full: another node may have led meanwhile."""
+
+
+@define(eq=False)
+class WallClockCheck:
+    """For how long this node has led with a clock that is far ahead."""
+
+    _waited_seconds: float = 0.0
+    _ahead_at: float | None = None
+    _warned_at: float = -math.inf
+
+    def look(self, head: Head, time: float, date: float) -> None:
+        """Note that the wall clock shows `date` at the cluster's `time`."""
+        ahead = _ahead_seconds(head, date)
+        if ahead <= STEP_SECONDS:
+            self._waited_seconds, self._ahead_at = 0.0, None
+        else:
+            if self._ahead_at is not None:
+                self._waited_seconds += min(abs(time - self._ahead_at), LOOK_SECONDS)
+            self._ahead_at = time
+        if abs(ahead) > 2 * STEP_SECONDS:
+            self._warn(time, ahead)
+
+    def trusts(self, head: Head, date: float) -> bool:
+        """Tell whether timers may run by `date`."""
+        return _ahead_seconds(head, date) <= STEP_SECONDS * (1 + self._waited_seconds)
+
+    def _warn(self, time: float, ahead: float) -> None:
+        if abs(time - self._warned_at) <= (WARN_SECONDS if ahead > 0 else STEP_SECONDS):
+            return
+        self._warned_at = time
+        if ahead > 0:
+            _log.warn(
+                "Timers wait: this node's clock is {hours:.0f} hours ahead of their date. "
+                "Check the clock, unless the cluster was down for that long",
+                hours=ahead / 3600,
+            )
+        else:
+            _log.warn(
+                "This node's clock is {hours:.0f} hours behind a date by which timers have run. "
+                "Check the clock, unless it was corrected since",
+                hours=-ahead / 3600,
+            )
+
+
+def _ahead_seconds(head: Head, date: float) -> float:
+    return 0.0 if head.dated_at is None else date - head.date
