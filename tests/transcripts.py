@@ -64,7 +64,7 @@ KILL = re.compile(r"kill -9 %(?P<job>\d)$")
 NODE = re.compile(r"twistd (?P<options>.*--config (?P<file>\S+).*)&$")
 DIRECTIVE = re.compile(r"<!-- transcript: (?P<text>.*) -->$")
 FENCE = re.compile(r"```(?P<language>\S*)")
-CHOOSES_SERVERS = re.compile(r"\s(-e|--endpoint|-c|--config|--to|--from)\b")
+CHOOSES_SERVERS = re.compile(r"\s(-e|--endpoint|-c|--config|--to|--from|context use)\b")
 
 
 @frozen

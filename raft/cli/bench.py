@@ -211,6 +211,7 @@ def _running(
             raise click.UsageError("--allow-plaintext is for a cluster named by --endpoint")
         return None
     cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, context, **files)
+    cluster.verified()
     prefix = f"raft-bench-{secrets.token_hex(4)}/"
     return Running(cluster.endpoints, prefix, cluster.allow_plaintext, cluster.tls, cluster.token)
 

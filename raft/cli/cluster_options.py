@@ -11,19 +11,20 @@ import math
 import re
 import signal
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 from click.core import ParameterSource
 from msgspec.structs import replace
 
 from raft.blocking import BlockingClient
 from raft.cli.contexts import PATHS, Reach, read_contexts
 from raft.cli.reactor import perform
-from raft.errors import RaftError
+from raft.cli.tables import harmless
+from raft.errors import BadConfiguration, RaftError
 from raft.security.credentials import Credentials, read_token
 
 if TYPE_CHECKING:
@@ -35,10 +36,33 @@ DEFAULT_ENDPOINTS = ("tcp:127.0.0.1:8001", "tcp:127.0.0.1:8002", "tcp:127.0.0.1:
 
 ENDPOINTS_VARIABLE = "RAFT_ENDPOINTS"
 TIMEOUT_SECONDS = 3.0
+VERIFY_SECONDS = 2.0
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 Work = Callable[["RaftClient"], Awaitable[int]]
+
+
+@frozen
+class Expected:
+    """The cluster of the node's file `path`; `id` is None if the file has no members."""
+
+    path: Path
+    name: str
+    id: str | None = None
+
+    def check(self, status: Mapping[str, object]) -> None:
+        """Raise BadConfiguration if the node of `status` belongs to another cluster.
+
+        Either of name and id is enough: an edit of `[[members]]` changes the id of the file.
+        """
+        name, id = status.get("cluster"), str(status.get("cluster_id")).partition("+")[0]
+        if name and name != self.name and id != self.id:
+            raise BadConfiguration(
+                f"{self.path} is of the cluster {self.name}, but the node that answers is of "
+                f"{harmless(str(name))}; nothing is done. Give the address of a node of "
+                f"{self.name} with --endpoint, or correct node.cluster"
+            )
 
 
 @frozen
@@ -52,6 +76,8 @@ class Cluster:
     token: str = field(default="", repr=False)
     context: str = ""
     """The context from which the endpoints come, if they do."""
+    expected: Expected | None = None
+    """The cluster that a node's file names, if the endpoints must lead to that one."""
 
     @classmethod
     def chosen(
@@ -69,12 +95,18 @@ class Cluster:
 
         Raises:
             BadConfiguration: a file is wrong; the text says what.
+            click.UsageError: it is unclear which cluster is meant.
         """
         given = tuple(one for each in endpoints for one in re.split(r"[\s,]+", each) if one)
+        if endpoints and not given:
+            # A shell variable that is not set must not lead to the default cluster.
+            raise click.UsageError("--endpoint is empty; give a node's address for clients")
+        if config is not None and context:
+            raise click.UsageError("--context and --config both name a cluster; give one")
         paths = {key.removeprefix("tls_"): path for key, path in files.items() if path}
-        reach, name = Reach(DEFAULT_ENDPOINTS), ""
+        reach, name, expected = Reach(DEFAULT_ENDPOINTS), "", None
         if config is not None:
-            reach = _of_node(config)
+            reach, expected = _of_node(config)
         elif context != "":
             known = read_contexts()
             name = context or known.current
@@ -92,7 +124,25 @@ class Cluster:
             _credentials(reach),
             read_token(reach.token_file) if reach.token_file else "",
             "" if given else name,
+            expected,
         )
+
+    def verified(self) -> Cluster:
+        """Return this cluster after comparing one of its nodes with the expected cluster.
+
+        Where no node answers, the command itself waits for one, or reports that.
+
+        Raises:
+            BadConfiguration: the endpoints lead to another cluster.
+        """
+        if self.expected is not None:
+            with self.connect() as client:
+                try:
+                    status = client.status(timeout=min(VERIFY_SECONDS, self.timeout_seconds))
+                except RaftError:
+                    return self
+            self.expected.check(status)
+        return self
 
     def _settings(self) -> dict[str, Any]:
         return {
@@ -129,14 +179,15 @@ class Cluster:
             yield client
 
 
-def _of_node(config: Path) -> Reach:
+def _of_node(config: Path) -> tuple[Reach, Expected]:
     from raft.config import read_tables
 
     node = read_tables(config)
     found = [node.advertise.clients, *(member.clients for member in node.members)]
     tls = node.credentials
     files = (tls.certificate, tls.key, tls.authorities) if tls else ()
-    return Reach(tuple(dict.fromkeys(found)), None, node.listen.allow_plaintext, *files)
+    reach = Reach(tuple(dict.fromkeys(found)), None, node.listen.allow_plaintext, *files)
+    return reach, Expected(config, node.node.cluster, node.cluster_id)
 
 
 def _credentials(reach: Reach) -> Credentials | None:
@@ -276,7 +327,7 @@ def cluster_options_with(*aliases: str, config: Decorator = _config_option) -> D
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)
         def called(**given: Any) -> Any:
-            return function(cluster=_chosen(given), **given)
+            return function(cluster=chosen_cluster(take_options(given)).verified(), **given)
 
         own = called.__dict__.pop("__click_params__", [])
         _together(reach_options(*aliases, config=config), _context_option, json_option)(called)
@@ -291,19 +342,40 @@ cluster_options = cluster_options_with()
 """Adds the common options; the command gets the arguments `cluster` and `as_json`."""
 
 
-def _chosen(given: dict[str, Any]) -> Cluster:
-    """Take the common options out of `given`."""
+def is_typed(name: str) -> bool:
+    """Tell whether the parameter `name` of the running command comes from its command line."""
+    return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
+def take_options(given: dict[str, Any]) -> dict[str, Any]:
+    """Take the common options out of `given`, without the variables that a typed option overrules.
+
+    A forgotten variable must not lead to another cluster than the one that is typed.
+    """
     names = ["endpoints", "config", "timeout_seconds", "allow_plaintext", "context"]
     names += [f"tls_{each}" for each in PATHS]
     taken = {name: given.pop(name, None) for name in names}
-    source = click.get_current_context().get_parameter_source
-    typed = {name for name in taken if source(name) is ParameterSource.COMMANDLINE}
-    if {"context", "config"} <= typed:
-        raise click.UsageError("--context and --config both name a cluster; give one")
-    if "context" in typed:
-        # A forgotten variable must not lead to another cluster than the one that is named.
-        taken = {name: value if name in typed else None for name, value in taken.items()}
-    return Cluster.chosen(**taken | {"endpoints": taken["endpoints"] or ()})
+    if is_typed("context"):
+        if not taken["context"] and not (is_typed("endpoints") or is_typed("config")):
+            raise click.UsageError("--context is empty; give a name of `raft context list`")
+        overruled = names
+    elif is_typed("config"):
+        overruled = ["endpoints", "context"]
+    else:
+        # With an address, the two variables give no more than credentials: those of the file win.
+        overruled = ["context"] if taken["endpoints"] and taken["config"] else []
+    taken.update({name: None for name in overruled if not is_typed(name)})
+    if taken["config"] and taken["context"] and not is_typed("context"):
+        raise click.UsageError("RAFT_CONTEXT and RAFT_CONFIG both name a cluster; unset one")
+    return taken | {"endpoints": taken["endpoints"] or ()}
+
+
+def chosen_cluster(options: Mapping[str, Any]) -> Cluster:
+    """Return the cluster that the result of `take_options` names."""
+    cluster = Cluster.chosen(**options)
+    # A file that the environment names says nothing about addresses from elsewhere.
+    is_meant = is_typed("config") or not options["endpoints"]
+    return cluster if is_meant else evolve(cluster, expected=None)
 
 
 def run(cluster: Cluster, work: Work) -> int:

@@ -8,7 +8,13 @@ from typing import Any
 import click
 import msgspec
 
-from raft.cli.cluster_options import Cluster, context_names, json_option, reach_options
+from raft.cli.cluster_options import (
+    Cluster,
+    context_names,
+    json_option,
+    reach_options,
+    take_options,
+)
 from raft.cli.contexts import Reach, contexts_path, read_contexts
 from raft.cli.json_output import tell, to_json
 from raft.cli.tables import print_table
@@ -33,9 +39,10 @@ def set_(name: str, as_json: bool, **given: Any) -> None:
     """Save the options as the context NAME, in place of all that it had."""
     if not name.strip() or not name.isprintable():
         raise click.UsageError(f"{name!r} is no name; write a word, such as prod")
+    given = take_options(given)
     if not given["endpoints"] and not given["config"]:
         raise click.UsageError("name the cluster by --endpoint or --config")
-    cluster = Cluster.chosen(**given, context="")
+    cluster = Cluster.chosen(**given | {"context": ""})
     # A wrong address or file is told here, not by every later command.
     cluster.blocking().close()
     tls, token_file = cluster.tls, given["tls_token_file"]
@@ -65,6 +72,9 @@ def use(name: str | None, none: bool, as_json: bool) -> None:
     found.save()
     used = f"the context {name}" if name else "no context"
     tell(as_json, f"Commands use {used}.", current=name)
+    for variable in ("RAFT_ENDPOINTS", "RAFT_CONFIG", "RAFT_CONTEXT"):
+        if os.environ.get(variable) not in (None, "", name):
+            click.echo(f"But {variable} is set, and goes before a context; unset it.", err=True)
 
 
 @context.command("list")

@@ -14,8 +14,10 @@ from raft.cli.cluster_options import (
     DEFAULT_ENDPOINTS,
     NODE_FILE,
     Cluster,
+    Expected,
     cluster_options,
     cluster_options_with,
+    is_typed,
     reason,
     run,
     wait_option,
@@ -231,6 +233,9 @@ def join(
     newcomer = newcomer_of(node)
     if node.listen.allow_plaintext:
         cluster = evolve(cluster, allow_plaintext=True)
+    if not (is_typed("endpoints") or is_typed("context")):
+        # The file is all that was typed, so a variable or the current context must agree with it.
+        evolve(cluster, expected=Expected(path, node.node.cluster)).verified()
     if old:
         consent.ask(cluster, yes, name, f"remove {old} for {node.node.id}?")
     elif name is not None:

@@ -27,11 +27,24 @@ def hashed(token: bytes) -> str:
 
 @frozen
 class AccessRules:
-    """The content of an access file."""
+    """The content of an access file.
+
+    Attributes:
+        is_blank: whether the file has no key at all, as after a copy that failed.
+    """
 
     tokens: tuple[tuple[str, Principal], ...] = ()
     names: Mapping[str, Principal] = Factory(dict)
     denied: frozenset[Principal] = frozenset()
+    is_blank: bool = False
+
+    def check_successor(self, successor: AccessRules, path: str) -> None:
+        """Raise a BadConfiguration if a blank file would take the place of these rules."""
+        if successor.is_blank and (self.tokens or self.names or self.denied):
+            raise BadConfiguration(
+                f"{path}: the file has no rules any more; put them back, or write denied = [] "
+                "if there are to be none"
+            )
 
     def bearer(self, token_hash: str) -> Principal | None:
         """Return the owner of a token; the time that this takes tells nothing about the hashes."""
@@ -75,6 +88,7 @@ def _rules(toml: Mapping[str, object], cluster: str) -> AccessRules:
         tuple(_tokens(_table(toml, "tokens"), cluster)),
         {name: Principal.named(cluster, str(owner)) for name, owner in names.items()},
         frozenset(Principal.named(cluster, str(each)) for each in denied),
+        is_blank=not toml,
     )
 
 

@@ -100,3 +100,20 @@ async def test_expiry_closes_clients_and_keeps_nodes(nodes, monkeypatch):
     assert b"status" in await ask(forwarder, "Status", caller="peer/b")
     assert a.network.is_connected("b")
     assert a.network.counters.connected == connected
+
+
+@pytest.mark.parametrize("blank", ["", "\ufeff\r\n", "# Who may do what.\n"])
+async def test_an_emptied_access_file_keeps_the_former_rules(nodes, logged_texts, blank):
+    nodes.set_access(blank)
+    node = await nodes.alone()
+    assert sum("nobody is denied" in text for text in logged_texts) == 1
+    for text, denied, error in [
+        (blank, 0, False),
+        ('denied = ["writer/old"]', 1, False),
+        (blank, 1, True),
+        ("denied = []", 0, False),
+    ]:
+        nodes.set_access(text)
+        node.tls.reload()
+        assert len(node.tls._contexts.access.denied) == denied
+        assert ("denied = []" in node.status()["tls"]["reload_error"]) is error

@@ -181,7 +181,7 @@ async def test_a_token_gives_its_role_until_it_is_taken_out(nodes, logged_texts)
     said = f"{refusal.value} {node.status()} {logged_texts}"
     assert "not the token itself" in said
     assert TOKEN not in said
-    nodes.set_access("")
+    nodes.set_access("[tokens]")
     await connection.lost
 
 

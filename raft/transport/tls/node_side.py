@@ -113,6 +113,11 @@ class NodeTls:
         self._is_member = is_member
         self._marks = self._present_marks()
         self._contexts = NodeContexts.read(files, id)
+        if self._contexts.access.is_blank:
+            _log.warn(
+                "{path} has no rules, so nobody is denied; write denied = [] if that is meant",
+                path=files.access,
+            )
         self.principal = self._contexts.principal
         self._refusals = RateLimitedLog(_log)
         self._reloads = 0
@@ -149,13 +154,14 @@ class NodeTls:
         """Use the files' present content for new connections; keep the former if it is wrong."""
         id, former, self._marks = self.principal.id, self._marks, self._present_marks()
         try:
-            self._contexts = NodeContexts.read(self._files, id, self.principal.cluster)
+            contexts = NodeContexts.read(self._files, id, self.principal.cluster)
+            self._contexts.access.check_successor(contexts.access, self._files.access)
         except BadConfiguration as error:
             if not self._error or former != self._marks:
                 _log.warn("{id} keeps its former files of TLS: {error}", id=id, error=error)
             self._error = str(error)
         else:
-            self._error = ""
+            self._contexts, self._error = contexts, ""
             self._reloads += 1
             end = moment(self._contexts.first_to_end.ends_at)
             _log.info("{id} has read its files of TLS again; valid until {end}", id=id, end=end)
