@@ -11,7 +11,7 @@ import math
 import re
 import signal
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -195,17 +195,28 @@ def _credentials(reach: Reach) -> Credentials | None:
     return Credentials(*files) if any(files) else None
 
 
-@contextlib.contextmanager
-def interruptible() -> Iterator[None]:
-    """Raise `click.Abort` at the first Ctrl-C or SIGTERM, and ignore later ones."""
-    is_main = threading.current_thread() is threading.main_thread()
-    numbers = (signal.SIGINT, signal.SIGTERM) if is_main else ()
+class Interrupted(click.Abort):
+    """The command got the signal `number`."""
 
-    def interrupted(*_: object) -> NoReturn:
+    def __init__(self, number: int) -> None:
+        super().__init__(number)
+        self.number = number
+
+
+@contextlib.contextmanager
+def interruptible(but: Collection[int] = ()) -> Iterator[None]:
+    """Raise `Interrupted` at the first Ctrl-C or SIGTERM, and ignore later ones.
+
+    The signals in `but` stay as they are.
+    """
+    is_main = threading.current_thread() is threading.main_thread()
+    numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if is_main and each not in but]
+
+    def interrupted(received: int, _: object) -> NoReturn:
         before.clear()
         for number in numbers:
             signal.signal(number, signal.SIG_IGN)
-        raise click.Abort
+        raise Interrupted(received)
 
     before = {number: signal.getsignal(number) for number in numbers}
     try:

@@ -11,6 +11,7 @@ import click
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible
 from raft.cli.json_output import moment, tell, to_json
+from raft.cli.pipes import while_output_is_read
 from raft.cli.tables import print_table
 from raft.errors import CommandError, CommandFailed, HistoryGone
 
@@ -47,14 +48,15 @@ def connect(cluster: Cluster) -> Iterator[BlockingClient]:
 def watch(cluster: Cluster, as_json: bool, key: str, after: int | None, reload: bool) -> int:
     """Print a line of JSON for each revision that changes KEY, until Ctrl-C.
 
-    A KEY that is empty or ends in / is a directory. Exit with 4 if changes were missed.
+    A KEY that is empty or ends in / is a directory. It also ends when the reader of its output has
+    ended. Exit with 4 if changes were missed.
     """
     from raft.coordination import GONE
 
     del as_json
     with connect(cluster):
         pass
-    with interruptible(), cluster.coordination() as door:
+    with interruptible(), cluster.coordination() as door, while_output_is_read():
         try:
             for change in door.watch(key, after=after, reload=reload):
                 stored = {name: value for name, value in change.items if value is not GONE}

@@ -1,28 +1,63 @@
-"""raft lock: run a command while this process holds a lock."""
+"""raft lock: run a command while this process holds a lock.
+
+`raft.cli.lock_guard` has the processes that stand between this one and the command.
+"""
 
 from __future__ import annotations
 
 import os
 import signal
+import socket
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+import sys
+from collections import deque
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final
 
 import click
+from attrs import Factory, define
 
-from raft.cli.cluster_options import Cluster, Seconds, cluster_options, interruptible
+from raft.cli import lock_guard
+from raft.cli.cluster_options import Cluster, Interrupted, Seconds, cluster_options, interruptible
+from raft.cli.lock_guard import CATCHABLE, Channel, now, wait_for
 from raft.errors import Timeout
 
-NOT_GRANTED, LOST, CANNOT_RUN, NOT_FOUND = 75, 76, 126, 127
-LOOK_SECONDS: Final = 0.02
-PASSED_ON: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+NOT_GRANTED, LOST = 75, 76
+POLL_SECONDS: Final = 0.02
 
-KEEPER: Final = 'read group || exit; read ended || kill -s KILL -- "-$group"'
-"""A shell that kills the command if this process dies: its input ends then."""
+_OWN_SIGNALS: Final = "CHLD CONT TSTP TTIN TTOU PIPE XFSZ URG ABRT BUS EMT FPE ILL SEGV SYS TRAP"
+"""Job control, and what the kernel says of this process itself."""
+PASSED_ON: Final = CATCHABLE - {getattr(signal, f"SIG{name}", 0) for name in _OWN_SIGNALS.split()}
 
 
-@click.command()
+class LockCommand(click.Command):
+    """A command that takes none of COMMAND's arguments for an option of its own."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Refuse a word with a dash behind the start of COMMAND, unless `--` came before that."""
+        options = (each for each in self.params if isinstance(each, click.Option))
+        takes_value = {name for each in options if not each.is_flag for name in each.opts}
+        words, positionals = iter(() if ctx.resilient_parsing else args), []
+        for word in words:
+            if not word.startswith("-") or word == "-":
+                positionals.append(word)
+            elif len(positionals) > 1:
+                name, program, *_ = positionals
+                raise click.UsageError(
+                    f"{word} could be for raft lock or for {program}; put -- before the command: "
+                    f"raft lock {name} [OPTIONS] -- {program} ...",
+                    ctx,
+                )
+            elif word == "--":
+                break
+            elif word in takes_value:
+                next(words, None)
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=LockCommand)
 @click.argument("name")
 @click.argument("command", nargs=-1, required=True)
 @click.option(
@@ -35,6 +70,11 @@ KEEPER: Final = 'read group || exit; read ended || kill -s KILL -- "-$group"'
 )
 @click.option("--wait", "wait_seconds", type=Seconds(86_400), help="Wait no longer for the lock.")
 @click.option("--no-wait", is_flag=True, help="Give up at once if the lock is held.")
+@click.option(
+    "--leave-children",
+    is_flag=True,
+    help="Release when COMMAND itself ends, and let its background processes run on.",
+)
 @cluster_options
 def lock(
     cluster: Cluster,
@@ -44,66 +84,151 @@ def lock(
     ttl: int,
     wait_seconds: float | None,
     no_wait: bool,
+    leave_children: bool,
 ) -> int:
     """Wait for the lock NAME, run COMMAND, and exit with its code. Put -- before COMMAND.
 
-    RAFT_LOCK_TOKEN has the token. If the lease cannot be renewed, COMMAND and its children get
-    SIGTERM, and SIGKILL a fifth of the ttl later; the exit code is 76. It is 75 if the lock was not
-    granted in time. The cluster needs machine = "coordination".
+    The lock is held until COMMAND and all its descendants have ended. RAFT_LOCK_TOKEN has the
+    fencing token. If the lease cannot be renewed, they all get SIGTERM, and SIGKILL a fifth of the
+    ttl later; the exit code is 76. It is 75 if the lock was not granted in time. The cluster needs
+    machine = "coordination".
     """
     del as_json
     if no_wait and wait_seconds:
         raise click.UsageError("give --wait or --no-wait, not both")
-    with interruptible(), cluster.coordination() as door, door.lease(ttl) as lease:
-        wanted, hold = door.lock(name, lease=lease), None
-        with suppress(Timeout):
-            hold = wanted.try_acquire() if no_wait else wanted.acquire(wait_seconds)
-        if hold is None:
-            click.echo(f"raft: the lock {name!r} was not granted", err=True)
-            return NOT_GRANTED
-        try:
-            with _running(command, hold.token) as child:
-                return _supervise(child, lease)
-        except OSError as error:
-            click.echo(f"raft: cannot run {command[0]}: {error.strerror}", err=True)
-            return NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
+    job = Job(command, leave_children)
+    try:
+        with interruptible(job.ignored), cluster.coordination() as locks, locks.lease(ttl) as lease:
+            wanted, hold = locks.lock(name, lease=lease), None
+            with suppress(Timeout):
+                hold = wanted.try_acquire() if no_wait else wanted.acquire(wait_seconds)
+            if hold is None:
+                click.echo(f"raft: the lock {name!r} was not granted", err=True)
+                return NOT_GRANTED
+            code = job.run(hold.token, lease)
+    except Interrupted as interruption:
+        if interruption.number == signal.SIGINT:
+            _die_of_sigint()
+        raise
+    if job.was_interrupted and code == 128 + signal.SIGINT:
+        _die_of_sigint()
+    return code
 
 
-@contextmanager
-def _running(command: tuple[str, ...], token: int) -> Iterator[subprocess.Popen[bytes]]:
-    """Start the command in a group of its own, which gets our signals and dies with us."""
-    keeper: Any = subprocess.Popen(  # noqa: S603 -- A constant.
-        ["/bin/sh", "-c", KEEPER], stdin=subprocess.PIPE, bufsize=0, start_new_session=True
-    )
-    with keeper:
-        environment = {**os.environ, "RAFT_LOCK_TOKEN": str(token)}
-        child = subprocess.Popen(command, env=environment, start_new_session=True)  # noqa: S603
-        keeper.stdin.write(b"%d\n" % child.pid)
+def _die_of_sigint() -> None:
+    """End so that a shell ends its script too: after any exit code it would go on."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGINT)
+
+
+def _ignored_signals() -> list[int]:
+    """Return the signals that the caller ignores. Python itself ignores SIGPIPE and SIGXFSZ."""
+    candidates = CATCHABLE - {signal.SIGPIPE, signal.SIGXFSZ}
+    return [number for number in candidates if signal.getsignal(number) is signal.SIG_IGN]
+
+
+@define(eq=False)
+class Job:
+    """The command as this process sees it, through its guard. Make it before any signal handler.
+
+    Attributes:
+        was_interrupted: whether this process got SIGINT while the command ran.
+    """
+
+    command: Sequence[str]
+    leaves_children: bool
+    ignored: Collection[int] = Factory(_ignored_signals)
+    was_interrupted: bool = False
+    _signals: deque[int] = Factory(deque)
+
+    def run(self, token: int, lease: Any) -> int:
+        """Run the command until none of its processes is left; return the exit code."""
         for number in PASSED_ON:
-            signal.signal(number, lambda number, _: _signal(child, number))
-        # Ctrl-Z would stop the renewals, and not the command.
-        signal.signal(signal.SIGTSTP, signal.SIG_IGN)
-        yield child
-        with suppress(BrokenPipeError):
-            keeper.stdin.write(b"\n")
+            signal.signal(number, self._note_signal)
+        near, far = socket.socketpair()
+        with near:
+            with far:
+                guard = _start_guard(far.fileno())
+            channel = Channel(near)
+            channel.send(self._order(token, lease))
+            reports = self._attend(channel, lease)
+        guard.wait()
+        match reports:
+            case [int(status), *_]:
+                return status if status >= 0 else 128 - status
+            case [cause, *_]:
+                said = f"{cause}, so the command was ended"
+            case _:
+                said = "both helper processes of raft lock have died; the command may still run"
+        with suppress(OSError):
+            click.echo(f"raft: {said}", err=True)
+        return LOST
+
+    def _note_signal(self, number: int, _: object) -> None:
+        self.was_interrupted |= number == signal.SIGINT
+        self._signals.append(number)
+
+    def _order(self, token: int, lease: Any) -> dict[str, object]:
+        environment = {**_environment(), b"RAFT_LOCK_TOKEN": b"%d" % token}
+        return {
+            "command": [os.fsencode(word).decode("latin-1") for word in self.command],
+            "environment": {
+                name.decode("latin-1"): value.decode("latin-1")
+                for name, value in environment.items()
+            },
+            "ignored": list(self.ignored),
+            "blocked": list(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
+            "deadline": _deadline(lease),
+            "grace_seconds": _grace_seconds(lease),
+            "leaves_children": self.leaves_children,
+        }
+
+    def _attend(self, channel: Channel, lease: Any) -> list[int | str]:
+        """Send deadlines and signals to the guard until it has ended; return its reports."""
+        reports: list[int | str] = []
+        sent = 0.0
+        while not channel.is_closed:
+            if abs((deadline := _deadline(lease)) - sent) > POLL_SECONDS:
+                channel.send(["deadline", sent := deadline])
+            wait_for(channel, seconds=POLL_SECONDS)
+            reports += channel.receive()
+            while self._signals:
+                channel.send(["signal", self._signals.popleft()])
+        return reports
 
 
-def _signal(child: subprocess.Popen[bytes], number: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(child.pid, number)
+def _grace_seconds(lease: Any) -> float:
+    return float(lease.seconds / 5)
 
 
-def _supervise(child: subprocess.Popen[bytes], lease: Any) -> int:
-    stop_seconds = lease.seconds / 5
-    while not lease.is_lost and lease.seconds_left > stop_seconds:
-        if child.returncode is not None:
-            return child.returncode if child.returncode >= 0 else 128 - child.returncode
-        with suppress(subprocess.TimeoutExpired):
-            child.wait(LOOK_SECONDS)
-    _signal(child, signal.SIGTERM)
-    with suppress(subprocess.TimeoutExpired):
-        child.wait(max(0, min(stop_seconds, lease.seconds_left)))
-    _signal(child, signal.SIGKILL)
-    child.wait()
-    click.echo("raft: the lease could not be renewed, so the command was ended", err=True)
-    return LOST
+def _deadline(lease: Any) -> float:
+    """Return when no process of the command may be left, by the guard's clock."""
+    # The clock is read first, so that a pause between the two readings makes the time earlier.
+    read_at, seconds_left = now(), float(lease.seconds_left)
+    return read_at + (min(seconds_left, _grace_seconds(lease)) if lease.is_lost else seconds_left)
+
+
+def _start_guard(descriptor: int) -> subprocess.Popen[bytes]:
+    """Start the guard with the socket `descriptor`, and all that the caller has passed down."""
+    inherited = [descriptor]
+    for each in map(int, os.listdir("/dev/fd")) if os.path.isdir("/dev/fd") else range(1024):
+        with suppress(OSError):
+            if os.get_inheritable(each):
+                inherited.append(each)
+    words = [sys.executable, "-P", "-S", lock_guard.__file__, str(descriptor)]
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, CATCHABLE)
+    try:
+        return subprocess.Popen(words, pass_fds=inherited)  # noqa: S603 -- This package's own file.
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _environment() -> dict[bytes, bytes]:
+    """Return the caller's environment, without the LC_CTYPE that Python sets in the C locale."""
+    environment = dict(os.environb)
+    with suppress(OSError):
+        entries = Path("/proc/self/environ").read_bytes().split(b"\0")
+        environment.pop(b"LC_CTYPE", None)
+        pairs = (entry.partition(b"=") for entry in entries)
+        environment |= {name: value for name, _, value in pairs if name == b"LC_CTYPE"}
+    return environment
