@@ -308,6 +308,16 @@ def _wake_at_sigchld() -> int:
     return reading
 
 
+def _find(name: bytes) -> bytes:
+    """Return a program's path as a shell does: it passes over directories that it cannot search."""
+    if b"/" in name:
+        return name
+    paths = (os.path.join(os.fsencode(each), name) for each in os.get_exec_path())
+    if files := list(filter(os.path.isfile, paths)):
+        return next((each for each in files if os.access(each, os.X_OK)), files[0])
+    raise FileNotFoundError
+
+
 def _execute(order: dict[str, Any]) -> NoReturn:
     """Become the command, with the signals of `raft lock`'s caller."""
     code = CANNOT_RUN
@@ -322,17 +332,17 @@ def _execute(order: dict[str, Any]) -> NoReturn:
         for number in CATCHABLE:
             signal.signal(number, signal.SIG_IGN if number in order["ignored"] else signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, order["blocked"])
+        program = _find(command[0])
         try:
-            os.execvpe(command[0], command, environment)  # noqa: S606 -- The user's command.
+            os.execve(program, command, environment)  # noqa: S606 -- The user's command.
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
             # As execvp(3) does for a script without `#!`.
-            os.execve(b"/bin/sh", [b"sh", b"-c", b'"$0" "$@"', *command], environment)  # noqa: S606
-    except (OSError, ValueError) as error:
-        is_refused = isinstance(error, OSError) and not isinstance(error, FileNotFoundError)
-        code = CANNOT_RUN if is_refused else NOT_FOUND
-        reason = os.strerror(getattr(error, "errno", errno.ENOENT))
+            os.execve(b"/bin/sh", [b"sh", b"--", program, *command[1:]], environment)  # noqa: S606
+    except OSError as error:
+        code = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_RUN
+        reason = os.strerror(error.errno or errno.ENOENT)
         os.write(2, b"raft: cannot run %s: %s\n" % (command[0], reason.encode()))
     finally:
         os._exit(code)

@@ -220,6 +220,7 @@ def test_a_worker_in_another_session_ends_with_any_part_of_the_wrapper(
     locked = shell.lock(f"echo $PPID > supervisor; setsid {WORKER}; true")
     worker, supervisor = int(line_in("worker")), int(line_in("supervisor"))
     pids = {"wrapper": locked.pid, "group": -locked.pid, "relay": parent_of(supervisor)}
+    assert parent_of(pids["relay"]) == locked.pid
     os.kill(pids.get(victim, supervisor), number)
     assert locked.wait(WAIT_SECONDS) == code
     if code < 0:
