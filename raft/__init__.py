@@ -117,11 +117,16 @@ _ROOMS = {
 _ROOM_OF = {name: room for room, names in _ROOMS.items() for name in names}
 
 
-def __getattr__(name: str) -> object:
+def _load(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'raft' has no attribute {name!r}")
     found = globals()[name] = getattr(importlib.import_module(_ROOM_OF.get(name, "raft.api")), name)
     return found
+
+
+# A type checker that saw this would accept every misspelt name.
+if not TYPE_CHECKING:
+    __getattr__ = _load
 
 
 def __dir__() -> list[str]:

@@ -97,7 +97,7 @@ class Codec:
 
     __slots__ = (
         *("_decode_result", "decode_trusted", "depth_limit", "encode_canonical", "encode_result"),
-        *("keeps_nothing", "limit_bytes"),
+        *("has_result_type", "keeps_nothing", "limit_bytes"),
     )
 
     def __init__(
@@ -113,6 +113,7 @@ class Codec:
         """Take the application's types and hooks, if any, and the limits."""
         self.limit_bytes = limit_bytes
         self.depth_limit = depth_limit
+        self.has_result_type = result_type is not None
         self.keeps_nothing = command_type is None
         """Whether decoded values never refer to the bytes they came from, as `msgspec.Raw` does."""
         self.encode_result: Callable[[object], bytes] = msgspec.msgpack.Encoder(

@@ -459,6 +459,14 @@ class NodeStopped(NotApplied):
     code = "NODE_STOPPED"
 
 
+class WrongThread(RuntimeError):
+    """A node or a `RaftClient` was called from another thread than its reactor's.
+
+    It is a mistake in the program and no outcome of a request, so it is raised at once and is no
+    `RaftError`.
+    """
+
+
 def _tree(root: type[RaftError]) -> list[type[RaftError]]:
     return [root, *(leaf for child in root.__subclasses__() for leaf in _tree(child))]
 

@@ -548,7 +548,10 @@ class IClientService(Interface):
         """Return the node's status as a plain dict, or a Deferred of it."""
 
     def leader() -> object:
-        """Return (leader's id, its client address), both empty if none is known."""
+        """Return (leader's id, its client address), both empty if none is known.
+
+        A third item may list the client addresses of all members.
+        """
 
     def set_configuration(
         members: tuple[Member, ...],

@@ -86,8 +86,10 @@ api                 clock codec core errors formats interfaces machines node.ser
 api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security
 coordination        client clock errors interfaces machines transport
-aio                 client coordination errors
-blocking            client codec coordination errors interfaces numbering security transport
+bridge              client clock codec coordination errors numbering security
+aio                 bridge client codec coordination errors formats interfaces numbering security
+blocking            bridge client clock codec coordination errors formats interfaces numbering
+blocking            security transport
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings

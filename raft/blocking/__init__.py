@@ -3,8 +3,7 @@
     with BlockingClient(["127.0.0.1:8001", "127.0.0.1:8002"]) as client:
         client.write(["set", "a", 1])
 
-`sockets` connects, `channel` asks one node, `walk` goes from node to node, and `client` has the
-public calls. None of them imports Twisted. `BlockingCoordination` does, when it is first used.
+`BlockingClient` imports no Twisted. `BlockingCoordination` does, when it is first used.
 """
 
 from __future__ import annotations

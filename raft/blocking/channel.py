@@ -1,149 +1,295 @@
-"""One connection to one node: a question, then its answer."""
+"""A connection to one node that threads share, without a thread of its own.
+
+The socket never blocks. One of the callers that wait for a response reads for all of them, and
+passes that role on when it leaves. The role only saves wake-ups: the mutex protects the socket.
+"""
 
 from __future__ import annotations
 
-import json
 import select
 import socket
-import time
-from collections.abc import Mapping
-from typing import Any, Final
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from itertools import count
+from typing import Any, Final, TypeVar
 
-import msgspec
+from raft.client.search import PROBE_SECONDS
+from raft.clock import elapsed_seconds
+from raft.errors import NotAppended, OutcomeUnknown, Timeout
+from raft.transport.boxes import PIECE_BYTES, BadBox, Box, BoxParser
+from raft.transport.call_boxes import (
+    ANSWER_BYTES,
+    CHANGING_REQUESTS,
+    error_in,
+    request_box,
+    response_values,
+)
 
-from raft.codec import UNREADABLE
-from raft.errors import OutcomeUnknown, RaftError, Refused, Timeout, from_wire
-from raft.transport.boxes import PIECE_BYTES, BadBox, Box, BoxParser, encode_box, gather, spread
+T = TypeVar("T")
 
-ANSWER_BYTES: Final = 64 << 20
-READ_BYTES: Final = 1 << 18
+READ_BYTES: Final = 1 << 16
+IDLE_SECONDS: Final = 0.01
+"""After this time without a request, a connection is checked before it is used."""
 
-Arguments = Mapping[str, bytes | str | int | None]
-"""The arguments of a question in `raft.transport.commands`; None leaves one out."""
+Watchdog = Callable[["Channel", float], Awaitable[bool]]
+"""Tells within some seconds whether a silent connection is to be left."""
+
+_PROBE: Final = b"\0\4_ask\0\1p" + request_box("Leader", {})
+
+
+class _Pending:
+    """A request without a response; `wake` is released when its caller has something to do."""
+
+    __slots__ = ("box", "wake")
+
+    def __init__(self) -> None:
+        self.box: Box | None = None
+        self.wake = threading.Lock()
+        self.wake.acquire()
 
 
 class Channel:
-    """Asks the node at `address`. It closes itself when a question gets no answer.
+    """A `Link` whose requests block.
 
     Attributes:
         command_bytes: the largest command that the node takes.
         serves: whether the node has named a leader on this connection.
+        is_retired: whether it takes no more requests. It closes when the last one has ended.
     """
 
     def __init__(self, address: str, connected: socket.socket) -> None:
         """Take over the socket."""
+        connected.setblocking(False)
         self.address = address
+        self.server = ""
         self.command_bytes = 0
-        self.serves = self.leads = False
-        self.server_id = ""
+        self.serves = self.leads = self.is_retired = False
         self._socket = connected
         self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // PIECE_BYTES)
-        self._count = 0
+        self._tags = count(1)
+        # Re-entrant, for signal handlers and finalizers that call the client.
+        self._mutex = threading.RLock()
+        self._is_transferring = False
+        self._pending: dict[bytes, _Pending] = {}
+        self._unsent: deque[bytes | memoryview] = deque()
+        self._reader: _Pending | None = None
+        self._lost: str | OSError = ""
+        self._heard_at = self._checked_at = elapsed_seconds()
+        self._is_probed = False
 
     @property
     def usable(self) -> bool:
-        """Whether it is open. Between questions a node sends nothing but its hang-up."""
-        if self._socket.fileno() < 0:
-            return False
-        watch = select.poll()
-        watch.register(self._socket, select.POLLIN)
-        return not watch.poll(0)
+        """Whether it takes requests. A node may have closed it while it was idle."""
+        if not self._pending and self.silent_seconds > IDLE_SECONDS:
+            with self._mutex:
+                if not self._pending:
+                    self._transfer(reads=True)
+        return not self.is_retired
 
-    def close(self) -> None:
-        """Close the socket."""
+    @property
+    def silent_seconds(self) -> float:
+        """For how long the node has owed a response without sending anything."""
+        return elapsed_seconds() - self._heard_at
+
+    def close(self, reason: str = "the client closed it") -> None:
+        """Close the socket; the open requests fail."""
+        with self._mutex:
+            self._close(reason)
+
+    def close_copy(self) -> None:
+        """Close a forked child's descriptor. The parent's connection stays as it is."""
         self._socket.close()
 
-    def ask(self, name: str, arguments: Arguments, seconds: float, patience: float = 0.0) -> Box:
-        """Return the answer to a question.
+    async def request(self, name: str, timeout: float, /, **arguments: Any) -> dict[str, Any]:
+        """See `Link`."""
+        body = request_box(name, arguments)
+        return await self.ask(body, response_values, name in CHANGING_REQUESTS, timeout)
 
-        After `patience` seconds of silence, if that is not 0, the node gets a small question too.
-        A node that answers neither within the same time again hangs.
+    async def ask(
+        self,
+        body: bytes,
+        read: Callable[[Box], T],
+        changes: bool,
+        seconds: float,
+        watchdog: Watchdog | None = None,
+    ) -> T:
+        """Send the box `body`, which has no tag; return what `read` makes of the response.
 
         Raises:
-            OutcomeUnknown: the connection broke, or the node hangs.
-            Timeout: there was no answer within `seconds`.
-            RaftError: the node's answer.
+            OutcomeUnknown: there is no response to a request that `changes` something.
+            NotAppended: the same for another request, or the request was not sent.
+            Timeout: there was no response within `seconds`.
+            RaftError: the node's response.
         """
-        deadline = time.monotonic() + seconds
+        if self.is_retired:
+            raise NotAppended("the connection is closed")
+        tag, pending, sent_at = b"%x" % next(self._tags), _Pending(), elapsed_seconds()
+        # Not `finally`: a KeyboardInterrupt at its beginning would skip it.
         try:
-            self._socket.settimeout(seconds)
-            box = self._answer(self._send(name, arguments), deadline, patience or seconds)
-        except BaseException as error:
-            self.close()
-            if isinstance(error, TimeoutError):
-                raise Timeout(True, f"{self.address} did not answer in time") from None
-            if isinstance(error, OSError | BadBox):
-                raise OutcomeUnknown(f"the connection was lost: {error}") from error
+            self._send(tag, pending, body)
+            await self._wait(pending, sent_at + seconds, watchdog)
+            self._leave(tag, pending, sent_at)
+        except BaseException:
+            self._leave(tag, pending, sent_at)
             raise
+        box, unknown = pending.box, OutcomeUnknown if changes else NotAppended
+        if box is None:
+            if elapsed_seconds() >= sent_at + seconds:
+                raise Timeout(changes, f"{self.address} did not answer in time")
+            lost = self._lost or "the node does not answer"
+            cause = lost if isinstance(lost, OSError) else None
+            raise unknown(f"the connection was lost: {lost}") from cause
         if b"_error" in box:
-            raise _error(box)
-        return box
+            raise error_in(box)
+        try:
+            return read(box)
+        except (KeyError, ValueError, TypeError) as error:
+            raise unknown(f"the answer makes no sense: {error}") from error
 
-    def _send(self, name: str, arguments: Arguments) -> bytes:
-        self._count += 1
-        tag = b"%x" % self._count
-        pairs = [(b"_ask", tag), (b"_command", name.encode())]
-        for key, value in arguments.items():
-            if value is not None:
-                given = value if isinstance(value, bytes) else str(value).encode()
-                pairs += spread(key.encode(), given)
-        self._socket.sendall(encode_box(pairs))
-        return tag
+    def _send(self, tag: bytes, pending: _Pending, body: bytes) -> None:
+        with self._mutex:
+            if not self._pending:
+                self._heard_at = elapsed_seconds()
+            self._pending[tag] = pending
+            self._unsent.append(b"\0\4_ask\0%c%b%b" % (len(tag), tag, body))
+            self._transfer(reads=False)
 
-    def _answer(self, tag: bytes, deadline: float, patience: float) -> Box:
-        is_probed = False
-        while (left := deadline - time.monotonic()) > 0:
-            self._socket.settimeout(min(left, patience))
+    async def _wait(self, pending: _Pending, deadline: float, watchdog: Watchdog | None) -> None:
+        while pending.box is None and not self._lost and (left := deadline - elapsed_seconds()) > 0:
+            if watchdog is not None and self.silent_seconds >= PROBE_SECONDS:
+                await self._check(pending, watchdog, left)
+                is_left = self.is_retired and self.silent_seconds >= PROBE_SECONDS
+                if is_left or pending.box:
+                    return
+            seconds = max(0.0, min(deadline - elapsed_seconds(), PROBE_SECONDS))
+            if self._reader is None:
+                self._reader = pending
+            reads = self._reader is pending
+            if not (reads or self._unsent):
+                pending.wake.acquire(timeout=seconds)
+            elif _is_ready(self._socket, reads, bool(self._unsent), seconds):
+                with self._mutex:
+                    self._transfer(reads)
+
+    async def _check(self, pending: _Pending, watchdog: Watchdog, seconds: float) -> None:
+        """Probe a silent node. If that has no response, let one caller at a time ask others."""
+        with self._mutex:
+            now, was_probed, self._is_probed = elapsed_seconds(), self._is_probed, True
+            if was_probed and now < self._checked_at + PROBE_SECONDS:
+                return
+            self._checked_at = now
+            if not was_probed:
+                self._unsent.append(_PROBE)
+                self._transfer(reads=False)
+                return
+            if self._reader is pending:
+                self._reader = None
+        heard_at = self._heard_at
+        leaves = await watchdog(self, seconds)
+        with self._mutex:
+            self._transfer(reads=True)
+            if leaves and self._heard_at == heard_at:
+                self.is_retired = True
+
+    def _leave(self, tag: bytes, pending: _Pending, sent_at: float) -> None:
+        with self._mutex:
+            self._pending.pop(tag, None)
+            if self._reader is pending:
+                self._reader = None
+            if self._is_transferring:
+                self._close("a caller was interrupted")
+            elif not self._pending:
+                if self.is_retired or (pending.box is None and self._heard_at <= sent_at + 0.001):
+                    self._close("the node does not answer")
+            elif self._reader is None:
+                for other in self._pending.values():
+                    if other.box is None:
+                        _release(other.wake)
+                        break
+
+    def _transfer(self, reads: bool) -> None:
+        """Write and read what the socket allows at once; the caller holds the mutex."""
+        if self._is_transferring:
+            # It is unknown which bytes were sent or parsed.
+            self._close("a caller was interrupted")
+        if self._lost:
+            return
+        try:
+            self._is_transferring = True
+            self._write()
+            if reads:
+                self._read()
+            self._is_transferring = False
+        except OSError as error:
+            self._close(error)
+        except BadBox as error:
+            self._close(str(error))
+
+    def _write(self) -> None:
+        unsent = self._unsent
+        while unsent:
             try:
-                octets = self._socket.recv(READ_BYTES)
-            except TimeoutError:
-                if is_probed or left <= patience:
-                    raise
-                self._send("Leader", {})
-                is_probed = True
-                continue
-            if not octets:
-                raise ConnectionError("the node hung up")
-            is_probed = False
-            boxes: list[Box] = []
-            self._parser.feed(octets, boxes.append)
-            for box in boxes:
-                if tag in (box.get(b"_answer"), box.get(b"_error")):
-                    return box
-        raise TimeoutError
+                sent = self._socket.send(unsent[0])
+            except OSError as error:
+                if _would_block(error):
+                    return
+                raise
+            if sent == len(unsent[0]):
+                unsent.popleft()
+            else:
+                unsent[0] = memoryview(unsent[0])[sent:]
+
+    def _read(self) -> None:
+        # A TLS record is smaller than this, so no decrypted bytes stay behind.
+        try:
+            octets = self._socket.recv(READ_BYTES)
+        except OSError as error:
+            if _would_block(error):
+                return
+            raise
+        if not octets:
+            raise ConnectionError("the node hung up")
+        self._heard_at, self._is_probed = elapsed_seconds(), False
+        self._parser.feed(octets, self._received)
+
+    def _received(self, box: Box) -> None:
+        pending = self._pending.get(box.get(b"_answer") or box.get(b"_error", b""))
+        if pending is not None:
+            pending.box = box
+            _release(pending.wake)
+
+    def _close(self, reason: str | OSError) -> None:
+        self.is_retired = True
+        if not self._lost:
+            self._lost = reason
+            # Closing alone would not wake a thread that waits for the socket.
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
+        self._socket.close()
+        for pending in list(self._pending.values()):
+            _release(pending.wake)
 
 
-def unpacked(box: Box, key: bytes, kind: Any) -> Any:
-    """Return the MessagePack under `key`; raise `OutcomeUnknown` if it is not of that type."""
+def _release(lock: threading.Lock) -> None:
+    if lock.locked():
+        lock.release()
+
+
+def _would_block(error: OSError) -> bool:
+    # By name, so that a client without TLS does not import `ssl`.
+    return isinstance(error, BlockingIOError) or type(error).__name__.startswith("SSLWant")
+
+
+def _is_ready(connected: socket.socket, reads: bool, writes: bool, seconds: float) -> bool:
+    """Wait for a socket. `select` fails for large descriptors, and `poll` is not everywhere."""
     try:
-        return msgspec.msgpack.decode(gather(box, key), type=kind)
-    except (KeyError, *UNREADABLE) as error:
-        raise OutcomeUnknown(f"the answer makes no sense: {error}") from error
-
-
-def number(box: Box, key: bytes) -> int:
-    """Return the whole number under `key`, or 0 if there is none."""
-    found = box.get(key, b"0")
-    if not found.isdigit() or len(found) > 19:
-        raise OutcomeUnknown(f"the answer makes no sense: {found[:40]!r} is no whole number")
-    return int(found)
-
-
-def text(box: Box, key: bytes) -> str:
-    """Return the text under `key`, or an empty one."""
-    return box.get(key, b"").decode("utf-8", "replace")
-
-
-def error_of(code: str, facts: object) -> RaftError:
-    """Return the error that a node has sent."""
-    return from_wire(code, facts if isinstance(facts, dict) else {"message": str(facts)})
-
-
-def _error(box: Box) -> RaftError:
-    code, description = text(box, b"_error_code"), text(box, b"_error_description")
-    if code == "UNHANDLED":
-        return Refused("the node does not know this question: it may be of an older version")
-    try:
-        return error_of(code, json.loads(description))
-    except (ValueError, RecursionError):
-        return error_of(code, description)
+        if not hasattr(select, "poll"):
+            return any(select.select([connected] * reads, [connected] * writes, [], seconds))
+        poller = select.poll()
+        poller.register(connected, select.POLLIN * reads | select.POLLOUT * writes)
+        return bool(poller.poll(seconds * 1000))
+    except (OSError, ValueError):
+        # Another thread has closed it.
+        return True

@@ -1,60 +1,63 @@
-"""BlockingClient: access to a cluster without a reactor."""
+"""`BlockingClient`: access to a cluster from threads and scripts."""
 
 from __future__ import annotations
 
-import contextlib
-import math
 import os
-import threading
-import time
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Self
 
-import msgspec
-from attrs import evolve
+from attrs import evolve, frozen
 
-from raft.blocking.channel import Arguments, Channel, error_of, number, text, unpacked
+from raft.blocking import batches
+from raft.blocking.connections import Channels, run
+from raft.blocking.session_writes import SessionWrites
 from raft.blocking.sockets import Sockets
-from raft.blocking.walk import Answer, Step, Walk
-from raft.client.checks import checked_addresses, checked_setting, checked_timeout
-from raft.client.route import client_address
-from raft.codec import ANY_SIZE, PLAIN, Codec
-from raft.errors import (
-    BadConfiguration,
-    CommandError,
-    CommandFailed,
-    CommandTooLarge,
-    NotAppended,
-    NotLeader,
-    OutcomeUnknown,
-    RaftError,
-    Refused,
-    SessionExpired,
-    Timeout,
+from raft.client import member_changes
+from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
+from raft.client.cluster_requests import (
+    BACKUP_SECONDS,
+    RESTORE_SECONDS,
+    SKIP_SECONDS,
+    SNAPSHOT_SECONDS,
+    ClusterRequests,
+    no_progress,
 )
+from raft.client.links import Remaining
+from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
+from raft.client.results import ClientCodec
+from raft.client.route import FoundCluster
+from raft.clock import elapsed_seconds
+from raft.codec import PLAIN, Codec
+from raft.errors import BadConfiguration, NotAppended
 from raft.interfaces import Indexed, ReadTerms, Value
-from raft.numbering import FIRST_SEQUENCE, SavedSession
-from raft.security.credentials import checked_token
-from raft.transport.boxes import Box
-from raft.transport.retry_rules import Meaning, meaning, outcome
+from raft.numbering import SavedSession
+from raft.security.credentials import Credentials, checked_token
+from raft.security.keys import NO_KEYS, Keyring
 
 if TYPE_CHECKING:
-    from raft.security.credentials import Credentials
+    from raft.formats.backup_file import Backup
 
-ANSWER_SHARE: Final = 0.95
-"""The node's share of the time left; the rest is for its answer."""
-CLOSE_SECONDS: Final = 1.0
+
+@frozen
+class _ProcessState:
+    """What a forked child must not share: a number that two processes use is applied only once."""
+
+    pid: int
+    channels: Channels
+    writes: SessionWrites
+    cluster: ClusterRequests
 
 
 class BlockingClient:
-    """A cluster's client whose calls wait. Results and errors are those of `raft.RaftClient`.
+    """A cluster's client whose calls block. Results and errors are those of `raft.RaftClient`.
 
-    It finds the leader and follows it. It writes within a session, so it repeats a write that has
-    no answer, and the write takes effect once. It starts no thread: if the session of an idle
+    It finds the leader and follows it. It writes within a session, so it retries a write that has
+    no answer, and the write is applied exactly once. It starts no thread: if the session of an idle
     client expires, the next write opens another one.
 
-    Threads may share a client; their calls run one after the other. After a fork the child makes a
-    connection and a session of its own.
+    Threads and greenlets may share a client. Their calls overlap, and their writes share batches.
+    After a fork the child makes connections and a session of its own.
     """
 
     def __init__(
@@ -86,37 +89,22 @@ class BlockingClient:
         for address in addresses:
             sockets.check(address)
         self._timeout_seconds = checked_setting("timeout_seconds", timeout_seconds)
-        self._patience = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
-        hello = {"cluster_id": cluster_id, "token": checked_token(token) if token else None}
-        self._walk = Walk(addresses, sockets, self._patience, hello)
-        self._encode = (ANY_SIZE if codec is PLAIN else codec).encode
+        connect_seconds = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
+        token = checked_token(token) if token else ""
+        self._new_channels = partial(
+            Channels, addresses, sockets, connect_seconds, cluster_id, token, FoundCluster()
+        )
+        self._codec = ClientCodec(codec)
         self._has_sessions = sessions
         self._is_monotonic = monotonic
-        self._session = session
-        # Before its restart the application may have sent any command of a saved session.
-        self._is_resumed = session is not None
         self._is_closed = False
-        self._lock = threading.Lock()
-        self._pid = os.getpid()
+        self._process = self._new_state(session)
 
-    def __enter__(self) -> BlockingClient:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def close(self, keep_session: bool = False) -> None:
-        """Close the connection, and end the session unless the application will go on with it."""
-        self._leave_parent()
-        with self._lock:
-            self._is_closed = True
-            channel, session = self._walk.kept, self._session
-            if session and not keep_session and channel and channel.usable:
-                # A session that is not ended expires.
-                with contextlib.suppress(RaftError):
-                    sessions = msgspec.msgpack.encode([session.id])
-                    channel.ask("CloseSessions", {"sessions": sessions}, CLOSE_SECONDS)
-            self._walk.close()
 
     # -- Commands and queries ------------------------------------------------------------
 
@@ -131,50 +119,16 @@ class BlockingClient:
         return self._write(command, timeout, self._is_monotonic).value
 
     def write_indexed(self, command: object, timeout: float | None = None) -> Indexed:
-        """Do as `write` does; return the result with the index of its entry."""
+        """Do as `write` does; return the result with an index at or after that of its entry."""
         return self._write(command, timeout, True)
 
     def _write(self, command: object, timeout: float | None, indexed: bool) -> Indexed:
-        payload, terms = self._encode(command), {"with_index": indexed or None}
-
-        def step(channel: Channel, seconds: float) -> Indexed:
-            return self._item(channel, seconds, "Write", payload, terms)
-
-        with self._turn(timeout) as deadline:
-            if not self._has_sessions:
-                return self._walk.ask(step, deadline, repeats=False)
-            while True:
-                with contextlib.suppress(SessionExpired):
-                    return self._write_once(payload, terms, deadline)
-
-    def _write_once(self, payload: bytes, terms: Arguments, deadline: float) -> Indexed:
-        """Send one number until it is answered; `SessionExpired` means that no copy counts."""
-        session = self._opened(deadline)
-        sequence, in_doubt = session.next_sequence, self._is_resumed
-        self._session = evolve(session, next_sequence=sequence + 1)
-        terms = {**terms, "session": session.id, "first_sequence": sequence, "low_mark": sequence}
-
-        def step(channel: Channel, seconds: float) -> Indexed:
-            nonlocal in_doubt
-            try:
-                return self._item(channel, seconds, "Write", payload, terms)
-            except RaftError as error:
-                in_doubt = in_doubt or meaning(error) is Meaning.DOUBT
-                raise
-
-        try:
-            return self._walk.ask(step, deadline)
-        except Timeout as error:
-            if in_doubt:
-                raise Timeout(True) from error.__cause__
-            raise
-        except Refused as error:
-            if isinstance(error, SessionExpired):
-                self._session, self._is_resumed = None, False
-            # Only the machine's refusal is the result of every copy.
-            if in_doubt and not isinstance(error, CommandError | CommandFailed):
-                raise outcome(error, in_doubt) from error
-            raise
+        payload, remaining, state = self._codec.encode(command), self._time(timeout), self._state
+        if self._has_sessions:
+            result = state.writes.write(payload, indexed, remaining)
+        else:
+            result = run(batches.write_without_session(state.channels, payload, indexed, remaining))
+        return self._codec.written(result) if self._codec.is_typed else result
 
     def read(
         self,
@@ -207,69 +161,31 @@ class BlockingClient:
         max_age: float | None = None,
     ) -> Indexed:
         """Do as `read` does; return the answer with the index and age of its state."""
-        payload, wanted = self._encode(query), ReadTerms(consistency, min_index, max_age)
+        payload, wanted = self._codec.encode(query), ReadTerms(consistency, min_index, max_age)
+        channels = self._state.channels
 
-        def step(channel: Channel, seconds: float) -> Indexed:
-            if not consistency and not wanted.is_local:
-                self._walk.require_leader(channel, seconds)
-            terms: Arguments = {
-                "consistency": wanted.consistency or None,
-                "min_index": max(min_index, self._walk.seen if self._is_monotonic else 0),
-                "max_age_ms": None if max_age is None else int(max_age * 1000),
-            }
-            return self._item(channel, seconds, "Read", payload, terms)
+        def terms() -> ReadTerms:
+            if self._is_monotonic and channels.seen > min_index:
+                return evolve(wanted, min_index=channels.seen)
+            return wanted
 
-        return self._ask(step, timeout)
+        result = run(batches.read(channels, payload, terms, self._time(timeout)))
+        return self._codec.read(result) if self._codec.is_typed else result
 
-    def _item(
-        self, channel: Channel, seconds: float, name: str, payload: bytes, terms: Arguments
-    ) -> Indexed:
-        if len(payload) > channel.command_bytes:
-            raise CommandTooLarge(len(payload), channel.command_bytes)
-        is_read = name == "Read"
-        batch = {"queries" if is_read else "commands": msgspec.msgpack.encode([payload])}
-        # A write without a session cannot go elsewhere, so it waits for a node that hangs.
-        patience = self._patience if is_read or self._has_sessions else 0.0
-        box = channel.ask(name, {**batch, **terms, **_limit(seconds)}, seconds, patience)
-        ((code, value),) = unpacked(box, b"results", tuple[tuple[str, Any]])
-        if code:
-            raise error_of(code, value)
-        index = number(box, b"index")
-        self._walk.seen = max(self._walk.seen, index)
-        is_known = b"age_ms" in box or not is_read
-        return Indexed(value, index, number(box, b"age_ms") / 1000 if is_known else math.inf)
+    def wait(
+        self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
+    ) -> Value:
+        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
+        payload, remaining = self._codec.encode(query), self._time(checked_wait(timeout, min_index))
+        found = run(batches.wait(self._state.channels, payload, min_index, anywhere, remaining))
+        result: Value = self._codec.read(found)
+        return result
 
-    # -- Sessions ------------------------------------------------------------------------
-
-    @property
-    def session(self) -> SavedSession | None:
-        """The session to save before a write, to repeat that after a restart; or None."""
-        self._leave_parent()
-        return self._session
-
-    def open_session(self, timeout: float | None = None) -> SavedSession:
-        """Open the session, unless there is one; return the value of `session`."""
-        if not self._has_sessions:
-            raise BadConfiguration("sessions: there are none with sessions=False")
-        with self._turn(timeout) as deadline:
-            return self._opened(deadline)
-
-    def _opened(self, deadline: float) -> SavedSession:
-        def step(channel: Channel, seconds: float) -> SavedSession:
-            given: Arguments = {"nonce": os.urandom(8), **_limit(seconds)}
-            box = channel.ask("OpenSession", given, seconds, self._patience)
-            limits = number(box, b"results"), number(box, b"timeout_us") / 1_000_000
-            return SavedSession(box.get(b"session", b""), FIRST_SEQUENCE, *limits)
-
-        if self._session is None:
-            self._session = self._walk.ask(step, deadline)
-        return self._session
-
-    # -- Questions about the cluster -----------------------------------------------------
+    # -- The cluster ---------------------------------------------------------------------
 
     def leader(self, timeout: float | None = None) -> tuple[str, str]:
         """Return the leader's id and its client address, once a node knows them."""
-        return self._ask(self._walk.leader, timeout)
+        return run(self._state.cluster.leader(self._time(timeout)))
 
     def status(self, server: str | None = None, timeout: float | None = None) -> dict[str, object]:
         """Return the status of `server`, a member's id or an address, or of any node.
@@ -278,85 +194,164 @@ class BlockingClient:
             NotFound: no member with a client address has that id.
             NotAppended: the server cannot be reached.
         """
-        if server is None:
-            return self._ask(self._status, timeout)
-        return self._ask_one(server, self._status, timeout)
-
-    def _status(self, channel: Channel, seconds: float) -> dict[str, Any]:
-        box = channel.ask("Status", {}, min(seconds, self._patience))
-        return dict(unpacked(box, b"status", dict))
+        return run(self._state.cluster.status(self._time(timeout), server))
 
     def leader_status(self, timeout: float | None = None) -> dict[str, object]:
         """Return the leader's status of itself and its cluster."""
+        return run(self._state.cluster.leader_status(self._time(timeout)))
 
-        def step(channel: Channel, seconds: float) -> dict[str, object]:
-            leader, address = self._walk.leader(channel, seconds)
-            status = self._status(channel, seconds)
-            if address and status.get("id") != leader:
-                raise NotLeader(leader, address)
-            return status
+    def get_entry(self, index: int, timeout: float | None = None) -> dict[str, object]:
+        """Return the committed entry at `index`; raise `NotFound` if the log does not have it."""
+        return run(self._state.cluster.get_entry(self._time(timeout), index))
 
-        return self._ask(step, timeout)
+    def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> int:
+        """Let `server`, a member's id or an address, take a snapshot; return its last index."""
+        return run(self._state.cluster.take_snapshot(self._time(timeout), server))
 
     def transfer_leadership(self, target: str = "", timeout: float | None = None) -> str:
-        """Hand the leadership to `target`, or to the most up-to-date voter; return its id.
+        """Transfer the leadership to `target`, or to the most up-to-date voter; return its id.
 
         Raises:
-            OutcomeUnknown, Timeout: it may be under way; ask `leader`.
+            OutcomeUnknown, Timeout: it may be in progress; ask `leader`.
             Refused: and its leaves: `target` cannot lead.
         """
+        return run(self._state.cluster.transfer_leadership(self._time(timeout), target))
 
-        def step(channel: Channel, seconds: float) -> Box:
-            return channel.ask("TransferLeadership", {"target": target, **_limit(seconds)}, seconds)
+    # -- Members -------------------------------------------------------------------------
 
-        with self._turn(timeout) as deadline:
-            return text(self._walk.ask(step, deadline, repeats=False), b"leader")
+    def set_configuration(
+        self,
+        members: Iterable[MemberLike],
+        timeout: float | None = CHANGE_SECONDS,
+        *,
+        replace: bool = False,
+        expected_index: int | None = None,
+        force: bool = False,
+    ) -> None:
+        """Add or update `members`, or make them the cluster; see `RaftClient.set_configuration`."""
+        change = self._state.cluster.set_configuration
+        run(change(self._time(timeout), members, replace, expected_index, force))
 
-    def take_snapshot(self, server: str, timeout: float | None = 600.0) -> int:
-        """Let `server`, a member's id or an address, take a snapshot; return its last entry."""
+    def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
+        """Add a voter: a learner at first, promoted once it has caught up."""
+        self._edit(member_changes.adding(member), timeout)
 
-        def step(channel: Channel, seconds: float) -> int:
-            return number(channel.ask("TakeSnapshot", {}, seconds), b"index")
+    def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
+        """Add a server that gets the log and never votes, until it is promoted."""
+        self._edit(member_changes.adding_learner(member), timeout)
 
-        return self._ask_one(server, step, timeout)
+    def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
+        """Let the learner `id` vote, once it has caught up."""
+        self._edit(member_changes.promoting(id), timeout)
 
-    def _ask(self, step: Step[Answer], timeout: float | None) -> Answer:
-        with self._turn(timeout) as deadline:
-            return self._walk.ask(step, deadline)
+    def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
+        """Remove the member `id`."""
+        self._edit(member_changes.removing(id), timeout)
 
-    def _ask_one(self, server: str, step: Step[Answer], timeout: float | None) -> Answer:
-        with self._turn(timeout) as deadline:
-            if ":" not in server:
-                server = client_address(server, self._walk.ask(self._status, deadline))
-            seconds = max(deadline - time.monotonic(), 0.001)
-            with contextlib.closing(self._walk.dial(server, seconds)) as channel:
-                try:
-                    return step(channel, seconds)
-                except OutcomeUnknown as error:
-                    raise NotAppended(*error.args) from None
+    def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
+        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        self._edit(member_changes.replacing(old, new), timeout)
 
-    @contextlib.contextmanager
-    def _turn(self, timeout: float | None) -> Iterator[float]:
-        """Wait for the calls of other threads; yield the deadline of this one."""
-        seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
-        deadline = time.monotonic() + seconds
-        self._leave_parent()
-        if not self._lock.acquire(timeout=seconds):
-            raise Timeout(False, "definitely not applied: another thread's call took all the time")
+    def _edit(self, edit: Edit, timeout: float) -> None:
+        run(self._state.cluster.edit_members(self._time(timeout), edit))
+
+    # -- Disaster recovery ---------------------------------------------------------------
+
+    def backup(
+        self,
+        path: str,
+        timeout: float = BACKUP_SECONDS,
+        *,
+        progress: Callable[[int], object] = no_progress,
+        keys: Keyring = NO_KEYS,
+    ) -> Backup:
+        """Save the cluster's state to the new file `path`; see `RaftClient.backup`."""
+        from raft.client.backups import BackupTransfer
+
+        transfer = BackupTransfer(self._state.channels.search, path, keys, progress)
+        return run(transfer.save(self._time(timeout)))
+
+    def restore(
+        self,
+        path: str,
+        timeout: float = RESTORE_SECONDS,
+        *,
+        replace: bool = False,
+        progress: Callable[[int], object] = no_progress,
+        keys: Keyring = NO_KEYS,
+    ) -> int:
+        """Replace the cluster's state by the backup `path`; see `RaftClient.restore`."""
+        from raft.client.backups import BackupTransfer
+
+        transfer = BackupTransfer(self._state.channels.search, path, keys, progress)
+        return run(transfer.restore(self._time(timeout), replace))
+
+    def skip(self, index: int, timeout: float = SKIP_SECONDS) -> int:
+        """Let no server execute the command of entry `index`; see `RaftClient.skip`."""
+        return run(self._state.cluster.skip(self._time(timeout), index))
+
+    # -- Sessions ------------------------------------------------------------------------
+
+    @property
+    def session(self) -> SavedSession | None:
+        """The session to save before a write, to repeat that after a restart; or None."""
+        return self._state.writes.session
+
+    @property
+    def has_sessions(self) -> bool:
+        """Whether it writes within sessions."""
+        return self._has_sessions
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._is_closed
+
+    def open_session(self, timeout: float | None = None) -> SavedSession:
+        """Open the session, unless there is one; return the value of `session`."""
+        if not self._has_sessions:
+            raise BadConfiguration("sessions: there are none with sessions=False")
+        return self._state.writes.open(self._time(timeout))
+
+    def close(self, keep_session: bool = False) -> None:
+        """Close the connections, and end the session unless the application will go on with it.
+
+        The calls of other threads fail: a write that was sent with `OutcomeUnknown`, all others
+        with `NotAppended`.
+        """
+        state, was_closed, self._is_closed = self._state, self._is_closed, True
         try:
+            if not (keep_session or was_closed):
+                state.writes.close()
+        finally:
+            state.channels.close()
+
+    def _time(self, timeout: float | None) -> Remaining:
+        """Return the time that a call has left, as a function that raises after `close`."""
+        seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
+        deadline = elapsed_seconds() + seconds
+
+        def remaining() -> float:
             if self._is_closed:
                 raise NotAppended("the client is closed")
-            yield deadline
-        finally:
-            self._lock.release()
+            return deadline - elapsed_seconds()
 
-    def _leave_parent(self) -> None:
-        """After a fork, share nothing: a number that two processes use is applied only once."""
-        if self._pid != os.getpid():
-            self._session, self._is_resumed = None, False
-            self._walk.close()
-            self._lock, self._pid = threading.Lock(), os.getpid()
+        remaining()
+        return remaining
 
+    @property
+    def _state(self) -> _ProcessState:
+        inherited = self._process
+        if inherited.pid != os.getpid():
+            inherited.channels.close_copies()
+            state = self._new_state(None)
+            state.channels.seen = inherited.channels.seen
+            state.channels.search.members += inherited.channels.search.members
+            if self._process is inherited:
+                self._process = state
+        return self._process
 
-def _limit(seconds: float) -> Arguments:
-    return {"timeout_ms": max(1, int(seconds * 1000 * ANSWER_SHARE))}
+    def _new_state(self, session: SavedSession | None) -> _ProcessState:
+        channels = self._new_channels()
+        writes = SessionWrites(channels, session)
+        return _ProcessState(os.getpid(), channels, writes, ClusterRequests(channels.search))

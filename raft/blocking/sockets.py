@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import socket
+import time
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused, RaftError
-from raft.transport.endpoints import parse_dial, require_private
+from raft.transport.endpoints import AddressRotation, parse_dial, require_private
 
 if TYPE_CHECKING:
     from raft.security.credentials import Credentials
@@ -19,6 +20,7 @@ class Sockets:
     def __init__(self, tls: Credentials | None, allow_plaintext: bool, has_token: bool) -> None:
         """Read the files of `tls`; raise `BadConfiguration` if they are wrong."""
         self._allow_plaintext = allow_plaintext
+        self._rotation = AddressRotation()
         self._tls = None
         if tls is not None:
             # Only who needs TLS waits for its import.
@@ -46,16 +48,30 @@ class Sockets:
         parsed = parse_dial(address)
         try:
             if parsed.kind == "unix":
-                return _unix(parsed.path, seconds)
+                return _connected(socket.AF_UNIX, socket.SOCK_STREAM, parsed.path, seconds)
             if parsed.is_encrypted:
                 from raft.blocking.tls import described
 
                 context, host, port = described(parsed.text)
-                return context.wrap_socket(_tcp(host, port, seconds), server_hostname=host)
-            dial = partial(_tcp, parsed.host, parsed.port, seconds)
+                return context.wrap_socket(self._tcp(host, port, seconds), server_hostname=host)
+            dial = partial(self._tcp, parsed.host, parsed.port, seconds)
             return dial() if self._tls is None else self._tls.wrap(dial, address)
         except (OSError, UnicodeError) as error:
             raise unreachable(address, error) from error
+
+    def _tcp(self, host: str, port: int, seconds: float) -> socket.socket:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        deadline, failure = time.monotonic() + seconds, OSError("the name has no address")
+        for family, kind, _, _, address in self._rotation.ordered(host, found, _ip_of):
+            try:
+                left = max(deadline - time.monotonic(), 0.001)
+                made = _connected(family, kind, address, left)
+            except OSError as error:
+                failure = error
+            else:
+                made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                return made
+        raise failure
 
 
 def unreachable(address: str, error: Exception) -> RaftError:
@@ -68,17 +84,15 @@ def unreachable(address: str, error: Exception) -> RaftError:
     return NotAppended(f"{address} cannot be reached: {getattr(error, 'strerror', '') or error}")
 
 
-def _tcp(host: str, port: int, seconds: float) -> socket.socket:
-    made = socket.create_connection((host, port), seconds)
-    made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return made
+def _ip_of(found: Any) -> str:
+    return str(found[4][0])
 
 
-def _unix(path: str, seconds: float) -> socket.socket:
-    made = socket.socket(socket.AF_UNIX)
+def _connected(family: int, kind: int, address: Any, seconds: float) -> socket.socket:
+    made = socket.socket(family, kind)
     try:
         made.settimeout(seconds)
-        made.connect(path)
+        made.connect(address)
     except BaseException:
         made.close()
         raise

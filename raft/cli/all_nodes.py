@@ -71,7 +71,8 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
 
     def ask(client: BlockingClient, address: str, id: str) -> None:
         try:
-            status = client.status(address)
+            with client:
+                status = client.status(address)
             rows[address] = Row(address, str(status.get("id") or id), status)
         except RaftError as error:
             rows[address] = Row(address, id, None, reason(error))

@@ -1,11 +1,9 @@
 """The client of a cluster: `RaftClient` finds the leader, follows it, and repeats its requests.
 
-A batch (`batches`) leaves as one box. `request_queues` gather the requests of a turn into batches
-and keep their order and deadlines; `session_writes` is the queue of writes within a session.
-`session` opens, keeps and ends the session. `connections` keeps connections, `probes` finds those
-that hang, `search` and `route` choose the next node and the pause before it, `read_balancing`
-spreads reads over the members, `recording` writes histories, and `client` joins them behind the
-public API.
+`search`, `route`, `cluster_requests`, `backups`, `results` and `checks` hold the decisions that
+all clients share; they import no Twisted. The other modules belong to `RaftClient`: `batches` and
+`request_queues` gather the requests of a reactor turn, `session` and `session_writes` make writes
+exactly-once, `connections` and `probes` keep connections, and `read_balancing` spreads reads.
 """
 
 from __future__ import annotations
@@ -20,10 +18,14 @@ if TYPE_CHECKING:
 __all__ = ["RaftClient", "SavedSession"]
 
 
-def __getattr__(name: str) -> object:
-    # `raft.blocking` shares `checks` and `route`, and must not import Twisted with them.
+def _load(name: str) -> object:
+    # `raft.blocking` uses the shared modules, and must not import Twisted with them.
     if name != "RaftClient":
         raise AttributeError(f"module 'raft.client' has no attribute {name!r}")
     from raft.client.client import RaftClient
 
     return RaftClient
+
+
+if not TYPE_CHECKING:
+    __getattr__ = _load

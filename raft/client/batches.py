@@ -33,13 +33,6 @@ REQUEST_BYTES: Final = 64
 """The weight of a request besides its bytes: it bounds the number of small ones as well."""
 
 
-ANSWER_SHARE: Final = 0.95
-"""The node's share of the time left.
-
-The rest is for its answer: "too late, and not appended" is worth more than no answer.
-"""
-
-
 @value
 class AnswerOptions:
     """The options of requests beside their results; without any it is None.

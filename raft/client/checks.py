@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from raft.errors import BadCommand, BadConfiguration
+from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms
 from raft.transport.endpoints import require_private, tidied
 
 LONGEST_SECONDS: Final = 86_400.0
@@ -41,3 +42,10 @@ def checked_addresses(endpoints: str | Iterable[str], allow_plaintext: bool) -> 
     for address in addresses:
         require_private(address, allow_plaintext)
     return [tidied(address) for address in addresses]
+
+
+def checked_wait(timeout: float, min_index: int) -> float:
+    """Return the seconds for which a query may wait; raise `BadCommand` for a wrong argument."""
+    if min_index != 0:
+        ReadTerms(min_index=min_index)
+    return min(checked_timeout(timeout), LONGEST_WAIT_SECONDS)

@@ -1,53 +1,70 @@
-"""RaftClient: access to a cluster from another process.
-
-The module is long because its public calls stand here with all that they promise.
-"""
+"""`RaftClient`: access to a cluster from a Twisted program."""
 
 from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, succeed
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
+from raft.client import member_changes
 from raft.client.batches import AnswerOptions, RequestBatch
-from raft.client.checks import checked_addresses, checked_setting, checked_timeout
+from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
+from raft.client.cluster_requests import (
+    BACKUP_SECONDS,
+    RESTORE_SECONDS,
+    SKIP_SECONDS,
+    SNAPSHOT_SECONDS,
+    ClusterRequests,
+    no_progress,
+)
 from raft.client.connections import Dial, NodeLink, NodeLinks
 from raft.client.deadlines import BatchDeadlines
 from raft.client.first_questions import FirstQuestions
 from raft.client.impatience import ImpatientDial
+from raft.client.links import Remaining
+from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
 from raft.client.pinning import OneCluster
 from raft.client.probes import Probes
 from raft.client.read_balancing import ReadBalancer
 from raft.client.recording import Recording, Target
 from raft.client.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
-from raft.client.rescue import RescueRequests
+from raft.client.results import ClientCodec
 from raft.client.search import OF_ITSELF, NodeSearch
 from raft.client.session import SavedSession, SessionLife
-from raft.client.waits import WaitCalls
-from raft.codec import ANY_SIZE, PLAIN, Codec
+from raft.client.waits import FIND_SECONDS, Lookout
+from raft.codec import PLAIN, Codec
 from raft.errors import (
     BadConfiguration,
     NotAppended,
     NotLeader,
+    OutcomeUnknown,
     RaftError,
     Timeout,
 )
 from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Value
 from raft.security.credentials import Credentials
-from raft.transport.steady_reactor import steady
+from raft.security.keys import NO_KEYS, Keyring
+from raft.transport.steady_reactor import check_thread, steady
 from raft.transport.tls.client_side import client_tls
+
+if TYPE_CHECKING:
+    from raft.formats.backup_file import Backup
+
+T = TypeVar("T")
 
 LIMIT_BYTES: Final = 16 << 20
 """The most bytes without an answer, of writes and of reads each, before `Overloaded`."""
 
 
-class RaftClient(WaitCalls, RescueRequests):
+class RaftClient:
     """A cluster's client: finds the leader, follows it, and repeats what has no answer.
 
     Writes of one client are applied in the order in which they were issued, each exactly once:
@@ -66,6 +83,9 @@ class RaftClient(WaitCalls, RescueRequests):
     Cancelling a write that is not sent yet is definite: `NotAppended`, and nothing of it is
     sent. Once it is sent, cancelling undoes nothing: `OutcomeUnknown`, and its answer is
     dropped. A read that is cancelled ends with `CancelledError`.
+
+    Call it from the reactor's thread only. `raft.aio` and `raft.blocking` have the same calls for
+    asyncio and for threads.
     """
 
     log = Logger()
@@ -133,13 +153,12 @@ class RaftClient(WaitCalls, RescueRequests):
         self._seconds: Callable[[], float] = reactor.seconds
         self._timeout_seconds = checked_setting("timeout_seconds", timeout_seconds)
         self._connect_seconds = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
-        self._encode = (ANY_SIZE if codec is PLAIN else codec).encode
+        self._codec = ClientCodec(codec)
         self._chance = chance or random.Random()
         dial = dial or OneCluster(reactor, cluster_id, self._moved_to, secured)
         self._links = NodeLinks(reactor, dial, anywhere, self._timeout_seconds, self._link_lost)
-        self._search = NodeSearch(
-            reactor, self._seconds, self._links, addresses, self._chance, self._connect_seconds
-        )
+        self._search = NodeSearch(self._links, addresses, self._chance, self._connect_seconds)
+        self._cluster = ClusterRequests(self._search)
         self._pauses = self._search.pauses
         self._deadlines = BatchDeadlines(
             reactor, self._seconds, lambda batch: batch.queue.expire(batch)
@@ -158,10 +177,8 @@ class RaftClient(WaitCalls, RescueRequests):
         self, limit_bytes: int, sessions: bool, session: SavedSession | None, dial: Dial
     ) -> None:
         self._numbers = count()
-        self._probes = Probes(
-            self._reactor, self._seconds, self._watched, self._connect_seconds, self._is_needed
-        )
-        self._lookouts = {}
+        self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)
+        self._lookouts: dict[bool, Lookout] = {}
         self._twins: list[RaftClient] = []
         hooks = self._hooks()
         self._reads = ReadQueue(limit_bytes, hooks)
@@ -224,12 +241,14 @@ class RaftClient(WaitCalls, RescueRequests):
         self, command: object, timeout: float | None, options: AnswerOptions | None
     ) -> Deferred[Any]:
         try:
-            payload = self._encode(command)
+            payload = self._codec.encode(command)
             seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
         except RaftError as error:
             return fail(error)
         answer = self._writes.add(payload, seconds, options)
-        return answer if self._recording is None else self._recording.command(command, answer)
+        if self._recording is not None:
+            answer = self._recording.command(command, answer)
+        return answer.addCallback(self._codec.written) if self._codec.is_typed else answer
 
     def read(
         self,
@@ -275,7 +294,7 @@ class RaftClient(WaitCalls, RescueRequests):
         indexed: bool,
     ) -> Deferred[Any]:
         try:
-            payload = self._encode(query)
+            payload = self._codec.encode(query)
             seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
             terms = PLAIN_TERMS
             if consistency != "" or min_index is not terms.min_index or max_age is not None:
@@ -292,9 +311,255 @@ class RaftClient(WaitCalls, RescueRequests):
             answer = self._reads.add(
                 payload, seconds, None if plain else AnswerOptions(terms, indexed)
             )
-        if self._recording is None:
-            return answer
-        return self._recording.query(query, answer, consistency)
+        if self._recording is not None:
+            answer = self._recording.query(query, answer, consistency)
+        return answer.addCallback(self._codec.read) if self._codec.is_typed else answer
+
+    def wait(
+        self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
+    ) -> Deferred[Value]:
+        """Answer `query` once an `IWaitingStateMachine` has an answer, from one node's state.
+
+        Look at the answer, and ask again if nothing has changed. A node that cannot hold queries is
+        read after a second.
+
+        Args:
+            query: one that the state machine understands.
+            timeout: after these seconds, 60 at most, it fires with the answer as it is then.
+            min_index: an entry that the state must have.
+            anywhere: wait at any of the client's nodes. The leader knows first, and is the default.
+
+        Raises:
+            Timeout: no node with news from a leader gave an answer.
+            Overloaded: too many queries wait at the node.
+            Refused: and its leaves, such as `CommandError`.
+        """
+        check_thread(self._reactor, "RaftClient")
+        try:
+            payload, seconds = self._codec.encode(query), checked_wait(timeout, min_index)
+        except RaftError as error:
+            return fail(error)
+        if anywhere not in self._lookouts:
+            find = partial(self._start, FIND_SECONDS, self._node_to_wait_at, anywhere)
+            self._lookouts[anywhere] = Lookout(
+                self._reactor,
+                self._links,
+                find,
+                self._run,
+                lambda: self._closed,
+                self._probes.start,
+            )
+        lookout = self._lookouts[anywhere]
+        if not anywhere:
+            lookout.prefer(self._links.kept)
+        answer = lookout.wait((payload, self._seconds() + seconds, min_index))
+        return answer.addCallback(self._codec.read) if self._codec.is_typed else answer
+
+    async def _node_to_wait_at(self, remaining: Remaining, anywhere: bool) -> NodeLink:
+        search = self._search
+        if anywhere:
+            link = await search.anywhere(remaining)
+        else:
+            link = await search.ask(search.leading, remaining)
+        self._links.held.add(link)
+        return link
+
+    # -- The cluster ---------------------------------------------------------------------
+
+    def leader(self, timeout: float | None = None) -> Deferred[tuple[str, str]]:
+        """Return the leader's id and its client address, once a node knows them."""
+        return self._start(timeout, self._cluster.leader)
+
+    def status(
+        self, server: str | None = None, timeout: float | None = None
+    ) -> Deferred[dict[str, object]]:
+        """Return a node's status of itself and its cluster.
+
+        Args:
+            server: a member's id, or a client address; if it is None, the leader if it is
+                known already, or else any node.
+            timeout: seconds, in place of `timeout_seconds`.
+
+        Raises:
+            NotFound: no member has that id, or the cluster knows no client address of it.
+            NotAppended: the server cannot be reached.
+            Timeout: there was no answer in time.
+        """
+        return self._start(timeout, self._cluster.status, server)
+
+    def leader_status(self, timeout: float | None = None) -> Deferred[dict[str, object]]:
+        """Return the leader's status of itself and its cluster.
+
+        If no node answers at the address that the cluster has for it, it is looked for among the
+        addresses that this client was given.
+        """
+        return self._start(timeout, self._cluster.leader_status)
+
+    def get_entry(self, index: int, timeout: float | None = None) -> Deferred[dict[str, object]]:
+        """Return the committed entry at `index`, as a dict.
+
+        Raises:
+            NotFound: it is not committed, or was dropped from the log.
+            Timeout: there was no answer in time.
+        """
+        return self._start(timeout, self._cluster.get_entry, index)
+
+    def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> Deferred[int]:
+        """Let `server`, a member's id or an address, take a snapshot; fire with its last index."""
+        return self._start(timeout, self._cluster.take_snapshot, server)
+
+    def transfer_leadership(self, target: str = "", timeout: float | None = None) -> Deferred[str]:
+        """Transfer the leadership to `target`, or to the most up-to-date voter; fire with its id.
+
+        Raises:
+            OutcomeUnknown, Timeout: it may be in progress; ask `leader`.
+            Refused: and its leaves: `target` cannot lead.
+        """
+        return self._start(timeout, self._cluster.transfer_leadership, target, changes=True)
+
+    # -- Members -------------------------------------------------------------------------
+
+    def set_configuration(
+        self,
+        members: Iterable[MemberLike],
+        timeout: float | None = CHANGE_SECONDS,
+        *,
+        replace: bool = False,
+        expected_index: int | None = None,
+        force: bool = False,
+    ) -> Deferred[None]:
+        """Add or update `members`, or with `replace` make them the cluster; fire when complete.
+
+        Each is a `Member`, or a mapping of its fields: `id`, and if needed `peer_address`,
+        `client_address`, `voter` and `incarnation`. Addresses that are empty stay as they are.
+
+        Args:
+            members: see above.
+            timeout: seconds; a server that joins has to catch up first.
+            replace: remove all others.
+            expected_index: `configuration_index` of the status from which the members were
+                computed; another one is refused.
+            force: begin even if too few of the future voters are heard.
+
+        Raises:
+            BadConfiguration: the members are wrong; the text names the error.
+            ConfigurationInProgress: another change is not finished, or was made meanwhile.
+            ConfigurationAbandoned: the change was taken back; the text says why.
+            OutcomeUnknown, Timeout: the change may be in progress; ask `status`.
+        """
+        change = self._cluster.set_configuration
+        return self._start(timeout, change, members, replace, expected_index, force, changes=True)
+
+    def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
+        """Add a voter: a learner at first, promoted once it has caught up.
+
+        This and the other changes of one member fail as `set_configuration` does, or with
+        `NotFound`. They never overwrite a change that another client makes at the same time, and
+        never bootstrap a cluster.
+        """
+        return self._edit(timeout, member_changes.adding, member)
+
+    def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
+        """Add a server that gets the log and never votes, until it is promoted."""
+        return self._edit(timeout, member_changes.adding_learner, member)
+
+    def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
+        """Let the learner `id` vote, once it has caught up."""
+        return self._edit(timeout, member_changes.promoting, id)
+
+    def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
+        """Remove the member `id`."""
+        return self._edit(timeout, member_changes.removing, id)
+
+    def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
+        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        return self._edit(timeout, member_changes.replacing, old, new)
+
+    def _edit(self, timeout: float, make: Callable[..., Edit], *given: object) -> Deferred[None]:
+        try:
+            edit = make(*given)
+        except RaftError as error:
+            return fail(error)
+        return self._start(timeout, self._cluster.edit_members, edit, changes=True)
+
+    # -- Disaster recovery ---------------------------------------------------------------
+
+    def backup(
+        self,
+        path: str,
+        timeout: float = BACKUP_SECONDS,
+        *,
+        progress: Callable[[int], object] = no_progress,
+        keys: Keyring = NO_KEYS,
+    ) -> Deferred[Backup]:
+        """Save the cluster's state to the new file `path`; fire once it is whole and durable.
+
+        Every write that was answered before this call is in it. One node is asked: the leader
+        if it is known, else the first of the endpoints that can. The cluster goes on serving.
+
+        Args:
+            path: of the file; there must be none.
+            timeout: seconds until a node has begun to give it. Then every chunk has half a
+                minute.
+            progress: called after each chunk, with the bytes so far.
+            keys: encrypt the file with the first of these.
+
+        Raises:
+            BadConfiguration: the file exists already.
+            OSError: the file cannot be written.
+            Timeout, NotApplied: no node could give it, or give it to its end. Nothing is left
+                behind; try again.
+        """
+        from raft.client.backups import BackupTransfer
+
+        return self._start(timeout, BackupTransfer(self._search, path, keys, progress).save)
+
+    def restore(
+        self,
+        path: str,
+        timeout: float = RESTORE_SECONDS,
+        *,
+        replace: bool = False,
+        progress: Callable[[int], object] = no_progress,
+        keys: Keyring = NO_KEYS,
+    ) -> Deferred[int]:
+        """Replace the cluster's state by the backup `path`; fire with the entry's index.
+
+        The file is read through before anything is done. Nothing changes until all of it has
+        arrived; then the state is replaced on all servers at one index of the log: writes
+        before it are gone, later ones stay, and all sessions of clients have ended.
+
+        Args:
+            path: of a file that `backup` made, of this cluster or of another one.
+            timeout: seconds for all of it; it begins again with a new leader.
+            replace: allow it even if commands have changed the state before.
+            progress: called after each chunk, with the bytes so far.
+            keys: for an encrypted file.
+
+        Raises:
+            BadBackup: the file is damaged, or of a machine that this cluster does not run.
+            WouldReplace: there is a state already, and `replace` is not set.
+            OSError: the file cannot be read.
+            OutcomeUnknown, Timeout: with `appended`, it may still be restored; else nothing is
+                changed.
+        """
+        from raft.client.backups import BackupTransfer
+
+        transfer = BackupTransfer(self._search, path, keys, progress)
+        return self._start(timeout, transfer.restore, replace, changes=True)
+
+    def skip(self, index: int, timeout: float = SKIP_SECONDS) -> Deferred[int]:
+        """Let no server execute the command of entry `index`, at which all of them stop.
+
+        The nodes must hold their machines (`twistd raft --hold`), a majority of them at least.
+        Fires with the index of the entry that says so, once it is committed.
+
+        Raises:
+            NotFound: the entry is not committed, or is in a snapshot.
+            Refused: it is no command, or the leader has applied it, or does not hold its machine.
+            OutcomeUnknown, Timeout: it may still be skipped; asking again does no harm.
+        """
+        return self._start(timeout, self._cluster.skip, index, changes=True)
 
     # -- Sessions ------------------------------------------------------------------------
 
@@ -312,6 +577,16 @@ class RaftClient(WaitCalls, RescueRequests):
         """Whether it writes within sessions."""
         return self._life is not None
 
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._closed is not None
+
+    @property
+    def reactor(self) -> Any:
+        """Its reactor, with a time that no wall clock moves."""
+        return self._reactor
+
     def twin(self, timeout_seconds: float) -> RaftClient:
         """Return a client of the same cluster, without sessions and with connections of its own.
 
@@ -328,6 +603,7 @@ class RaftClient(WaitCalls, RescueRequests):
             chance=self._chance,
             dial=ImpatientDial(self._links.dial, self._seconds),
         )
+        twin._search.share_members(self._search)
         self._twins = [*(each for each in self._twins if not each.is_closed), twin]
         if self.is_closed:
             twin.close()
@@ -352,6 +628,7 @@ class RaftClient(WaitCalls, RescueRequests):
         `NotAppended`. The cluster is told that the session is over, within a second, unless
         `keep_session` says that the application will go on with it.
         """
+        check_thread(self._reactor, "RaftClient")
         if self._closed is None:
             self._closed = NotAppended("the client is closed")
             for call in (self._turn, self._pause):
@@ -381,6 +658,43 @@ class RaftClient(WaitCalls, RescueRequests):
         self._ended.addCallback(ended)
         return closed
 
+    # -- Tasks -----------------------------------------------------------------------------
+
+    def _start(
+        self,
+        timeout: float | None,
+        work: Callable[..., Coroutine[Any, Any, T]],
+        *arguments: object,
+        changes: bool = False,
+    ) -> Deferred[T]:
+        """Begin a request that is no batch; `work` gets a `Remaining` and the arguments.
+
+        If it `changes` something, its outcome is unknown when the client is closed.
+        """
+        check_thread(self._reactor, "RaftClient")
+        try:
+            seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
+        except RaftError as error:
+            return fail(error)
+        if self._closed is not None:
+            return fail(self._closed)
+        deadline = self._seconds() + seconds
+        return self._run(work(lambda: deadline - self._seconds(), *arguments), changes)
+
+    def _run(self, work: Coroutine[Any, Any, T], changes: bool = False) -> Deferred[T]:
+        """Run a coroutine that `close` cancels."""
+        task = Deferred.fromCoroutine(work)
+        self._tasks.add(task)
+
+        def ended(result: Any) -> Any:
+            self._tasks.discard(task)
+            self._links.prune()
+            if self._closed and isinstance(result, Failure) and result.check(CancelledError):
+                raise OutcomeUnknown("the client was closed") if changes else self._closed
+            return result
+
+        return task.addBoth(ended)
+
     # -- Turns -----------------------------------------------------------------------------
 
     def _hooks(self) -> Hooks:
@@ -397,6 +711,7 @@ class RaftClient(WaitCalls, RescueRequests):
         )
 
     def _begin(self, queue: RequestQueue, timeout_seconds: float) -> RequestBatch:
+        check_thread(self._reactor, "RaftClient")
         deadline = self._seconds() + timeout_seconds
         batch = RequestBatch(queue, next(self._numbers), timeout_seconds, deadline)
         self._deadlines.add(batch)
@@ -465,12 +780,6 @@ class RaftClient(WaitCalls, RescueRequests):
         if self._reads.sent or (self._life is not None and self._writes.sent):
             return True
         return self._spread is not None and bool(self._spread.queue.sent)
-
-    def _watched(self) -> list[NodeLink]:
-        links = set(self._spread.links) if self._spread is not None else set()
-        if self._links.kept is not None:
-            links.add(self._links.kept)
-        return list(links)
 
     def _is_needed(self, link: NodeLink) -> bool:
         """Tell whether `link` carries a write that cannot be repeated elsewhere."""

@@ -6,12 +6,15 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
+from twisted.internet.task import deferLater
+from twisted.internet.threads import deferToThreadPool
 from twisted.python.failure import Failure
 
-from raft.errors import BadConfiguration, NotAppended, Timeout
+from raft.client.search import canonical
+from raft.errors import NotAppended, Timeout
+from raft.transport import commands
 from raft.transport.calls import ClientConnection
-from raft.transport.commands import Question
-from raft.transport.endpoints import parse_dial, require_private
+from raft.transport.endpoints import require_private
 
 CLOSE_SECONDS: Final = 1.0
 """The longest time that closing waits for bytes to be written."""
@@ -28,11 +31,11 @@ class NodeLink:
 
     Attributes:
         busy: the number of questions without an answer.
+        waiting: the number of queries that wait at the node.
+        leads: see `Link`.
         silence_seconds: an expired question closes a connection after this silence: it may be
             half open, or its node may be stuck.
     """
-
-    __slots__ = ("_waiting_since", "address", "busy", "connection", "released", "silence_seconds")
 
     def __init__(
         self,
@@ -40,14 +43,18 @@ class NodeLink:
         connection: ClientConnection,
         silence_seconds: float,
         released: Callable[[NodeLink], None],
+        seconds: Callable[[], float],
     ) -> None:
         """Wrap `connection` to `address`; `released` is called when it becomes idle."""
         self.address = address
         self.connection = connection
         self.busy = 0
+        self.waiting = 0
         self.silence_seconds = silence_seconds
         self.released = released
-        self._waiting_since = 0.0
+        self.leads = False
+        self._seconds = seconds
+        self._waiting_since = seconds()
 
     @property
     def usable(self) -> bool:
@@ -100,10 +107,9 @@ class NodeLink:
             # Closing in good order would wait for bytes that the other side never reads.
             self.connection.abandon(reason)
 
-    def call(
-        self, now: Callable[[], float], command: type[Question], timeout: float, **arguments: Any
-    ) -> Deferred[dict[str, Any]]:
-        """Ask a question that is no batch."""
+    def request(self, name: str, timeout: float, /, **arguments: Any) -> Deferred[dict[str, Any]]:
+        """See `Link`."""
+        now, command = self._seconds, getattr(commands, name)
         self.asked(now())
 
         def failed(failure: Failure) -> Failure:
@@ -140,7 +146,9 @@ class NodeLinks:
         """Dial through `dial`; `lost` is called with each connection that is gone."""
         self.kept: NodeLink | None = None
         self.held: set[NodeLink] = set()
+        self.seconds: Callable[[], float] = reactor.seconds
         self._reactor = reactor
+        self._is_closed = False
         self.dial = dial
         self.allow_plaintext = allow_plaintext
         self._silence_seconds = silence_seconds
@@ -158,31 +166,39 @@ class NodeLinks:
             PeerRefused: the node belongs to another cluster.
             BadConfiguration: it is no address, or plaintext is not allowed to it.
         """
-        key = self.canonical(address)
+        key = canonical(address)
         link = self._links.get(key)
         if link is not None and link.usable:
             return link
-        require_private(address, self.allow_plaintext)
+        self.check(address)
+        self._refuse_if_closed()
         connection = await (dial or self.dial)(address, timeout_seconds)
+        if self._is_closed:
+            connection.close()
         if not connection.connected:
             raise NotAppended(f"{address} closed the connection at once")
-        link = NodeLink(address, connection, self._silence_seconds, self._idle)
+        link = NodeLink(address, connection, self._silence_seconds, self._idle, self.seconds)
         self._links[key] = link
         gone: Deferred[None] = Deferred()
         self._open[link] = gone
         connection.lost.addBoth(self._forget, key, link)
         return link
 
-    def canonical(self, address: str) -> str:
-        """Return the one form of `address`."""
-        return parse_dial(address).text
+    def _refuse_if_closed(self) -> None:
+        if self._is_closed:
+            raise NotAppended("the client is closed")
 
-    def is_same(self, address: str, other: str) -> bool:
-        """Tell whether two texts are the same address; a text that is none equals no other."""
-        try:
-            return self.canonical(address) == self.canonical(other)
-        except BadConfiguration:
-            return False
+    def check(self, address: str) -> None:
+        """See `Links`."""
+        require_private(address, self.allow_plaintext)
+
+    def sleep(self, seconds: float) -> Deferred[None]:
+        """See `Links`."""
+        return deferLater(self._reactor, seconds)
+
+    def in_thread(self, function: Callable[..., Any], *arguments: object) -> Deferred[Any]:
+        """See `Links`."""
+        return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), function, *arguments)
 
     def prune(self) -> None:
         """Close every connection that is idle, but for those that are kept."""
@@ -198,6 +214,7 @@ class NodeLinks:
 
     def close(self) -> Deferred[None]:
         """Close all connections; fires when they are gone."""
+        self._is_closed = True
         waiting = DeferredList(list(self._open.values()))
 
         def abandon() -> None:

@@ -1,19 +1,17 @@
-"""Changes of single members by a client: look at the members, then ask for other ones."""
+"""Members as callers give them, and the edits that change one member of a cluster."""
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from itertools import product
 from typing import Any, Final
 
 import attrs
-from twisted.internet.defer import Deferred, fail
 
-from raft.client.checks import checked_timeout
 from raft.core import member_edits as edits
-from raft.errors import BadConfiguration, ConfigurationInProgress, NotApplied, RaftError
+from raft.core.configuration import Member
+from raft.errors import BadConfiguration
 from raft.transport.arguments import BadValue, pack_members, pack_plain, unpack_members
 from raft.transport.endpoints import tidied
 
@@ -28,108 +26,34 @@ CHANGE_SECONDS: Final = 60.0
 Edit = Callable[[edits.Members], edits.Members]
 
 
-class MemberChanges:
-    """The methods of `RaftClient` beyond `set_configuration`; they fail as that does.
+def adding(member: MemberLike) -> Edit:
+    """Return the edit that adds a voter; raise `BadConfiguration` if `member` is none."""
+    return partial(edits.merged, given=[_checked(member)])
 
-    The members are computed from the leader's status, and the leader compares: a change that
-    another client makes at the same time is never overwritten. `NotFound`: no such member.
-    """
 
-    _seconds: Callable[[], float]
+def adding_learner(member: MemberLike) -> Edit:
+    """Return the edit that adds a learner."""
+    return partial(edits.with_learner, learner=_checked(member))
 
-    @abstractmethod
-    def leader(self, timeout: float | None = None) -> Deferred[tuple[str, str]]:
-        """Return the leader's id and its client address."""
 
-    @abstractmethod
-    def leader_status(self, timeout: float | None = None) -> Deferred[dict[str, object]]:
-        """Return the leader's status of itself and its cluster."""
+def promoting(id: str) -> Edit:
+    """Return the edit that lets a learner vote."""
+    return partial(edits.promoted, id=id)
 
-    @abstractmethod
-    def status(
-        self, server: str | None = None, timeout: float | None = None
-    ) -> Deferred[dict[str, object]]:
-        """Return a node's status of itself and its cluster."""
 
-    @abstractmethod
-    def set_configuration(
-        self,
-        members: Iterable[MemberLike],
-        timeout: float | None = CHANGE_SECONDS,
-        *,
-        replace: bool = False,
-        expected_index: int | None = None,
-        force: bool = False,
-    ) -> Deferred[None]:
-        """Add or update `members`, or make them the cluster."""
+def removing(id: str) -> Edit:
+    """Return the edit that removes a member."""
+    return partial(edits.without, id=id)
 
-    def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Add a voter: a learner at first, promoted once it has caught up.
 
-        Never founds a cluster: if the order reaches `member` itself, which knows no members
-        yet and of which this client may have the address, it is refused.
-        """
-        return self._given(member, lambda voter: partial(edits.merged, given=[voter]), timeout)
+def replacing(old: str, new: MemberLike) -> Edit:
+    """Return the edit that puts `new` in the place of `old`."""
+    return partial(edits.replaced, old=old, new=_checked(new))
 
-    def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Add a server that gets the log and never votes, until it is promoted."""
-        return self._given(
-            member, lambda learner: partial(edits.with_learner, learner=learner), timeout
-        )
 
-    def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Let the learner `id` vote, once it has caught up."""
-        return self._edit(partial(edits.promoted, id=id), timeout)
-
-    def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Remove the member `id`."""
-        return self._edit(partial(edits.without, id=id), timeout)
-
-    def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
-        return self._given(
-            new, lambda member: partial(edits.replaced, old=old, new=member), timeout
-        )
-
-    def _given(
-        self, member: MemberLike, edit_of: Callable[[Any], Edit], timeout: float
-    ) -> Deferred[None]:
-        try:
-            (found,) = unpack_members(packed_members([member]))
-        except RaftError as error:
-            return fail(error)
-        return self._edit(edit_of(found), timeout)
-
-    def _edit(self, edit: Edit, timeout: float) -> Deferred[None]:
-        try:
-            seconds = checked_timeout(timeout)
-        except RaftError as error:
-            return fail(error)
-        return Deferred.fromCoroutine(self._changed(edit, seconds))
-
-    async def _changed(self, edit: Edit, timeout_seconds: float) -> None:
-        deadline = self._seconds() + timeout_seconds
-
-        def left() -> float:
-            return max(0.001, deadline - self._seconds())
-
-        seen = -1
-        while True:
-            status = await self.leader_status(left())
-            index = status.get("configuration_index")
-            if not isinstance(index, int) or not index:
-                raise NotApplied("the node knows no members: it belongs to no cluster yet")
-            wanted = edit(members_of(status))
-            try:
-                await self.set_configuration(wanted, left(), replace=True, expected_index=index)
-            except ConfigurationInProgress:
-                # Incarnations may just have been pinned, or a follower was asked that is
-                # late. If the index is the same, another change is under way.
-                if index == seen or status.get("target") or status.get("joint"):
-                    raise
-                seen = index
-            else:
-                return
+def _checked(member: MemberLike) -> Member:
+    (found,) = unpack_members(packed_members([member]))
+    return found
 
 
 def members_of(status: dict[str, object]) -> edits.Members:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from attrs import Factory, define
+from attrs import Factory, define, field
 from twisted.internet.defer import Deferred
 
 from raft.client.route import FoundCluster
 from raft.errors import PeerRefused
 from raft.transport.calls import ClientConnection
 from raft.transport.dialling import Early, dial
+from raft.transport.name_resolver import with_rotating_names
 from raft.transport.tls.client_side import TlsDialler
 
 
@@ -33,7 +34,7 @@ class OneCluster:
         moved: called with the id of a recovered cluster with which the client goes on.
     """
 
-    reactor: Any
+    reactor: Any = field(converter=with_rotating_names)
     cluster_id: str = ""
     moved: Callable[[str], object] = _nothing
     tls: TlsDialler | None = None

@@ -1,46 +1,52 @@
-"""Checks of a connection whose answers are missing: a node that hangs sends nothing at all."""
+"""Failure detection for `RaftClient`: a node that hangs closes no connection, and sends nothing."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
-from raft.client.connections import NodeLink
-from raft.transport import commands
+from twisted.internet.defer import CancelledError, Deferred
 
-PROBE_SECONDS: Final = 1.0
-"""The silence on a connection with a missing answer after which the node is asked."""
+from raft.client.connections import NodeLink, NodeLinks
+from raft.client.search import PROBE_SECONDS, SUSPECT_SECONDS, NodeSearch
+from raft.errors import RaftError
+
+ANSWER_SECONDS: Final = 30.0
+"""The timeout of a probe. A connection that stays silent for this time is closed in any case."""
+
+IDLE_SECONDS: Final = 1.0
+"""The interval of probes while only queries wait, whose silence means nothing."""
 
 
 class Probes:
-    """Asks a small question over a silent connection, and closes it if there is no answer.
+    """Probes silent connections, and closes one when another node can take its requests.
 
-    Then its requests are sent to another node, long before the deadlines of the calls.
+    Attributes:
+        timer: None while nothing is watched.
     """
 
     def __init__(
         self,
         reactor: Any,
-        seconds: Callable[[], float],
-        links: Callable[[], Iterable[NodeLink]],
-        answer_seconds: float,
+        links: NodeLinks,
+        search: NodeSearch[NodeLink],
         is_needed: Callable[[NodeLink], bool],
+        run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
     ) -> None:
-        """Watch the connections of `links`; a node answers within `answer_seconds`, or hangs.
-
-        A connection that `is_needed` is left alone.
-        """
-        self._is_needed = is_needed
+        """Leave alone a connection that `is_needed`; `run` runs a coroutine until the close."""
         self._reactor = reactor
-        self._seconds = seconds
         self._links = links
-        self._answer_seconds = answer_seconds
-        self._asked: set[NodeLink] = set()
+        self._search = search
+        self._is_needed = is_needed
+        self._run = run
+        self._probed: set[NodeLink] = set()
+        self._asked: set[tuple[NodeLink, str]] = set()
         self.timer: Any = None
 
-    def start(self) -> None:
-        """Begin to watch until no answer is missing. Call it only if `timer` is None."""
-        self.timer = self._reactor.callLater(PROBE_SECONDS, self._look)
+    def start(self, seconds: float = PROBE_SECONDS) -> None:
+        """Watch until no response is missing."""
+        if self.timer is None:
+            self.timer = self._reactor.callLater(seconds, self._look)
 
     def stop(self) -> None:
         """End watching."""
@@ -48,24 +54,47 @@ class Probes:
             self.timer.cancel()
             self.timer = None
 
+    def _watched(self) -> Iterable[NodeLink]:
+        kept = [] if self._links.kept is None else [self._links.kept]
+        return sorted({*kept, *self._links.held}, key=lambda link: link.address)
+
     def _look(self) -> None:
         self.timer = None
-        busy = [link for link in self._links() if link.busy]
-        if not busy:
+        now = self._links.seconds()
+        links = [link for link in self._watched() if link.busy or link.waiting]
+        if links:
+            self.start(PROBE_SECONDS if any(link.busy for link in links) else IDLE_SECONDS)
+        for link in links:
+            silent_seconds = link.silent_seconds(now)
+            if silent_seconds < PROBE_SECONDS or self._is_needed(link):
+                continue
+            if link not in self._probed:
+                self._probed.add(link)
+                link.request("Leader", ANSWER_SECONDS).addBoth(self._probe_ended, link)
+                continue
+            addresses = self._search.others(link)
+            if silent_seconds >= SUSPECT_SECONDS:
+                addresses.append(link.address)
+            for address in addresses:
+                if (link, address) not in self._asked:
+                    self._asked.add((link, address))
+                    self._run(self._check(link, address, silent_seconds))
+
+    def _probe_ended(self, _: object, link: NodeLink) -> None:
+        self._probed.discard(link)
+
+    async def _check(self, link: NodeLink, address: str, silent_seconds: float) -> None:
+        seconds = self._search.connect_seconds
+        try:
+            if address == link.address:
+                # If a new connection works, the old one is half open.
+                (await self._links.dial(address, seconds)).close()
+            elif not await self._search.replaces(address, link, silent_seconds, seconds):
+                return
+        except (RaftError, CancelledError):
             return
-        self.start()
-        now = self._seconds()
-        for link in busy:
-            is_silent = link.silent_seconds(now) >= PROBE_SECONDS
-            if is_silent and link not in self._asked and not self._is_needed(link):
-                self._asked.add(link)
-                asked = link.call(self._seconds, commands.Leader, self._answer_seconds)
-                asked.addCallbacks(self._alive, self._dead, (link,), {}, (link,), {})
-
-    def _alive(self, _: object, link: NodeLink) -> None:
-        self._asked.discard(link)
-
-    def _dead(self, _: object, link: NodeLink) -> None:
-        self._asked.discard(link)
-        if not self._is_needed(link):
+        finally:
+            self._asked.discard((link, address))
+        is_silent = link.silent_seconds(self._links.seconds()) >= silent_seconds
+        if is_silent and not self._is_needed(link):
             link.give_up("the node does not answer")

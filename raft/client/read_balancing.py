@@ -18,10 +18,9 @@ from raft.client.batches import AnswerOptions
 from raft.client.connections import NodeLink, NodeLinks
 from raft.client.request_queues import Hooks, ReadQueue
 from raft.client.route import RetryPauses
-from raft.client.search import as_mapping
+from raft.client.search import as_mapping, canonical, is_same
 from raft.errors import RaftError, Timeout
 from raft.interfaces import ReadTerms
-from raft.transport import commands
 
 LOOK_SECONDS: Final = 10.0
 """The interval at which the members are asked for while reads are made and nothing is wrong."""
@@ -174,8 +173,8 @@ class ReadBalancer:
         return LOOK_SECONDS if usable >= known else MISSING_SECONDS
 
     async def _reach_all(self, addresses: Iterable[str]) -> None:
-        known = {self._links.canonical(link.address) for link in self._ring if link.usable}
-        new = [each for each in addresses if self._links.canonical(each) not in known]
+        known = {canonical(link.address) for link in self._ring if link.usable}
+        new = [each for each in addresses if canonical(each) not in known]
         room = max(0, MEMBERS - len(known))
         reaching = [Deferred.fromCoroutine(self._reach(address)) for address in new[:room]]
         await DeferredList(reaching, consumeErrors=True)
@@ -200,7 +199,7 @@ class ReadBalancer:
         asking = [Deferred.fromCoroutine(self._members_by(link)) for link in links]
         answers = [told for good, told in await DeferredList(asking, consumeErrors=True) if good]
         _, members = max(answers, key=lambda each: each[0], default=(0, {}))
-        valid = [each for each in members.values() if self._links.is_same(each, each)]
+        valid = [each for each in members.values() if is_same(each, each)]
         if valid:
             self._members = valid
         return set(members)
@@ -208,7 +207,7 @@ class ReadBalancer:
     async def _members_by(self, link: NodeLink) -> tuple[int, dict[str, str]]:
         """Return the index of a node's configuration, and its members' addresses by their ids."""
         try:
-            answer = await link.call(self._seconds, commands.Status, self._connect_seconds)
+            answer = await link.request("Status", self._connect_seconds)
             status: Any = as_mapping(answer["status"])
         except RaftError as error:
             self._trouble = error

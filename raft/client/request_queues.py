@@ -23,7 +23,6 @@ from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
 from raft.client.batches import (
-    ANSWER_SHARE,
     BOX_BYTES,
     FULL_BYTES,
     FULL_REQUESTS,
@@ -47,7 +46,7 @@ from raft.errors import (
 )
 from raft.interfaces import PLAIN_TERMS, Indexed
 from raft.transport.arguments import Result
-from raft.transport.calls import Results
+from raft.transport.call_boxes import ANSWER_SHARE, Results
 from raft.transport.overload import Admission, is_too_much
 
 if TYPE_CHECKING:

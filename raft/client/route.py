@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from raft.errors import BadConfiguration, NotFound, PeerRefused
@@ -46,8 +46,11 @@ class Route:
     two nodes that each take the other for the leader cost two questions, not a loop.
     """
 
-    def __init__(self, endpoints: Iterable[str], canonical: Callable[[str], str]) -> None:
-        """Know `endpoints`, to be tried in their order."""
+    def __init__(
+        self, endpoints: Iterable[str], canonical: Callable[[str], str], members: Sequence[str] = ()
+    ) -> None:
+        """Know `endpoints`, to be tried in their order, and last `members`, which may change."""
+        self._members = members
         self._endpoints = list(dict.fromkeys(endpoints))
         self._learned: dict[str, str] = {}
         self._canonical = canonical
@@ -58,7 +61,7 @@ class Route:
     def next(self) -> str | None:
         """Return the next address, or None if the round is over."""
         hint, self._hint = self._hint, ""
-        for address in [hint, *self._endpoints, *self._learned.values()]:
+        for address in [hint, *self._endpoints, *self._learned.values(), *self._members]:
             if address and self._visit(address):
                 return address
         return None

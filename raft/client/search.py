@@ -1,16 +1,13 @@
-"""Asking node after node: the search for the leader, and questions that are no batch."""
+"""Discovery for all clients: which node to ask next, who leads, and when to leave a silent node."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from twisted.internet.defer import Deferred
-from twisted.internet.task import deferLater
-
-from raft.client.connections import NodeLink, NodeLinks
-from raft.client.route import RetryPauses, Route, client_address
+from raft.client.links import L, Link, Links, Remaining
+from raft.client.route import RetryPauses, Route
 from raft.errors import (
     BadConfiguration,
     ConfigurationAbandoned,
@@ -27,55 +24,66 @@ from raft.errors import (
     StorageFull,
     Timeout,
 )
-from raft.transport import commands
 from raft.transport.arguments import BadValue, unpack_plain
+from raft.transport.endpoints import parse_dial
 
 Answer = TypeVar("Answer")
-Step = Callable[[NodeLink, float], Awaitable[Answer]]
+Step = Callable[[L, float], Awaitable[Answer]]
 """Asks one node, within a number of seconds."""
-Reach = Callable[[str, float], Awaitable[NodeLink]]
-"""Connects to an address, within a number of seconds."""
 
 OF_ITSELF: Final = (Overloaded, StorageFull, ConfigurationInProgress, ConfigurationAbandoned)
 """Errors of the leader's own: asking it again later is right, asking others is not."""
+
+MOST_MEMBERS: Final = 32
+"""The most addresses of members that a client remembers."""
+
+PROBE_SECONDS: Final = 0.25
+"""The silence after which a node that owes a response is probed. After twice that, others are."""
+
+SUSPECT_SECONDS: Final = 2.0
+"""The silence after which a follower is left, and the connection to a leader is doubted."""
 
 _UNREACHABLE: Final = (NotApplied, PeerRefused, BadConfiguration)
 _UNANSWERED: Final = (NotApplied, NodeFailed, OutcomeUnknown, Timeout)
 
 
-class NodeSearch:
-    """Finds a node that can answer; `links` are shared with the batches."""
+class NodeSearch(Generic[L]):
+    """Finds a node that can answer.
+
+    Attributes:
+        addresses: those that the application gave.
+        members: those that the nodes have named. The list is changed in place.
+        route: the state of the search for the leader, which goes on from call to call.
+        pauses: the backoff of that search.
+        trouble: why its last step failed.
+        reach_leader: connects for it.
+    """
 
     def __init__(
         self,
-        reactor: Any,
-        seconds: Callable[[], float],
-        links: NodeLinks,
+        links: Links[L],
         addresses: Iterable[str],
         chance: random.Random,
         connect_seconds: float,
     ) -> None:
-        """Know the `addresses` to begin with; a small question may take `connect_seconds`.
-
-        `trouble` is why the last step of a search for the leader failed.
-        """
-        self._reactor = reactor
-        self._seconds = seconds
-        self._links = links
+        """Begin with `addresses`. A connect or a small request may take `connect_seconds`."""
+        self.links = links
         self.addresses = list(addresses)
-        self._chance = chance
-        self._connect_seconds = connect_seconds
-        self.reach_leader: Reach = links.reach
-        self.route = self._new_route()
+        self.members: list[str] = []
+        self.connect_seconds = connect_seconds
+        self.reach_leader: Callable[[str, float], Awaitable[L]] = links.reach
+        self.route = self._route(self.addresses)
         self.pauses = RetryPauses(chance)
         self.trouble: RaftError | None = None
+        self._chance = chance
 
-    async def leader(self, remaining: Callable[[], float]) -> NodeLink:
-        """Return a link to the leader; `route` and `pauses` go on from the last search.
+    def share_members(self, other: NodeSearch[L]) -> None:
+        """Know what `other` learns of the members, and the other way round."""
+        self.members = other.members
+        self.route = self._route(self.addresses)
 
-        Raises:
-            Timeout: nothing remains.
-        """
+    async def leader(self, remaining: Remaining) -> L:
+        """Return a link to the leader; raise `Timeout` when nothing remains."""
 
         def goes_on(error: RaftError) -> bool:
             # Another node may accept what one refuses for good: only time ends this search.
@@ -90,22 +98,21 @@ class NodeSearch:
         self.route.prefer(link.address)
         return link
 
-    async def ask(self, step: Step[Answer], remaining: Callable[[], float]) -> Answer:
+    def ask(
+        self, step: Step[L, Answer], remaining: Remaining, anywhere: bool = False
+    ) -> Awaitable[Answer]:
         """Ask the leader if it is known, then others, until `step` gives an answer.
+
+        With `anywhere`, the first node is drawn at random from the application's addresses.
 
         Raises:
             Timeout: nothing remains; its cause is the last error.
             Refused: a node refused it for good.
         """
+        route = self._random_route() if anywhere else self._fresh_route()
+        return self._walk(step, remaining, route, RetryPauses(self._chance), _is_unanswered)
 
-        def goes_on(error: RaftError) -> bool:
-            return isinstance(error, _UNANSWERED)
-
-        return await self._walk(
-            step, remaining, self._fresh_route(), RetryPauses(self._chance), goes_on
-        )
-
-    async def order(self, step: Step[Answer], remaining: Callable[[], float]) -> Answer:
+    def order(self, step: Step[L, Answer], remaining: Remaining) -> Awaitable[Answer]:
         """Ask as `ask` does for something that changes the cluster: at most once.
 
         Another node is asked only after one that has definitely done nothing.
@@ -113,74 +120,100 @@ class NodeSearch:
         Raises:
             RaftError: as `ask`, and errors that leave the outcome open.
         """
+        pauses = RetryPauses(self._chance)
+        return self._walk(step, remaining, self._fresh_route(), pauses, _is_for_another)
 
-        def goes_on(error: RaftError) -> bool:
-            return isinstance(error, NotApplied) and not isinstance(error, OF_ITSELF)
+    async def anywhere(self, remaining: Remaining) -> L:
+        """Return a link to a node that knows a leader, drawn at random."""
 
-        return await self._walk(
-            step, remaining, self._fresh_route(), RetryPauses(self._chance), goes_on
-        )
-
-    async def anywhere(self, remaining: Callable[[], float]) -> NodeLink:
-        """Return a link to a node that knows a leader: one of the client's, drawn at random."""
-
-        async def step(link: NodeLink, seconds: float) -> NodeLink:
-            if not (await self.small(link, commands.Leader, seconds))["leader"]:
-                raise ElectionInProgress()
+        async def step(link: L, seconds: float) -> L:
+            await self.leader_of(link, seconds)
             return link
 
-        def goes_on(error: RaftError) -> bool:
-            return isinstance(error, _UNANSWERED)
-
-        addresses = self._chance.sample(self.addresses, len(self.addresses))
-        if self._links.kept is not None:
-            addresses.append(self._links.kept.address)
-        route = Route(addresses, self._links.canonical)
-        return await self._walk(step, remaining, route, RetryPauses(self._chance), goes_on)
-
-    async def status(self, server: str | None, remaining: Callable[[], float]) -> dict[str, object]:
-        """Return the status of `server`, an id or an address, or of any node that answers."""
-
-        async def step(link: NodeLink, seconds: float) -> dict[str, object]:
-            return as_mapping((await self.small(link, commands.Status, seconds))["status"])
-
-        if server is None:
-            return await self.ask(step, remaining)
-        if ":" not in server:
-            server = client_address(server, await self.ask(step, remaining))
-        link = await self._links.reach(server, min(remaining(), self._connect_seconds))
-        return await step(link, remaining())
+        return await self.ask(step, remaining, anywhere=True)
 
     def small(
-        self, link: NodeLink, command: type[commands.Question], seconds: float, **arguments: Any
-    ) -> Deferred[dict[str, Any]]:
-        """Ask a question that every node answers at once."""
-        timeout = min(seconds, self._connect_seconds)
-        return link.call(self._seconds, command, timeout, **arguments)
+        self, link: Link, name: str, seconds: float, **arguments: Any
+    ) -> Awaitable[dict[str, Any]]:
+        """Send a request that every node answers at once."""
+        return link.request(name, min(seconds, self.connect_seconds), **arguments)
 
-    async def leading(self, link: NodeLink, seconds: float) -> NodeLink:
-        """Return `link` if its node leads, or raise `NotLeader` with the leader's address."""
-        answer = await self.small(link, commands.Leader, seconds)
+    async def leader_of(self, link: Link, seconds: float) -> tuple[str, str]:
+        """Return the id and the address of the leader that a node knows, and learn the members.
+
+        Raises:
+            ElectionInProgress, NotLeader: it knows none; the latter if it was removed.
+        """
+        answer = await self.small(link, "Leader", seconds)
         leader, address = answer["leader"], answer["address"]
+        if answer.get("members") and (leader or not self.members):
+            self._learn(answer["members"])
+        # If the leader's address is unknown, this node may pass requests on.
+        link.leads = bool(leader) and (
+            not address or leader == link.server or is_same(address, link.address)
+        )
         if not leader:
             raise NotLeader(None, address) if address else ElectionInProgress()
-        # If the leader's address is unknown, this node may pass requests on.
-        if not address or leader == link.server or self._links.is_same(address, link.address):
-            return link
-        raise NotLeader(leader, address)
+        return leader, address
+
+    async def leading(self, link: L, seconds: float) -> L:
+        """Return `link` if its node leads, or raise `NotLeader` with the leader's address."""
+        leader, address = await self.leader_of(link, seconds)
+        if not link.leads:
+            raise NotLeader(leader, address)
+        return link
+
+    def others(self, link: Link) -> list[str]:
+        """Return the known addresses of all nodes but that of `link`."""
+        known = {canonical(each): each for each in [*self.members, *self.addresses]}
+        known.pop(canonical(link.address), None)
+        return list(known.values())
+
+    async def replaces(
+        self, address: str, silent: Link, silent_seconds: float, seconds: float
+    ) -> bool:
+        """Ask the node at `address`; tell whether its response is a reason to leave `silent`.
+
+        A node that is busy with a slow call is as silent as a dead one. Sending its requests again
+        would multiply its work, so a leader is left only when another one is known.
+        """
+        try:
+            link = await self.links.reach(address, min(seconds, self.connect_seconds))
+            leader, _ = await self.leader_of(link, seconds)
+        except RaftError:
+            return False
+        return leader != silent.server and (silent.leads or silent_seconds >= SUSPECT_SECONDS)
+
+    def _learn(self, packed: bytes) -> None:
+        try:
+            told = unpack_plain(packed)
+        except BadValue:
+            return
+        listed = told[:MOST_MEMBERS] if isinstance(told, list) else []
+        self.members[:] = [each for each in listed if self._may_dial(each)]
+
+    def _may_dial(self, address: object) -> bool:
+        if not isinstance(address, str):
+            return False
+        try:
+            self.links.check(address)
+        except BadConfiguration:
+            return False
+        return True
 
     async def _walk(
         self,
-        step: Step[Answer],
-        remaining: Callable[[], float],
+        step: Step[L, Answer],
+        remaining: Remaining,
         route: Route,
         pauses: RetryPauses,
         goes_on: Callable[[RaftError], bool],
-        reach: Reach | None = None,
+        reach: Callable[[str, float], Awaitable[L]] | None = None,
     ) -> Answer:
         """Take `step` at node after node, while its errors let it go on."""
         last: RaftError | None = None
-        reach = reach or self._links.reach
+        has_reason = False
+        reach = reach or self.links.reach
         while True:
             address = route.next()
             pause = 0.0 if address else pauses.next()
@@ -189,30 +222,52 @@ class NodeSearch:
                 raise Timeout(False, f"definitely not applied: {_reason(last)}") from last
             if address is None:
                 route.new_round()
-                await deferLater(self._reactor, pause)
+                has_reason = False
+                await self.links.sleep(pause)
                 continue
             try:
-                link = await reach(address, min(seconds, self._connect_seconds))
+                link = await reach(address, min(seconds, self.connect_seconds))
             except _UNREACHABLE as error:
-                self.trouble = last = error
+                # A node that is down explains less than the first error of this round.
+                if not has_reason or not isinstance(error, NotAppended):
+                    self.trouble = last = error
+                has_reason = True
                 continue
             try:
                 return await step(link, max(remaining(), 0.001))
             except RaftError as error:
                 if not goes_on(error):
                     raise
-                last = error
+                last, has_reason = error, True
                 if isinstance(error, NotLeader) and error.address:
+                    link.leads = has_reason = False
                     route.hint(error.address)
 
-    def _new_route(self) -> Route:
-        return Route(self.addresses, self._links.canonical)
+    def _route(self, addresses: Iterable[str]) -> Route:
+        return Route(addresses, canonical, self.members)
 
     def _fresh_route(self) -> Route:
-        route = self._new_route()
-        if self._links.kept is not None:
-            route.hint(self._links.kept.address)
+        route, kept = self._route(self.addresses), self.links.kept
+        if kept is not None:
+            route.hint(kept.address)
         return route
+
+    def _random_route(self) -> Route:
+        addresses, kept = self._chance.sample(self.addresses, len(self.addresses)), self.links.kept
+        return self._route(addresses if kept is None else [*addresses, kept.address])
+
+
+def canonical(address: str) -> str:
+    """Return the one form of `address`; raise `BadConfiguration` if it is none."""
+    return parse_dial(address).text
+
+
+def is_same(address: str, other: str) -> bool:
+    """Tell whether two strings are the same address; one that is no address equals no other."""
+    try:
+        return canonical(address) == canonical(other)
+    except BadConfiguration:
+        return False
 
 
 def as_mapping(packed: bytes) -> dict[str, object]:
@@ -228,6 +283,14 @@ def as_mapping(packed: bytes) -> dict[str, object]:
     if not isinstance(value, dict):
         raise NotAppended("the answer makes no sense: it is no map")
     return value
+
+
+def _is_unanswered(error: RaftError) -> bool:
+    return isinstance(error, _UNANSWERED)
+
+
+def _is_for_another(error: RaftError) -> bool:
+    return isinstance(error, NotApplied) and not isinstance(error, OF_ITSELF)
 
 
 def _reason(last: RaftError | None) -> str:

@@ -9,8 +9,8 @@ from typing import Any, Final
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
-from raft.client.batches import ANSWER_SHARE
 from raft.client.connections import NodeLink
+from raft.client.links import Link
 from raft.client.request_queues import Hooks
 from raft.client.search import NodeSearch
 from raft.client.session_writes import Account, SessionWriteQueue
@@ -19,6 +19,7 @@ from raft.numbering import Numbering, OpenedSession
 from raft.numbering import SavedSession as SavedSession
 from raft.transport import commands
 from raft.transport.arguments import pack_sessions, unpack_present
+from raft.transport.call_boxes import node_timeout_ms
 from raft.transport.calls import ClientConnection
 from raft.transport.retry_rules import Meaning, meaning
 
@@ -41,7 +42,7 @@ class SessionLife:
         self,
         reactor: Any,
         hooks: Hooks,
-        search: NodeSearch,
+        search: NodeSearch[NodeLink],
         timeout_seconds: float,
         limit_bytes: int,
         run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
@@ -136,7 +137,7 @@ class SessionLife:
             asked.addErrback(lambda _: None)
 
     def _question(self, connection: ClientConnection) -> Deferred[OpenedSession]:
-        milliseconds = max(1, int(self._timeout_seconds * 1000 * ANSWER_SHARE))
+        milliseconds = node_timeout_ms(self._timeout_seconds)
         return connection.open_session(secrets.token_bytes(NONCE_BYTES), milliseconds)
 
     def _await(self, link: NodeLink, asked: Deferred[OpenedSession]) -> None:
@@ -204,13 +205,9 @@ class SessionLife:
         )
         packed = pack_sessions([account.numbering.opened.id])
 
-        async def ask(link: NodeLink, seconds: float) -> bool:
-            answer = await link.call(
-                self._seconds,
-                commands.KeepSessions,
-                seconds,
-                sessions=packed,
-                timeout_ms=max(1, int(seconds * 1000 * ANSWER_SHARE)),
+        async def ask(link: Link, seconds: float) -> bool:
+            answer = await link.request(
+                "KeepSessions", seconds, sessions=packed, timeout_ms=node_timeout_ms(seconds)
             )
             return unpack_present(answer["present"])[0]
 
@@ -239,12 +236,11 @@ class SessionLife:
         account = self.queue.account
         if keep or link is None or not link.usable or account is None or account.ended:
             return succeed(None)
-        asked = link.call(
-            self._seconds,
-            commands.CloseSessions,
+        asked = link.request(
+            "CloseSessions",
             CLOSE_SECONDS,
             sessions=pack_sessions([account.numbering.opened.id]),
-            timeout_ms=int(CLOSE_SECONDS * 1000 * ANSWER_SHARE),
+            timeout_ms=node_timeout_ms(CLOSE_SECONDS),
         )
         link.connection.flush()
         return asked.addBoth(lambda _: None)

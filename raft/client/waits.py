@@ -6,7 +6,6 @@ They do not count as questions of their connection: its silence means nothing wh
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from functools import partial
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -14,11 +13,9 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from raft.client.checks import checked_timeout
 from raft.client.connections import NodeLink, NodeLinks
-from raft.client.questions import Questions
 from raft.errors import NodeFailed, NotApplied, Overloaded, RaftError, Refused, Timeout
-from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms, Value
+from raft.interfaces import ReadTerms
 
 PAUSE_SECONDS: Final = 0.1
 """The pause before another node is looked for."""
@@ -38,6 +35,11 @@ def _only(results: list[Any]) -> Any:
     return results[0]
 
 
+def _count_down(result: Any, link: NodeLink) -> Any:
+    link.waiting -= 1
+    return result
+
+
 @define(eq=False)
 class Lookout:
     """The node at which queries wait.
@@ -46,6 +48,7 @@ class Lookout:
         find: looks for a node, and holds the link to it.
         run: runs a coroutine that ends with the client.
         closed: returns the error of a client that is closed.
+        watch: starts the probes that find a node that hangs.
     """
 
     reactor: Any
@@ -53,6 +56,7 @@ class Lookout:
     find: Callable[[], Deferred[NodeLink]]
     run: Callable[[Coroutine[Deferred[Any], Any, Any]], Deferred[Any]]
     closed: Callable[[], RaftError | None]
+    watch: Callable[[], None]
     _link: NodeLink | None = None
     _has_looked: bool = False
     _seekers: list[Deferred[NodeLink]] = Factory(list)
@@ -70,6 +74,9 @@ class Lookout:
         query, deadline, min_index = question
         timeout_ms = max(0, int((deadline - self.reactor.seconds()) * 1000))
         asked = link.connection.wait(query, timeout_ms, min_index)
+        link.waiting += 1
+        self.watch()
+        asked.addBoth(_count_down, link)
         return asked.addCallbacks(_only, self._failed, errbackArgs=(link, question))
 
     def _failed(self, failure: Failure, link: NodeLink, question: WaitingQuery) -> Any:
@@ -120,66 +127,3 @@ class Lookout:
         for seeker in seekers:
             if not seeker.called:
                 seeker.callback(result)
-
-
-class WaitCalls(Questions):
-    """The part of `RaftClient` that waits for changes."""
-
-    _reactor: Any
-    _encode: Callable[[object], bytes]
-    _lookouts: dict[bool, Lookout]
-
-    @property
-    def reactor(self) -> Any:
-        """Its reactor, with a time that no wall clock moves."""
-        return self._reactor
-
-    @property
-    def is_closed(self) -> bool:
-        """Whether `close` was called."""
-        return self._closed is not None
-
-    def wait(
-        self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
-    ) -> Deferred[Value]:
-        """Answer `query` once an `IWaitingStateMachine` has an answer, from one node's state.
-
-        Look at the answer, and ask again if nothing has changed. A node that cannot hold queries is
-        read after a second.
-
-        Args:
-            query: one that the state machine understands.
-            timeout: after these seconds, 60 at most, it fires with the answer as it is then.
-            min_index: an entry that the state must have.
-            anywhere: wait at any of the client's nodes. The leader knows first, and is the default.
-
-        Raises:
-            Timeout: no node with news from a leader gave an answer.
-            Overloaded: too many queries wait at the node.
-            Refused: and its leaves, such as `CommandError`.
-        """
-        try:
-            payload = self._encode(query)
-            seconds = min(checked_timeout(timeout), LONGEST_WAIT_SECONDS)
-            if min_index != 0:
-                ReadTerms(min_index=min_index)
-        except RaftError as error:
-            return fail(error)
-        if anywhere not in self._lookouts:
-            find = partial(self._start, FIND_SECONDS, partial(self._find_node, anywhere))
-            self._lookouts[anywhere] = Lookout(
-                self._reactor, self._links, find, self._run, lambda: self._closed
-            )
-        lookout = self._lookouts[anywhere]
-        if not anywhere:
-            lookout.prefer(self._links.kept)
-        return lookout.wait((payload, self._reactor.seconds() + seconds, min_index))
-
-    async def _find_node(self, anywhere: bool, remaining: Callable[[], float]) -> NodeLink:
-        search = self._search
-        if anywhere:
-            link = await search.anywhere(remaining)
-        else:
-            link = await search.ask(search.leading, remaining)
-        self._links.held.add(link)
-        return link

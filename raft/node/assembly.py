@@ -263,6 +263,7 @@ class Assembly(RequestCalls, NodeCalls):
             self.log_repair.ended()
         elif isinstance(change, out.RoleChanged):
             self.self_check.role_changed(change)
+            self._once.leader_changed(change.leader)
         self._observers.tell(change)
 
     def _turned(self) -> None:

@@ -132,17 +132,18 @@ class ClientService:
         """Return the node's status."""
         return self.node.status()
 
-    def leader(self) -> tuple[str, str]:
-        """Return the leader's id and client address, empty if not known.
+    def leader(self) -> tuple[str, str, list[str]]:
+        """Return the leader's id and client address, empty if not known, and all such addresses.
 
         A server that was removed names the address of a member, and no leader. A leader that is no
         member of what has come here so far has no address for the client: it is better off with the
         word of another node.
         """
         leader, server = self.node.leader(), self.requests.context.server
+        members = [each.client_address for each in server.configuration.members]
         if leader is None or server.configuration.member(leader) is None:
-            return "", elsewhere(server)
-        return leader, self.node.leader_address() or ""
+            return "", elsewhere(server), members
+        return leader, self.node.leader_address() or "", members
 
     def set_configuration(
         self,

@@ -23,6 +23,7 @@ from raft.node.settings import NodeSettings
 from raft.replica import Replica
 from raft.transport.greeting import Identity
 from raft.transport.rate_limited_log import RateLimitedLog
+from raft.transport.steady_reactor import check_thread
 from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
@@ -158,13 +159,19 @@ class Serving:
         """Return why nothing is served."""
         return self.failure if isinstance(self.failure, RaftError) else NodeStopped()
 
+    def check_thread(self) -> None:
+        """Raise `WrongThread` unless the caller is in the reactor's thread."""
+        check_thread(self.turns.reactor, "A node")
+
     def seconds_of(self, timeout: float | None) -> float:
         """Return the time that a call may take.
 
         Raises:
             NodeStopped, NodeFailed: nobody is served.
             BadCommand: `timeout` is no time.
+            WrongThread: see `check_thread`.
         """
+        check_thread(self.turns.reactor, "A node")
         if not (self.is_begun and self.turns.is_open):
             raise self.refusal()
         seconds = self.timeout_seconds if timeout is None else timeout

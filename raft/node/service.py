@@ -212,6 +212,7 @@ class RaftService(Service, Assembly):
 
     def stopService(self) -> Deferred[None]:
         """Hand over the leadership, answer everybody, close everything; fires when done."""
+        self.serving.check_thread()
         if self._has_run and self._stopping is None:
             super().stopService()  # type: ignore[no-untyped-call]
             self.serving.is_begun = False
@@ -352,6 +353,7 @@ class RaftService(Service, Assembly):
             Timeout: it knew none.
             NodeStopped, NodeFailed: the node has ended.
         """
+        self.serving.check_thread()
         if self._closing is not None:
             return fail(self.not_running())
         return self.waiters.wait(self.leader, timeout, "no leader was elected")
@@ -400,10 +402,12 @@ class RaftService(Service, Assembly):
             NotAppended: a transfer is under way already.
             Timeout: the target did not take over in time; this node leads on, as a rule.
         """
+        self.serving.check_thread()
         return self._hand_over(target, timeout) if self.turns.is_open else fail(self.not_running())
 
     def take_snapshot(self) -> Deferred[int]:
         """Take a snapshot now; fires with the index up to which the log may be compacted."""
+        self.serving.check_thread()
         return self.snapshots.take() if self.serves else fail(self.not_running())
 
     def observe(self, observer: Observer) -> Callable[[], None]:

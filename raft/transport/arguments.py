@@ -1,8 +1,7 @@
-"""The argument types of the published commands, and the values inside them.
+"""Values inside the arguments of the published commands; this module imports no Twisted.
 
-Besides AMP's own types there is one: `LargeBytes`, for values that may be longer than
-AMP's 65,535 bytes. Such a value holds MessagePack of plain values, decoded by type: nothing here
-can build an object of another type.
+They are MessagePack of plain values, decoded by type: nothing here can build an object of another
+type.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import msgspec
-from twisted.protocols import amp
 
 from raft import errors
 from raft.codec import UNREADABLE
@@ -25,7 +23,9 @@ from raft.formats.records import (
     encode_configuration,
     encode_sessions,
 )
-from raft.transport.boxes import gather, spread
+
+PROTOCOL_VERSION: Final = 1
+"""The version of all that `raft.transport.commands` declares; `Hello` names it."""
 
 NUMBER_END: Final = 1 << 63
 """Indexes, terms and sizes on the wire are below this."""
@@ -36,48 +36,6 @@ Result = Any
 
 class BadValue(ValueError):
     """Bytes on the wire that make no sense in their place of the message."""
-
-
-class LargeBytes(amp.Argument):
-    """Bytes of any length, spread over numbered keys of the same box.
-
-    The first 65,000 bytes stand under the argument's name, the next under `name.1`, then
-    `name.2` and so on, each but the last with exactly 65,000 bytes. A reader joins the keys
-    in order up to the first that is missing.
-    """
-
-    def __init__(self, optional: bool = False) -> None:
-        """Say whether the argument may be left out; it is None then."""
-        self.optional = optional
-
-    def fromBox(
-        self,
-        name: bytes,
-        strings: dict[bytes, bytes],
-        objects: dict[str, object],
-        proto: object,
-    ) -> None:
-        """Join the pieces found in `strings` into `objects`."""
-        identifier = name.replace(b"-", b"_").decode("ascii")
-        if self.optional and name not in strings:
-            objects[identifier] = None
-            return
-        objects[identifier] = gather(strings, name)
-
-    def toBox(
-        self,
-        name: bytes,
-        strings: dict[bytes, bytes],
-        objects: dict[str, object],
-        proto: object,
-    ) -> None:
-        """Cut the value in `objects` into pieces of `strings`."""
-        value = objects.get(name.replace(b"-", b"_").decode("ascii"))
-        if value is None and self.optional:
-            return
-        if not isinstance(value, bytes):
-            raise TypeError(f"{name.decode()} must be bytes, got {type(value).__name__}")
-        strings.update(spread(name, value))
 
 
 _commands_decoder = msgspec.msgpack.Decoder(list[bytes])

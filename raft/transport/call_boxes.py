@@ -1,14 +1,14 @@
-"""The parts of a client's questions, and the values in the answers."""
+"""Encoding of client requests and decoding of responses, for all clients; without Twisted."""
 
 from __future__ import annotations
 
 import math
-from typing import Any
-
-from twisted.protocols import amp
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
 from raft.errors import (
     NotAppended,
+    PeerRefused,
     RaftError,
     Refused,
 )
@@ -16,6 +16,7 @@ from raft.interfaces import ReadTerms
 from raft.numbering import SESSION_BYTES, OpenedSession, SessionCall
 from raft.transport.arguments import (
     NUMBER_END,
+    PROTOCOL_VERSION,
     BadValue,
     Result,
     error_from_description,
@@ -23,10 +24,32 @@ from raft.transport.arguments import (
 )
 from raft.transport.boxes import (
     Box,
+    encode_box,
     gather,
     pair,
+    spread,
 )
-from raft.transport.commands import Question
+
+ANSWER_BYTES: Final = 64 << 20
+"""The largest response that a client takes."""
+
+ANSWER_SHARE: Final = 0.95
+"""The node's share of the time left.
+
+The rest is for its response: "too late, and not appended" is worth more than no response.
+"""
+
+CHANGING_REQUESTS: Final = frozenset(
+    """CloseSessions EndRestore KeepSessions OpenSession SetConfiguration Skip TransferLeadership
+    Write""".split()
+)
+"""The requests whose outcome is unknown if there is no response."""
+
+TEXT_KEYS: Final = frozenset({"address", "cluster_id", "leader", "name", "server_id"})
+INTEGER_KEYS: Final = frozenset(
+    {"command_bytes", "index", "recovered_at", "results", "results_bytes", "timeout_us", "version"}
+)
+"""The keys of responses, other than batches, whose values are not bytes."""
 
 
 class Results(list[Result]):
@@ -42,10 +65,60 @@ class Results(list[Result]):
     age_seconds = math.inf
 
 
-def response_in(command: type[Question], box: Box) -> dict[str, Any]:
-    """Return the values of an answer, by the declaration of its question."""
-    values: dict[str, Any] = command.parseResponse(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
+def request_box(name: str, arguments: Mapping[str, object]) -> bytes:
+    """Return the box of a request without its tag. An argument that is None is left out."""
+    pairs = [(b"_command", name.encode())]
+    for key, value in arguments.items():
+        if value is not None:
+            pairs += spread(
+                key.encode(), value if isinstance(value, bytes) else f"{value}".encode()
+            )
+    return encode_box(pairs)
+
+
+def response_values(box: Box) -> dict[str, Any]:
+    """Return the values of a response that is no batch; raise `BadValue` for a bad integer."""
+    values: dict[str, Any] = {}
+    for key, value in box.items():
+        name = key.decode("ascii", "replace")
+        if name in TEXT_KEYS:
+            values[name] = value.decode("utf-8", "replace")
+        elif name in INTEGER_KEYS:
+            values[name] = _whole(value)
+        elif "." not in name:
+            values[name] = gather(box, key)
     return values
+
+
+def hello_box(cluster_id: str, pairs: Sequence[tuple[bytes, bytes]] = ()) -> bytes:
+    """Return a client's handshake without its tag."""
+    return encode_box(
+        [
+            (b"_command", b"Hello"),
+            (b"version", b"%d" % PROTOCOL_VERSION),
+            (b"cluster_id", cluster_id.encode()),
+            (b"server_id", b""),
+            (b"incarnation", b""),
+            (b"role", b"client"),
+            *pairs,
+        ]
+    )
+
+
+def check_hello(version: int, their_cluster: str, cluster_id: str) -> None:
+    """Raise `PeerRefused` unless a client of `cluster_id` may use the node that answered so."""
+    if version > PROTOCOL_VERSION:
+        raise PeerRefused(
+            f"the node speaks version {version} of the protocol and this client only "
+            f"{PROTOCOL_VERSION}: upgrade the client"
+        )
+    if cluster_id and their_cluster and cluster_id != their_cluster:
+        raise PeerRefused(f"the node belongs to cluster {their_cluster}, not {cluster_id}")
+
+
+def node_timeout_ms(seconds: float) -> int:
+    """Return the timeout that a node gets for a request with `seconds` left."""
+    return max(1, int(seconds * 1000 * ANSWER_SHARE))
 
 
 def read_pairs(terms: ReadTerms) -> bytes:
@@ -107,6 +180,6 @@ def error_in(box: Box) -> RaftError:
     """Return the error that a box stands for."""
     code = box.get(b"_error_code", b"").decode("utf-8", "replace")
     description = box.get(b"_error_description", b"")
-    if box.get(b"_error_code") == amp.UNHANDLED_ERROR_CODE:
+    if box.get(b"_error_code") == b"UNHANDLED":
         return Refused("the node does not know this question: it may be of an older version")
     return error_from_description(code, description)

@@ -39,24 +39,22 @@ from raft.transport.boxes import (
     encode_box,
     pair,
 )
-from raft.transport.call_boxes import Results as Results
 from raft.transport.call_boxes import (
+    ANSWER_BYTES,
     error_in,
     one_result,
     opened_session,
     read_pairs,
-    response_in,
     results_in,
     session_pairs,
 )
+from raft.transport.call_boxes import Results as Results
 from raft.transport.commands import Question
 from raft.transport.connection import BoxConnection, Counters
 from raft.transport.greeting import Greeting
 from raft.transport.overload import is_too_much
 from raft.transport.wire import BadMessage
 
-ANSWER_BYTES: Final = 64 << 20
-"""The largest answer taken."""
 QUESTION_BYTES: Final = 4 << 20
 """The largest batch asked in one box, unless the node takes larger commands."""
 QUEUE_BYTES: Final = 64 << 20
@@ -73,6 +71,12 @@ The node needs its time for the writes that it has, and refusals would cost it m
 _WRITE: Final = pair(b"_command", b"Write")
 _READ: Final = pair(b"_command", b"Read")
 _WAIT: Final = pair(b"_command", b"Wait")
+
+
+def response_in(command: type[Question], box: Box) -> dict[str, Any]:
+    """Return the values of an answer, by the declaration of its question."""
+    values: dict[str, Any] = command.parseResponse(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
+    return values
 
 
 @define

@@ -7,8 +7,6 @@ docstrings here. Raft's messages are one way, in both directions, and stand one 
 
 The errors of a question carry `RaftError.code` as AMP's error code, and as description
 a JSON object of the error's facts. Those of single items of a batch ride in its results.
-
-The whole contract stands in one place, in more than 500 lines.
 """
 
 from __future__ import annotations
@@ -23,9 +21,9 @@ from twisted.protocols import amp
 from raft import errors
 from raft.errors import RaftError
 from raft.interfaces import IClientService, IRescueService
+from raft.transport.arguments import PROTOCOL_VERSION as PROTOCOL_VERSION
 from raft.transport.arguments import (
     BadValue,
-    LargeBytes,
     checked_index,
     checked_nonce,
     error_from_description,
@@ -33,10 +31,50 @@ from raft.transport.arguments import (
     unpack_members,
     unpack_sessions,
 )
+from raft.transport.boxes import gather, spread
 from raft.transport.twisted_internals import set_error_factories
 
-PROTOCOL_VERSION: Final = 1
-"""The version of all that is in this module; `Hello` names it."""
+
+class LargeBytes(amp.Argument):
+    """Bytes of any length, spread over numbered keys of the same box.
+
+    The first 65,000 bytes stand under the argument's name, the next under `name.1`, then
+    `name.2` and so on, each but the last with exactly 65,000 bytes. A reader joins the keys
+    in order up to the first that is missing.
+    """
+
+    def __init__(self, optional: bool = False) -> None:
+        """Say whether the argument may be left out; it is None then."""
+        self.optional = optional
+
+    def fromBox(
+        self,
+        name: bytes,
+        strings: dict[bytes, bytes],
+        objects: dict[str, object],
+        proto: object,
+    ) -> None:
+        """Join the pieces found in `strings` into `objects`."""
+        identifier = name.replace(b"-", b"_").decode("ascii")
+        if self.optional and name not in strings:
+            objects[identifier] = None
+            return
+        objects[identifier] = gather(strings, name)
+
+    def toBox(
+        self,
+        name: bytes,
+        strings: dict[bytes, bytes],
+        objects: dict[str, object],
+        proto: object,
+    ) -> None:
+        """Cut the value in `objects` into pieces of `strings`."""
+        value = objects.get(name.replace(b"-", b"_").decode("ascii"))
+        if value is None and self.optional:
+            return
+        if not isinstance(value, bytes):
+            raise TypeError(f"{name.decode()} must be bytes, got {type(value).__name__}")
+        strings.update(spread(name, value))
 
 
 def _argument(kind: Callable[..., amp.Argument], optional: bool = False) -> amp.Argument:
@@ -572,14 +610,20 @@ class Leader(Question):
     """Name the leader and its client address; both are empty while none is known.
 
     A node that was removed from the cluster answers the address of a member, without a leader.
+    `members` is a MessagePack array of the client addresses of all members that the node knows.
     """
 
-    response: ClassVar = [(b"leader", _UNICODE), (b"address", _UNICODE)]
+    response: ClassVar = [
+        (b"leader", _UNICODE),
+        (b"address", _UNICODE),
+        (b"members", _OPTIONAL_LARGE_BYTES),
+    ]
     method: ClassVar = "leader"
     role: ClassVar = "reader"
     gives: ClassVar = {
         "leader": lambda found: _or_empty(found[0]),
         "address": lambda found: _or_empty(found[1]),
+        "members": lambda found: pack_plain(found[2]) if len(found) > 2 else None,
     }
 
 

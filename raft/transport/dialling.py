@@ -13,8 +13,7 @@ from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused
-from raft.transport import commands
-from raft.transport.boxes import encode_box
+from raft.transport.call_boxes import check_hello, hello_box
 from raft.transport.calls import ClientConnection
 from raft.transport.endpoints import client_endpoint, parse_dial
 from raft.transport.greeting import Greeting, read_greeting
@@ -121,32 +120,10 @@ async def greet(
     early: Early = None,
 ) -> Greeting:
     """Greet the other end; raise `PeerRefused` if it is not the right node."""
-    question = encode_box(
-        [
-            (b"_command", b"Hello"),
-            (b"version", b"%d" % commands.PROTOCOL_VERSION),
-            (b"cluster_id", cluster_id.encode()),
-            (b"server_id", b""),
-            (b"incarnation", b""),
-            (b"role", b"client"),
-            *pairs,
-        ]
-    )
-    answered = connection.ask(
-        [question],
-        read_greeting,
-        False,
-        seconds,
-    )
+    answered = connection.ask([hello_box(cluster_id, pairs)], read_greeting, False, seconds)
     if early is not None:
         early(connection)
     connection.flush()
     greeting: Greeting = await answered
-    if greeting.version > commands.PROTOCOL_VERSION:
-        raise PeerRefused(
-            f"the node speaks version {greeting.version} of the protocol and this client only "
-            f"{commands.PROTOCOL_VERSION}: upgrade the client"
-        )
-    if cluster_id and greeting.cluster_id and cluster_id != greeting.cluster_id:
-        raise PeerRefused(f"the node belongs to cluster {greeting.cluster_id}, not {cluster_id}")
+    check_hello(greeting.version, greeting.cluster_id, cluster_id)
     return greeting

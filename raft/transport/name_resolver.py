@@ -17,9 +17,12 @@ from twisted.internet.interfaces import (
     IAddress,
     IHostnameResolver,
     IHostResolution,
+    IReactorPluggableNameResolver,
     IResolutionReceiver,
 )
-from zope.interface import implementer
+from zope.interface import directlyProvides, implementer, providedBy
+
+from raft.transport.endpoints import AddressRotation
 
 
 @implementer(IHostResolution)
@@ -81,3 +84,58 @@ class NameResolver:
                 elif family == socket.AF_INET6:
                     receiver.addressResolved(IPv6Address("TCP", address[0], port, *address[2:]))
             receiver.resolutionComplete()
+
+
+@implementer(IHostnameResolver)
+class RotatingNames:
+    """A reactor whose look-ups give the addresses of a name in the order of `AddressRotation`."""
+
+    def __init__(self, reactor: Any) -> None:
+        """Wrap `reactor`; all other attributes are its own."""
+        self._reactor = reactor
+        self._rotation = AddressRotation()
+        self.nameResolver = self
+        directlyProvides(self, providedBy(reactor))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._reactor, name)
+
+    def resolveHostName(
+        self,
+        resolutionReceiver: IResolutionReceiver,
+        hostName: str,
+        portNumber: int = 0,
+        addressTypes: Sequence[type[IAddress]] | None = None,
+        transportSemantics: str = "TCP",
+    ) -> IHostResolution:
+        """See `IHostnameResolver`."""
+        receiver = _Reordering(resolutionReceiver, hostName, self._rotation)
+        resolution: IHostResolution = self._reactor.nameResolver.resolveHostName(
+            receiver, hostName, portNumber, addressTypes, transportSemantics
+        )
+        return resolution
+
+
+def with_rotating_names(reactor: Any) -> Any:
+    """Return `reactor` as `RotatingNames`, if it resolves names at all."""
+    return RotatingNames(reactor) if IReactorPluggableNameResolver.providedBy(reactor) else reactor
+
+
+@implementer(IResolutionReceiver)
+@define(eq=False)
+class _Reordering:
+    receiver: IResolutionReceiver
+    name: str
+    rotation: AddressRotation
+    found: list[Any] = Factory(list)
+
+    def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
+        self.receiver.resolutionBegan(resolutionInProgress)
+
+    def addressResolved(self, address: IAddress) -> None:
+        self.found.append(address)
+
+    def resolutionComplete(self) -> None:
+        for address in self.rotation.ordered(self.name, self.found, lambda each: each.host):
+            self.receiver.addressResolved(address)
+        self.receiver.resolutionComplete()

@@ -10,8 +10,11 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from raft.errors import (
+    CommandError,
+    CommandFailed,
     NotApplied,
     OutcomeUnknown,
+    RaftError,
     Refused,
     ResultDropped,
     SessionExpired,
@@ -58,3 +61,17 @@ def outcome(error: BaseException, in_doubt: bool) -> BaseException:
     unknown = OutcomeUnknown(f"it was sent before without an answer, and is refused now: {error}")
     unknown.__cause__ = error
     return unknown
+
+
+def final_error(error: RaftError, in_doubt: bool) -> BaseException | None:
+    """Return the outcome of a session's command after `error`; None if it is to be sent again.
+
+    `in_doubt` says whether an earlier copy may be in the log. The outcome `SessionExpired` means
+    that no copy was applied, so the command may take a number of the next session.
+    """
+    if meaning(error) in (Meaning.AGAIN, Meaning.DOUBT):
+        return None
+    # These come from the state machine or the session's memory, so they hold for every copy.
+    if isinstance(error, CommandError | CommandFailed | StaleSequence | ResultDropped):
+        return error
+    return outcome(error, in_doubt)

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import cache, partial
+from threading import get_ident
 from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall, IHostnameResolver, IReactorCore
@@ -20,6 +21,7 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import directlyProvides, implementer, providedBy
 
 from raft.clock import elapsed_seconds
+from raft.errors import WrongThread
 from raft.transport.name_resolver import NameResolver
 from raft.transport.twisted_internals import is_default_resolver
 
@@ -39,6 +41,15 @@ def steady(reactor: Any) -> Any:
     """Return `reactor` with its own time, threads and look-ups; a test's reactor as it is."""
     is_real = IReactorCore.providedBy(reactor) and not isinstance(reactor, Clock)
     return _wrapped(reactor) if is_real and not isinstance(reactor, SteadyReactor) else reactor
+
+
+def check_thread(reactor: Any, what: str) -> None:
+    """Raise `WrongThread` if `reactor` is a real one that runs in another thread."""
+    if type(reactor) is SteadyReactor and reactor.thread and reactor.thread != get_ident():
+        raise WrongThread(
+            f"{what} was called from the thread {threading.current_thread().name!r}; use "
+            "twisted.internet.threads.blockingCallFromThread, or a raft.blocking.BlockingClient"
+        )
 
 
 @cache
@@ -63,7 +74,13 @@ class SteadyReactor:
         else:
             watch = threading.Thread(target=self._watch, name="raft clock", daemon=True)
             reactor.callWhenRunning(watch.start)
+        self.thread = 0
+        """The id of the thread that runs the reactor; 0 until it does."""
+        reactor.callFromThread(self._note_thread)
         directlyProvides(self, providedBy(reactor))
+
+    def _note_thread(self) -> None:
+        self.thread = get_ident()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.reactor, name)

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred
+from twisted.internet.task import Clock
 
-from raft.client.member_changes import MemberChanges, MemberLike
-from raft.core.configuration import Member
+from raft.client import RaftClient
+from raft.client.cluster_requests import ClusterRequests
 from raft.errors import ConfigurationInProgress, NotApplied, NotFound, RaftError
 
 ADDRESSES = {"peer_address": "tcp:127.0.0.1:1", "client_address": "tcp:127.0.0.1:2"}
 
 
-class Cluster(MemberChanges):
-    """Stands in for a client: tells a status, keeps what it is asked, refuses in turn."""
+class Cluster(ClusterRequests):
+    """Stands in for the network: tells a status, keeps what it is asked, refuses in turn."""
+
+    __setattr__ = object.__setattr__
 
     def __init__(self, *refusals: RaftError, **status: Any) -> None:
         self.refusals = list(refusals)
@@ -25,36 +27,21 @@ class Cluster(MemberChanges):
         rows = [{"id": id, "voter": True, "incarnation": f"i-{id}", **ADDRESSES} for id in "abc"]
         self.told: dict[str, Any] = {"configuration_index": 7, "members": rows, **status}
         self.moves = True
-        self._seconds = lambda: 0.0
+        self.client = RaftClient("127.0.0.1:1", reactor=Clock())
+        self.client._cluster = self
 
-    def leader(self, timeout: float | None = None) -> Deferred[tuple[str, str]]:
-        return succeed(("a", "tcp:127.0.0.1:2"))
+    async def leader_status(self, remaining):
+        self.looks.append("the leader")
+        return dict(self.told)
 
-    def leader_status(self, timeout: float | None = None) -> Deferred[dict[str, object]]:
-        return self.status("the leader")
+    async def set_configuration(self, remaining, members, replace, expected_index, force=False):
+        self.asked.append(([member.id for member in members], replace, expected_index, force))
+        if self.refusals:
+            self.told["configuration_index"] += self.moves
+            raise self.refusals.pop(0)
 
-    def status(
-        self, server: str | None = None, timeout: float | None = None
-    ) -> Deferred[dict[str, object]]:
-        self.looks.append(server)
-        return succeed(dict(self.told))
-
-    def set_configuration(
-        self,
-        members: Iterable[MemberLike],
-        timeout: float | None = None,
-        *,
-        replace: bool = False,
-        expected_index: int | None = None,
-        force: bool = False,
-    ) -> Deferred[None]:
-        ids = [member.id for member in members if isinstance(member, Member)]
-        self.asked.append((ids, replace, expected_index, force))
-        if not self.refusals:
-            return succeed(None)
-        if self.moves:
-            self.told["configuration_index"] += 1
-        return fail(self.refusals.pop(0))
+    def __getattr__(self, name):
+        return getattr(self.client, name)
 
 
 def ended(deferred: Deferred[None]) -> BaseException | None:

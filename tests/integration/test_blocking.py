@@ -14,14 +14,13 @@ from typing import Any
 import pytest
 
 from raft import Credentials, errors
-from raft.blocking import BlockingClient, walk
+from raft.blocking import BlockingClient
 from raft.blocking.channel import Channel
 from raft.blocking.tls import own_name
 from raft.cli.certs import authority_in
 from raft.security.names import Principal
 from raft.security.private_files import write_private
 from raft.testing.processes import ProcessCluster
-from raft.transport import commands
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
 
@@ -44,9 +43,9 @@ def lose_answers(monkeypatch: pytest.MonkeyPatch, count: int, then: Any = lambda
     """Let the node carry out writes whose answers never arrive."""
     ask, left = Channel.ask, iter(range(count))
 
-    def lossy(channel: Channel, name: str, *rest: Any) -> Any:
-        answer = ask(channel, name, *rest)
-        if name == "Write" and next(left, None) is not None:
+    async def lossy(channel: Channel, body: bytes, *rest: Any) -> Any:
+        answer = await ask(channel, body, *rest)
+        if b"_command\0\5Write" in body and next(left, None) is not None:
             channel.close()
             then()
             raise errors.OutcomeUnknown("lost")
@@ -61,7 +60,6 @@ def end_session(cluster: ProcessCluster, client: BlockingClient) -> None:
 
 
 def test_it_finds_the_leader_through_any_node(shared: ProcessCluster) -> None:
-    assert walk.PROTOCOL_VERSION == commands.PROTOCOL_VERSION
     for id, node in shared.nodes.items():
         with BlockingClient(node.address, monotonic=True, **PATIENT) as client:
             written = client.write_indexed(["set", "blocking", id * 50_000])

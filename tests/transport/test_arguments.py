@@ -15,7 +15,6 @@ from raft.core.configuration import Configuration, Member
 from raft.transport import commands
 from raft.transport.arguments import (
     BadValue,
-    LargeBytes,
     describe_error,
     error_from_description,
     pack_array,
@@ -30,6 +29,7 @@ from raft.transport.arguments import (
     unpack_plain,
     unpack_results,
 )
+from raft.transport.commands import LargeBytes
 
 EXAMPLES: dict[type[errors.RaftError], errors.RaftError] = {
     errors.ConfigurationAbandoned: errors.ConfigurationAbandoned("d", "not heard"),

@@ -274,7 +274,11 @@ async def test_every_question_is_answered_by_its_declaration(place: Any) -> None
     client = await here.dial()
     status = await client.call(commands.Status)
     assert unpack_plain(status["status"]) == {"role": "leader", "term": 3}
-    assert await client.call(commands.Leader) == {"leader": "a", "address": "127.0.0.1:1"}
+    assert await client.call(commands.Leader) == {
+        "leader": "a",
+        "address": "127.0.0.1:1",
+        "members": None,
+    }
     members = (Member("a", "", "p", "c"), Member("b", voter=False))
     packed = pack_members(members)
     assert await client.call(commands.SetConfiguration, members=packed, timeout_ms=900) == {}

@@ -56,6 +56,7 @@ def test_a_public_method_takes_what_its_question_has(owner: type, question: type
         # The session of a client is its own affair; and it asks any server for its status.
         (RaftClient, commands.OpenSession),
         (RaftClient, commands.Status),
+        (RaftClient, commands.TakeSnapshot),
         # That one takes the batches of this process.
         (RaftService, commands.Read),
     }:

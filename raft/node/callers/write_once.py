@@ -7,19 +7,20 @@ again with the same number, by this node or through the present leader, until th
 from __future__ import annotations
 
 import secrets
+from collections import deque
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from attrs import Factory, define
-from twisted.internet import defer
-from twisted.internet.defer import CancelledError, Deferred, DeferredLock
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from raft.errors import (
-    CommandError,
-    CommandFailed,
     NotAppended,
     NotLeader,
+    OutcomeUnknown,
     RaftError,
     SessionExpired,
     Timeout,
@@ -29,8 +30,8 @@ from raft.interfaces import Value
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.context import NodeContext, Serving
-from raft.numbering import Numbering, OpenedSession, SessionCall
-from raft.transport.retry_rules import Meaning, meaning, outcome
+from raft.numbering import Numbering, SessionCall
+from raft.transport.retry_rules import Meaning, final_error, meaning, outcome
 
 PAUSE_SECONDS: Final = 0.05
 """How long to wait before a command is written again."""
@@ -38,6 +39,11 @@ PAUSE_SECONDS: Final = 0.05
 LEAST_SECONDS: Final = 0.5
 """A try has half of the time that is left, so that there is a second one; and at least this."""
 
+OPEN_SECONDS: Final = 3.0
+"""The time of one try to open a session."""
+
+T = TypeVar("T")
+Numbered = tuple[Numbering, SessionCall]
 
 WriteAnywhere = Callable[[object, float, SessionCall], Deferred[Value]]
 """Writes a command within some seconds, here or through the leader."""
@@ -53,8 +59,13 @@ class WriteOnce:
     sessions: SessionEntries
     write_anywhere: WriteAnywhere
     _numbering: Numbering | None = None
-    _numbers: DeferredLock = Factory(DeferredLock)
-    """Numbers are given out in the order of the calls, also while the session is opened."""
+    _queue: deque[Deferred[Numbered]] = Factory(deque)
+    """Calls that wait for a number. They get them in their order, also while a session opens."""
+    _opening: Deferred[None] | None = None
+    _trouble: RaftError | None = None
+    _is_numbering: bool = False
+    _forwarded: dict[Deferred[Any], str | None] = Factory(dict)
+    """Tries that were passed on, and to which leader."""
 
     def write(self, command: object, seconds: float) -> Deferred[Value]:
         """See `RequestCalls.write_once`."""
@@ -86,21 +97,117 @@ class WriteOnce:
                     self._numbering = None
             finally:
                 numbering.answered(number.sequence)
+                self._give_numbers()
 
-    async def _number(self, call: Call) -> tuple[Numbering, SessionCall]:
+    def _number(self, call: Call) -> Deferred[Numbered]:
+        numbering = self._numbering
+        if numbering is not None and numbering.room and not self._queue:
+            return succeed((numbering, numbering.next()))
+
+        def too_late(result: Any, _: float) -> Any:
+            if isinstance(result, Failure) and result.check(CancelledError):
+                why = "earlier writes have no answer" if self._numbering else "there is no session"
+                raise Timeout(False, str(self._trouble or why)) from self._trouble
+            return result
+
+        waiting: Deferred[Numbered] = Deferred()
+        self._queue.append(waiting)
+        waiting.addTimeout(call.seconds_left, self.context.reactor, too_late)
+        waiting.addErrback(self._left_queue)
+        self._give_numbers()
+        return waiting
+
+    def _left_queue(self, failure: Failure) -> Failure:
+        self._give_numbers()
+        return failure
+
+    def _give_numbers(self) -> None:
+        """Wake the waiting calls in a loop. A call that ends at once must not wake the next."""
+        if self._is_numbering:
+            return
+        self._is_numbering, queue = True, self._queue
         try:
-            await self._numbers.acquire().addTimeout(call.seconds_left, self.context.reactor)
-        except defer.TimeoutError:
-            raise Timeout(False, "earlier writes wait for a session") from None
-        try:
-            while True:
-                if self._numbering is None:
-                    self._numbering = Numbering(await call.open_session())
-                if self._numbering.room:
-                    return self._numbering, self._numbering.next()
-                await call.pause(Timeout(False, "earlier writes have no answer"))
+            while queue:
+                if queue[0].called:
+                    queue.popleft()
+                elif self._numbering is None:
+                    if self._opening is not None:
+                        return
+                    opening = self._opening = Deferred.fromCoroutine(self._open())
+                    opening.addErrback(self._not_opened).addCallback(self._open_ended)
+                elif self._numbering.room:
+                    queue.popleft().callback((self._numbering, self._numbering.next()))
+                else:
+                    return
+            if self._opening is not None:
+                self._opening.cancel()
         finally:
-            self._numbers.release()
+            self._is_numbering = False
+
+    async def _open(self) -> None:
+        """Open a session, for as long as a call waits for it."""
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        while self._queue:
+            try:
+                seconds = self.serving.seconds_of(OPEN_SECONDS)
+                opened = await self.attempt(
+                    partial(self.sessions.open, anywhere=True), seconds, nonce
+                )
+            except RaftError as error:
+                if not self._queue:
+                    return
+                if meaning(error) is Meaning.FINAL or self.is_hopeless(error):
+                    raise
+                self._trouble = error
+                await deferLater(self.context.reactor, PAUSE_SECONDS)
+            else:
+                self._numbering, self._trouble = Numbering(opened), None
+                return
+
+    def _not_opened(self, failure: Failure) -> None:
+        if failure.check(CancelledError):
+            return
+        if not self.serving.is_on:
+            failure = Failure(self.serving.refusal())
+        waiting = list(self._queue)
+        self._queue.clear()
+        for each in waiting:
+            if not each.called:
+                each.errback(failure)
+
+    def _open_ended(self, _: None) -> None:
+        self._opening = None
+        self._give_numbers()
+
+    def is_hopeless(self, error: RaftError) -> bool:
+        """Tell whether trying again cannot help: the node stopped, or cannot reach any leader."""
+        is_unlisted = isinstance(error, NotLeader) and bool(error.leader) and not error.address
+        return is_unlisted or not self.serving.is_on
+
+    async def attempt(self, send: Callable[..., Deferred[T]], *arguments: object) -> T:
+        """Try once. A try at another node ends as soon as this node knows the next leader."""
+        leader = self.context.server.leader_id
+        if not self.forwarder.follows:
+            return await send(*arguments)
+        if self.serving.is_on and not self.forwarder.leader_address:
+            raise NotLeader(leader)
+        sent = send(*arguments)
+        self._forwarded[sent] = leader
+        try:
+            return await sent
+        except CancelledError:
+            if sent in self._forwarded:
+                raise
+            raise OutcomeUnknown("the leader has changed") from None
+        finally:
+            self._forwarded.pop(sent, None)
+
+    def leader_changed(self, leader: str | None) -> None:
+        """End the tries at a former leader: one that hangs would never answer."""
+        for sent, asked in list(self._forwarded.items()):
+            if leader is not None and leader != asked and sent in self._forwarded:
+                del self._forwarded[sent]
+                sent.cancel()
 
 
 @define(eq=False)
@@ -122,45 +229,24 @@ class Call:
     def _try_seconds(self) -> float:
         return min(self.seconds_left, max(self.seconds_left / 2, LEAST_SECONDS))
 
-    async def open_session(self) -> OpenedSession:
-        """Open a session, however often that must be tried."""
-        nonce, writes = secrets.token_bytes(NONCE_BYTES), self.writes
-        while True:
-            try:
-                self._find_leader()
-                seconds = writes.serving.seconds_of(self._try_seconds)
-                return await writes.sessions.open(seconds, nonce, anywhere=True)
-            except RaftError as error:
-                if meaning(error) is Meaning.FINAL:
-                    raise
-                await self.pause(error)
-
     async def answer(self, numbering: Numbering, number: SessionCall) -> Value:
         """Write the command until it has an answer; return or raise that.
 
         Raises:
             SessionExpired: it was certainly not applied, and may have a number of another session.
         """
+        writes = self.writes
         while True:
             try:
-                self._find_leader()
                 again = numbering.again(number)
-                return await self.writes.write_anywhere(self.command, self._try_seconds, again)
-            except (CommandError, CommandFailed):
-                raise
+                return await writes.attempt(
+                    writes.write_anywhere, self.command, self._try_seconds, again
+                )
             except RaftError as error:
-                what = meaning(error)
-                if what is Meaning.ENDED and not self.in_doubt:
-                    raise
-                if what in (Meaning.ENDED, Meaning.FINAL):
-                    raise outcome(error, self.in_doubt) from error
-                self.in_doubt = self.in_doubt or what is Meaning.DOUBT
+                if (final := final_error(error, self.in_doubt)) is not None:
+                    raise final from final.__cause__
+                self.in_doubt = self.in_doubt or meaning(error) is Meaning.DOUBT
                 await self.pause(error)
-
-    def _find_leader(self) -> None:
-        forwarder = self.writes.forwarder
-        if self.writes.serving.is_on and forwarder.follows and not forwarder.leader_address:
-            raise NotLeader(self.writes.context.server.leader_id)
 
     async def pause(self, error: RaftError) -> None:
         """Wait a moment after `error`; raise what is known if there is no use in going on."""
@@ -168,7 +254,7 @@ class Call:
             raise CancelledError()
         if not self.writes.serving.is_on:
             raise outcome(self.writes.serving.refusal(), self.in_doubt) from error
-        if isinstance(error, NotLeader) and error.leader and not error.address:
+        if self.writes.is_hopeless(error):
             raise outcome(error, self.in_doubt) from error
         if self.seconds_left <= PAUSE_SECONDS:
             raise Timeout(self.in_doubt, str(error)) from error

@@ -254,7 +254,7 @@ def test_what_clients_were_told_is_what_was_applied(seed: int, monkeypatch: Any)
 def test_the_storm_is_one(monkeypatch: Any) -> None:
     """The test above would pass where nothing ever went wrong."""
     seen: Counter[str] = Counter()
-    for seed in (4, 5):
+    for seed in (2, 3, 4, 5):
         seen += check(storm_of(seed, monkeypatch))
     assert seen["applied"] > 300
     assert seen["not"] > 5

@@ -45,7 +45,7 @@ def nodes(tmp_path: Path) -> Any:
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api, "PIECE_BYTES", PIECE)
-    monkeypatch.setattr("raft.client.rescue.RESTORE_PIECE_BYTES", PIECE)
+    monkeypatch.setattr("raft.client.backups.RESTORE_PIECE_BYTES", PIECE)
 
 
 async def backed_up(nodes: Nodes, path: Path) -> RaftService:

@@ -1,0 +1,198 @@
+"""Commands and queries of a `BlockingClient` on the wire: one batch at one node."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+from raft.blocking.channel import Channel
+from raft.blocking.connections import Channels
+from raft.client.links import Remaining
+from raft.errors import (
+    CommandTooLarge,
+    ElectionInProgress,
+    NodeFailed,
+    NotAppended,
+    NotLeader,
+    Overloaded,
+    RaftError,
+    Refused,
+    StorageFull,
+    Timeout,
+)
+from raft.interfaces import Indexed, ReadTerms
+from raft.numbering import SessionCall
+from raft.transport.arguments import pack_commands
+from raft.transport.boxes import close_box, pair
+from raft.transport.call_boxes import (
+    Results,
+    node_timeout_ms,
+    one_result,
+    read_pairs,
+    request_box,
+    results_in,
+    session_pairs,
+)
+
+T = TypeVar("T")
+
+BACKOFF_SECONDS: Final = 0.25
+"""The shortest backoff after a node has said that it has too much to do."""
+
+POLL_SECONDS: Final = 1.0
+"""How long a query waits in the client, if its node cannot hold it."""
+
+GRACE_SECONDS: Final = 1.0
+"""The time for the response to a query that has waited to its end."""
+
+_WRITE: Final = pair(b"_command", b"Write")
+_READ: Final = pair(b"_command", b"Read")
+_WITH_INDEX: Final = pair(b"with_index", b"True")
+
+
+async def write_batch(
+    channels: Channels,
+    channel: Channel,
+    payloads: Sequence[bytes],
+    seconds: float,
+    indexed: bool,
+    session: SessionCall | None,
+) -> Results:
+    """Write commands once. Without a session they cannot go elsewhere, so no watchdog runs."""
+    head = _WRITE + (_WITH_INDEX if indexed else b"") + _timeout_pair(seconds)
+    if session is not None:
+        head += session_pairs(session)
+    body, count = close_box(head, b"commands", pack_commands(payloads)), len(payloads)
+    watchdog = None if session is None else channels.watchdog
+    results = await channel.ask(body, lambda box: results_in(box, count), True, seconds, watchdog)
+    channels.seen = max(channels.seen, results.last_index)
+    return results
+
+
+async def write_without_session(
+    channels: Channels, payload: bytes, indexed: bool, remaining: Remaining
+) -> Indexed:
+    """Write one command, and again only while it is definitely not applied."""
+
+    async def step(channel: Channel, seconds: float) -> Indexed:
+        await require_serving(channels, channel, seconds)
+        check_size(payload, channel)
+        results = await write_batch(channels, channel, [payload], seconds, indexed, None)
+        return Indexed(_only(results), results.last_index)
+
+    return await channels.search.order(with_backoff(channels, step), remaining)
+
+
+async def read(
+    channels: Channels, payload: bytes, terms: Callable[[], ReadTerms], remaining: Remaining
+) -> Indexed:
+    """Answer one query; `terms` is called for each try."""
+
+    async def step(channel: Channel, seconds: float) -> Indexed:
+        if not terms().consistency:
+            # A follower with a full disk would never answer.
+            if not channel.leads:
+                await channels.search.leading(channel, seconds)
+        elif not channel.serves:
+            with suppress(ElectionInProgress, NotLeader):
+                await channels.search.leader_of(channel, seconds)
+                channel.serves = True
+        return await _read_at(channels, channel, payload, terms(), seconds)
+
+    return await channels.search.ask(with_backoff(channels, step), remaining)
+
+
+async def _read_at(
+    channels: Channels, channel: Channel, payload: bytes, terms: ReadTerms, seconds: float
+) -> Indexed:
+    check_size(payload, channel)
+    head = _READ + read_pairs(terms) + _timeout_pair(seconds)
+    body = close_box(head, b"queries", pack_commands([payload]))
+    results = await channel.ask(body, one_result, False, seconds, channels.watchdog)
+    channels.seen = max(channels.seen, results.last_index)
+    return Indexed(_only(results), results.last_index, results.age_seconds)
+
+
+async def wait(
+    channels: Channels, payload: bytes, min_index: int, anywhere: bool, remaining: Remaining
+) -> Any:
+    """Let a node hold a query until it has an answer, or nothing remains."""
+
+    async def step(channel: Channel, seconds: float) -> Any:
+        if not anywhere and not channel.leads:
+            await channels.search.leading(channel, seconds)
+        await require_serving(channels, channel, seconds)
+        check_size(payload, channel)
+        held_ms = max(0, int(remaining() * 1000))
+        body = request_box(
+            "Wait", {"query": payload, "timeout_ms": held_ms, "min_index": min_index}
+        )
+        try:
+            return _only(await channel.ask(body, one_result, False, seconds, channels.watchdog))
+        except Refused as error:
+            if type(error) is not Refused:
+                raise
+        await channels.sleep(min(remaining(), POLL_SECONDS))
+        terms = ReadTerms("local", min_index)
+        return (await _read_at(channels, channel, payload, terms, GRACE_SECONDS)).value
+
+    return await channels.search.ask(step, lambda: remaining() + GRACE_SECONDS, anywhere)
+
+
+async def require_serving(channels: Channels, channel: Channel, seconds: float) -> None:
+    """Learn the members from a new connection, and send nothing to a node without a leader."""
+    if not channel.serves:
+        try:
+            await channels.search.leader_of(channel, seconds)
+        except (NodeFailed, Timeout) as error:
+            raise NotAppended(*error.args) from None
+        channel.serves = True
+
+
+def with_backoff(
+    channels: Channels, step: Callable[[Channel, float], Awaitable[T]]
+) -> Callable[[Channel, float], Awaitable[T]]:
+    """Return a step that stays with an overloaded node, and keeps the one that answers."""
+
+    async def repeated(channel: Channel, seconds: float) -> T:
+        deadline = channels.seconds() + seconds
+        while True:
+            try:
+                result = await step(channel, seconds)
+            except (Overloaded, StorageFull) as error:
+                pause = random.uniform(BACKOFF_SECONDS, 2 * BACKOFF_SECONDS)
+                seconds = deadline - channels.seconds() - pause
+                if seconds <= 0:
+                    raise Timeout(False, f"definitely not applied: {error}") from error
+                await channels.sleep(pause)
+            except Refused:
+                channels.kept = channel
+                raise
+            except RaftError:
+                channel.leads = False
+                if channels.kept is channel:
+                    channels.kept = None
+                raise
+            else:
+                channels.kept = channel
+                return result
+
+    return repeated
+
+
+def check_size(payload: bytes, channel: Channel) -> None:
+    """Raise `CommandTooLarge` if the node would close the connection for `payload`."""
+    if len(payload) > channel.command_bytes:
+        raise CommandTooLarge(len(payload), channel.command_bytes)
+
+
+def _timeout_pair(seconds: float) -> bytes:
+    return pair(b"timeout_ms", b"%d" % node_timeout_ms(seconds))
+
+
+def _only(results: Results) -> Any:
+    if isinstance(results[0], RaftError):
+        raise results[0]
+    return results[0]

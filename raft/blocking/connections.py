@@ -1,0 +1,158 @@
+"""The connections of a `BlockingClient` in one process: at most one to each node."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final, TypeVar
+
+from raft.blocking.channel import Channel
+from raft.blocking.sockets import Sockets, unreachable
+from raft.client.route import FoundCluster
+from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
+from raft.clock import elapsed_seconds
+from raft.codec import COMMAND_LIMIT_BYTES
+from raft.errors import InvariantViolated, NotAppended, RaftError, Timeout
+from raft.transport.call_boxes import check_hello, hello_box, response_values
+
+T = TypeVar("T")
+
+DIAL_POLL_SECONDS: Final = 0.002
+"""The interval at which a caller looks whether another one has connected."""
+
+
+def run(work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine in which every wait blocks."""
+    try:
+        work.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise InvariantViolated("a blocking call was suspended")
+
+
+class Channels:
+    """The `Links` of threads.
+
+    Attributes:
+        search: finds nodes over these connections.
+        seen: the highest index in a response of the present cluster.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        sockets: Sockets,
+        connect_seconds: float,
+        cluster_id: str,
+        token: str,
+        found: FoundCluster,
+    ) -> None:
+        """Connect to nothing yet; stay with the cluster that `found` has, or finds."""
+        self.kept: Channel | None = None
+        self.seconds = elapsed_seconds
+        self.seen = 0
+        self.search = NodeSearch(self, addresses, random.Random(), connect_seconds)
+        self._sockets = sockets
+        self._cluster_id = cluster_id
+        self._hello = hello_box(cluster_id, [(b"token", token.encode())] if token else [])
+        self._found = found
+        self._channels: dict[str, Channel] = {}
+        self._dialling: dict[str, tuple[float]] = {}
+        self._is_closed = False
+
+    def check(self, address: str) -> None:
+        """See `Links`."""
+        self._sockets.check(address)
+
+    async def sleep(self, seconds: float) -> None:
+        """See `Links`."""
+        time.sleep(max(0.0, seconds))
+
+    async def in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """See `Links`; it is the caller's thread."""
+        return function(*arguments)
+
+    async def reach(self, address: str, timeout_seconds: float) -> Channel:
+        """See `Links`. Callers that come at the same time share one connect."""
+        key = canonical(address)
+        # The claim to dial is a deadline and no lock, so an interrupted caller blocks nobody.
+        claim = (elapsed_seconds() + timeout_seconds,)
+        while (channel := self._channels.get(key)) is None or not channel.usable:
+            now, first = elapsed_seconds(), self._dialling.setdefault(key, claim)
+            if first is claim:
+                try:
+                    return await self._connect(key, address, max(claim[0] - now, 0.001))
+                finally:
+                    self._dialling.pop(key, None)
+            if now > first[0]:
+                self._dialling.pop(key, None)
+            elif now > claim[0]:
+                raise NotAppended(f"{address} did not answer within {timeout_seconds:g} s")
+            else:
+                time.sleep(DIAL_POLL_SECONDS)
+        return channel
+
+    async def _connect(self, key: str, address: str, seconds: float) -> Channel:
+        channel = await self._dial(address, seconds)
+        kept = self._channels.get(key)
+        if kept is not None and kept.usable:
+            channel.close()
+            return kept
+        self._channels[key] = channel
+        if self._is_closed:
+            channel.close()
+        return channel
+
+    async def _dial(self, address: str, seconds: float) -> Channel:
+        channel = Channel(address, self._sockets.connect(address, seconds))
+        try:
+            said = await channel.ask(self._hello, response_values, False, seconds)
+            theirs = said.get("cluster_id", "")
+            check_hello(said.get("version", 0), theirs, self._cluster_id)
+            if self._found.meet(theirs, said.get("recovered_at", 0)):
+                # The indexes of a recovered cluster begin below those already seen.
+                self.seen = 0
+                self._close_all("its cluster was recovered without it")
+        except BaseException as error:
+            channel.close()
+            if isinstance(error, NotAppended) and isinstance(error.__cause__, OSError):
+                raise unreachable(address, error.__cause__) from None
+            if isinstance(error, Timeout):
+                raise NotAppended(*error.args) from None
+            raise
+        channel.server = said.get("server_id", "")
+        channel.command_bytes = said.get("command_bytes") or COMMAND_LIMIT_BYTES
+        return channel
+
+    async def watchdog(self, silent: Channel, seconds: float) -> bool:
+        """Tell whether the other nodes, or a new connection, show that `silent` is to be left."""
+        search, deadline = self.search, elapsed_seconds() + seconds
+        for address in search.others(silent):
+            if (left := deadline - elapsed_seconds()) <= 0:
+                return False
+            if await search.replaces(address, silent, silent.silent_seconds, left):
+                return True
+        left = min(deadline - elapsed_seconds(), search.connect_seconds)
+        if silent.silent_seconds < SUSPECT_SECONDS or left <= 0:
+            return False
+        try:
+            (await self._dial(silent.address, left)).close()
+        except RaftError:
+            return False
+        return True
+
+    def close(self) -> None:
+        """Close all connections."""
+        self._is_closed = True
+        self._close_all("the client was closed")
+
+    def close_copies(self) -> None:
+        """Close the descriptors that a forked child has inherited."""
+        for channel in list(self._channels.values()):
+            channel.close_copy()
+
+    def _close_all(self, reason: str) -> None:
+        for channel in list(self._channels.values()):
+            channel.close(reason)

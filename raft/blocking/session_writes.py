@@ -1,0 +1,294 @@
+"""Exactly-once writes of threads, by group commit.
+
+One batch is in flight at a time, and writes that come meanwhile form the next one. One of their
+callers, the *sender*, sends it until it is answered or its own time is over; then another caller
+goes on. So the numbers of a session reach the log in order, and a batch is its own low mark.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import deque
+from contextlib import suppress
+from typing import Any, Final
+
+from attrs import define, evolve
+
+from raft.blocking.batches import require_serving, with_backoff, write_batch
+from raft.blocking.channel import Channel
+from raft.blocking.connections import Channels, run
+from raft.client.links import Remaining
+from raft.errors import (
+    CommandTooLarge,
+    OutcomeUnknown,
+    RaftError,
+    SessionExpired,
+    Timeout,
+)
+from raft.interfaces import Indexed
+from raft.numbering import FIRST_SEQUENCE, SavedSession, SessionCall
+from raft.transport.arguments import pack_sessions
+from raft.transport.call_boxes import node_timeout_ms, opened_session, request_box, response_values
+from raft.transport.retry_rules import Meaning, final_error, meaning
+
+BATCH_BYTES: Final = 256 << 10
+NONCE_BYTES: Final = 8
+CLOSE_SECONDS: Final = 1.0
+LOOK_SECONDS: Final = 0.25
+"""The interval at which a waiting caller checks that the client is open."""
+
+
+class _Write:
+    """One caller's command.
+
+    Attributes:
+        outcome: its result or its error, once it has one.
+        in_doubt: whether a copy may be in the log.
+        is_open: whether its caller still waits.
+    """
+
+    __slots__ = ("in_doubt", "indexed", "is_open", "outcome", "payload", "wake")
+
+    def __init__(self, payload: bytes, indexed: bool) -> None:
+        self.payload, self.indexed = payload, indexed
+        self.outcome: Indexed | BaseException | None = None
+        self.in_doubt, self.is_open = False, True
+        self.wake = threading.Lock()
+        self.wake.acquire()
+
+    def end(self, outcome: Indexed | BaseException) -> None:
+        if self.is_open:
+            self.outcome, self.is_open = outcome, False
+            self.notify()
+
+    def notify(self) -> None:
+        if self.wake.locked():
+            self.wake.release()
+
+
+@define(eq=False)
+class _Batch:
+    """Writes with consecutive numbers from `sequence` on. It is sent again as it is."""
+
+    writes: list[_Write]
+    session: bytes
+    sequence: int
+
+
+class SessionWrites:
+    """The session of one process, and its writes.
+
+    Attributes:
+        session: with the number of the next command; None while there is none.
+    """
+
+    def __init__(self, channels: Channels, saved: SavedSession | None) -> None:
+        """Go on with the session `saved`, if there is one."""
+        self.session = saved
+        # Before its restart the application may have sent any command of a saved session.
+        self._resumed = None if saved is None else saved.id
+        self._channels = channels
+        self._mutex = threading.RLock()
+        self._queue: deque[_Write] = deque()
+        self._batch: _Batch | None = None
+        self._sender: _Write | None = None
+
+    def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
+        """Apply a command once; `remaining` raises when the client is closed."""
+        write, trouble = _Write(payload, indexed), None
+        # Not `finally`: a KeyboardInterrupt at its beginning would skip it.
+        try:
+            with self._mutex:
+                self._queue.append(write)
+            try:
+                self._wait(write, remaining)
+            except RaftError as error:
+                trouble = error
+            self._leave(write)
+        except BaseException:
+            self._leave(write)
+            raise
+        if isinstance(write.outcome, Indexed):
+            return write.outcome
+        raise write.outcome or _unanswered(trouble, write.in_doubt)
+
+    def _wait(self, write: _Write, remaining: Remaining) -> None:
+        while write.is_open and (left := remaining()) > 0:
+            with self._mutex:
+                if self._sender is None:
+                    self._sender = write
+            if self._sender is write:
+                run(self._send(write, remaining))
+            else:
+                write.wake.acquire(timeout=min(left, LOOK_SECONDS))
+
+    def _leave(self, write: _Write) -> None:
+        """Take a write out, and pass the sender's role on."""
+        with self._mutex:
+            batch = self._batch
+            if write.is_open:
+                if batch is not None and write in batch.writes and not write.in_doubt:
+                    # Its caller hears that it is not applied, so it must not be sent again.
+                    self._dissolve(batch)
+                with suppress(ValueError):
+                    self._queue.remove(write)
+                write.is_open = False
+            if self._sender is write:
+                self._sender = None
+            if self._sender is None:
+                waiting = [] if self._batch is None else self._batch.writes
+                for each in waiting or self._queue:
+                    if each.is_open:
+                        each.notify()
+                        return
+                self._batch = None
+                if self._queue:
+                    self._queue[0].notify()
+
+    def _dissolve(self, batch: _Batch) -> None:
+        """Let the open writes of a batch that is not in the log take new numbers."""
+        for write in reversed(batch.writes):
+            if write.is_open and write.in_doubt:
+                write.end(OutcomeUnknown("it was sent without an answer, and cannot be sent again"))
+            elif write.is_open:
+                self._queue.appendleft(write)
+        self._batch = None
+
+    async def _send(self, write: _Write, remaining: Remaining) -> None:
+        channels = self._channels
+
+        async def step(channel: Channel, seconds: float) -> None:
+            await require_serving(channels, channel, seconds)
+            if self.session is None:
+                await self._open_at(channel, seconds)
+            with self._mutex:
+                batch = self._next_batch(channel)
+                writes = [] if batch is None else batch.writes
+                doubts = [each.in_doubt for each in writes]
+                # Until the response says otherwise; the sender may be interrupted.
+                for each in writes:
+                    each.in_doubt = True
+            if batch is not None:
+                await self._send_batch(channel, batch, doubts, max(remaining(), 0.001))
+
+        await channels.search.ask(with_backoff(channels, step), remaining)
+
+    def _next_batch(self, channel: Channel) -> _Batch | None:
+        batch, session, queue = self._batch, self.session, self._queue
+        if batch is not None and any(each.is_open for each in batch.writes):
+            return batch
+        self._batch = None
+        if session is None:
+            return None
+        # A dict, because an interrupted sender may have left a write in the queue twice.
+        writes: dict[_Write, None] = {}
+        size_bytes, is_resumed = 0, session.id == self._resumed
+        for write in list(queue):
+            size_bytes += len(write.payload) + 8
+            if len(writes) == session.results or (writes and size_bytes > BATCH_BYTES):
+                break
+            if len(write.payload) > channel.command_bytes:
+                write.end(CommandTooLarge(len(write.payload), channel.command_bytes))
+            elif write.is_open:
+                write.in_doubt = is_resumed
+                writes[write] = None
+        # In this order an interrupt can skip numbers, and never give one out twice.
+        self.session = evolve(session, next_sequence=session.next_sequence + len(writes))
+        self._batch = _Batch(list(writes), session.id, session.next_sequence) if writes else None
+        while queue and (queue[0] in writes or not queue[0].is_open):
+            queue.popleft()
+        return self._batch
+
+    async def _send_batch(
+        self, channel: Channel, batch: _Batch, doubts: list[bool], seconds: float
+    ) -> None:
+        """Send one copy; raise the error after which the batch is to be sent again."""
+        writes, index = batch.writes, 0
+        call = SessionCall(batch.session, batch.sequence, batch.sequence)
+        payloads, indexed = [each.payload for each in writes], any(each.indexed for each in writes)
+        results: list[Any]
+        try:
+            results = got = await write_batch(
+                self._channels, channel, payloads, seconds, indexed, call
+            )
+            index = got.last_index
+        except RaftError as error:
+            results = [error] * len(writes)
+        with self._mutex:
+            again = self._settle(batch, doubts, results, index)
+        if again is not None:
+            raise again
+
+    def _settle(
+        self, batch: _Batch, doubts: list[bool], results: list[Any], index: int
+    ) -> RaftError | None:
+        """End the writes that have an outcome; return the error of the first other one."""
+        again, has_ended = None, False
+        for write, doubt, result in zip(batch.writes, doubts, results, strict=True):
+            if not isinstance(result, RaftError):
+                write.end(Indexed(result, index))
+                continue
+            has_ended = has_ended or isinstance(result, SessionExpired)
+            outcome = final_error(result, doubt)
+            if outcome is not None and not isinstance(outcome, SessionExpired):
+                write.end(outcome)
+            elif write.is_open:
+                write.in_doubt = doubt or meaning(result) is Meaning.DOUBT
+                again = again or result
+        if has_ended:
+            self.session = None
+            self._dissolve(batch)
+            return None
+        if again is None:
+            self._batch = None
+        return again
+
+    def open(self, remaining: Remaining) -> SavedSession:
+        """Return the session; open it unless there is one."""
+        step = with_backoff(self._channels, self._open_at)
+
+        async def opened() -> SavedSession:
+            return await self._channels.search.ask(step, remaining)
+
+        return self.session or run(opened())
+
+    async def _open_at(self, channel: Channel, seconds: float) -> SavedSession:
+        await require_serving(self._channels, channel, seconds)
+        given = {"nonce": os.urandom(NONCE_BYTES), "timeout_ms": node_timeout_ms(seconds)}
+        opened = await channel.ask(
+            request_box("OpenSession", given),
+            lambda box: opened_session(response_values(box)),
+            False,
+            seconds,
+            self._channels.watchdog,
+        )
+        with self._mutex:
+            # Another caller may have been faster; an unused session expires.
+            self.session = self.session or SavedSession(
+                opened.id, FIRST_SEQUENCE, opened.results, opened.timeout_seconds
+            )
+            return self.session
+
+    def close(self) -> None:
+        """End the session if the leader is at hand; otherwise it expires."""
+        channel, session = self._channels.kept, self.session
+        if session is not None and channel is not None and channel.usable:
+            with suppress(RaftError):
+                sessions = pack_sessions([session.id])
+                run(channel.request("CloseSessions", CLOSE_SECONDS, sessions=sessions))
+
+
+def _unanswered(trouble: RaftError | None, in_doubt: bool) -> RaftError:
+    """Return the error of a write whose time is over, or that `trouble` has ended."""
+    error: RaftError
+    if trouble is None:
+        return Timeout(in_doubt)
+    if not in_doubt:
+        return trouble
+    if isinstance(trouble, Timeout):
+        error, cause = Timeout(True), trouble.__cause__
+    else:
+        error, cause = OutcomeUnknown(f"it was sent without an answer: {trouble}"), trouble
+    error.__cause__ = cause
+    return error

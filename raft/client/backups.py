@@ -1,0 +1,116 @@
+"""Backup and restore over the network, for all clients.
+
+The clients import this module at the first such call: it needs `fcntl` and `cryptography`.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from attrs import frozen
+
+from raft.client.cluster_requests import timed
+from raft.client.links import Link, Remaining
+from raft.client.search import NodeSearch
+from raft.errors import BadBackup, NotAppended, OutcomeUnknown, RaftError, Timeout
+from raft.formats.backup_file import Backup, BackupReader, BackupWriter, decode_meta, pieces, verify
+from raft.security.keys import Keyring
+
+PIECE_SECONDS: Final = 30.0
+"""The longest time for each chunk."""
+PIECE_TRIES: Final = 4
+PAUSE_SECONDS: Final = 0.5
+END_SECONDS: Final = 1.0
+
+RESTORE_PIECE_BYTES: Final = 256 * 1024
+ID_BYTES: Final = 16
+
+
+@frozen
+class BackupTransfer:
+    """One backup file on its way from or to a cluster; `progress` gets the bytes so far."""
+
+    search: NodeSearch[Any]
+    path: str
+    keys: Keyring
+    progress: Callable[[int], object]
+
+    async def save(self, remaining: Remaining) -> Backup:
+        """See `RaftClient.backup`."""
+        address, name, meta_bytes = await self.search.ask(self._begin, remaining)
+        in_thread = self.search.links.in_thread
+        writer: BackupWriter | None = None
+        try:
+            writer = opened = await in_thread(BackupWriter.open, self.path, meta_bytes, self.keys)
+            number = 0
+            while chunk := await self._chunk(address, name, number):
+                await in_thread(opened.write, chunk)
+                number += 1
+                self.progress(opened.size_bytes)
+            await in_thread(opened.commit)
+        except BaseException:
+            if writer is not None:
+                await in_thread(writer.abort)
+            raise
+        finally:
+            # Without this the node forgets the backup after a minute.
+            with suppress(RaftError):
+                await self._request(address, "EndBackup", END_SECONDS, name=name)
+        meta = decode_meta(meta_bytes)
+        return Backup(opened.path, meta, opened.size_bytes, opened.digest, self.keys.writing_id)
+
+    async def _begin(self, link: Link, seconds: float) -> tuple[str, str, bytes]:
+        answer = await timed(link, "BeginBackup", seconds)
+        try:
+            decode_meta(answer["meta"])
+        except BadBackup as error:
+            raise NotAppended(f"the node's answer makes no sense: {error}") from error
+        return link.address, answer["name"], answer["meta"]
+
+    async def _chunk(self, address: str, name: str, number: int) -> bytes:
+        """Ask for a chunk until it comes: it is the same one over another connection."""
+        seconds, tries_left = PIECE_SECONDS / PIECE_TRIES, PIECE_TRIES
+        while True:
+            try:
+                got = await self._request(address, "BackupPiece", seconds, name=name, number=number)
+                return bytes(got["piece"])
+            except (NotAppended, Timeout):
+                tries_left -= 1
+                if not tries_left:
+                    raise
+            await self.search.links.sleep(PAUSE_SECONDS)
+
+    async def _request(
+        self, address: str, request: str, seconds: float, **arguments: Any
+    ) -> dict[str, Any]:
+        link: Link = await self.search.links.reach(address, seconds)
+        return await link.request(request, seconds, **arguments)
+
+    async def restore(self, remaining: Remaining, replace: bool) -> int:
+        """See `RaftClient.restore`."""
+        found: Backup = await self.search.links.in_thread(verify, self.path, self.keys)
+        id = secrets.token_bytes(ID_BYTES)
+
+        async def step(link: Link, seconds: float) -> int:
+            try:
+                await self._upload(link, seconds, id, replace)
+            except (OutcomeUnknown, Timeout) as error:
+                # Only `EndRestore` changes the state.
+                raise NotAppended(f"a piece of the backup had no answer: {error}") from error
+            end = {"id": id, "size_bytes": found.size_bytes, "digest": found.digest}
+            return int((await timed(link, "EndRestore", max(remaining(), 0.001), **end))["index"])
+
+        return await self.search.order(step, remaining)
+
+    async def _upload(self, link: Link, seconds: float, id: bytes, replace: bool) -> None:
+        with BackupReader.open(self.path, self.keys) as reader:
+            meta = reader.meta_bytes
+            await link.request("BeginRestore", seconds, id=id, meta=meta, replace=bool(replace))
+            content, offset = pieces(reader, RESTORE_PIECE_BYTES), 0
+            while chunk := await self.search.links.in_thread(next, content, b""):
+                await timed(link, "RestorePiece", PIECE_SECONDS, id=id, offset=offset, piece=chunk)
+                offset += len(chunk)
+                self.progress(offset)

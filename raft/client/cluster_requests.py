@@ -1,0 +1,128 @@
+"""Requests about the cluster, for all clients. `RaftClient` documents what each one promises."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Iterable
+from typing import Any, Final
+
+from attrs import frozen
+
+from raft.client.links import Link, Remaining
+from raft.client.member_changes import Edit, MemberLike, members_of, packed_members
+from raft.client.route import client_address
+from raft.client.search import NodeSearch, as_mapping
+from raft.errors import ConfigurationInProgress, NotAppended, NotApplied, OutcomeUnknown
+
+BACKUP_SECONDS: Final = 60.0
+RESTORE_SECONDS: Final = 600.0
+SKIP_SECONDS: Final = 10.0
+SNAPSHOT_SECONDS: Final = 600.0
+"""Default timeouts. That of a backup is the time until a node has begun."""
+
+
+def no_progress(_: int) -> None:
+    """Report nothing."""
+
+
+def timed(link: Link, name: str, seconds: float, /, **arguments: Any) -> Awaitable[dict[str, Any]]:
+    """Send a request for which the node may take `seconds`."""
+    return link.request(name, seconds, timeout_ms=max(1, int(seconds * 1000)), **arguments)
+
+
+@frozen
+class ClusterRequests:
+    """The requests that are neither commands nor queries."""
+
+    search: NodeSearch[Any]
+
+    async def leader(self, remaining: Remaining) -> tuple[str, str]:
+        """Return the leader's id and its client address."""
+        return await self.search.ask(self.search.leader_of, remaining)
+
+    async def status(self, remaining: Remaining, server: str | None) -> dict[str, object]:
+        """Return the status of `server`, an id or an address, or of any node that answers."""
+        if server is None:
+            return await self.search.ask(self._status, remaining)
+        return await self._status(await self._reach(server, remaining), remaining())
+
+    async def leader_status(self, remaining: Remaining) -> dict[str, object]:
+        """Return the leader's status."""
+
+        async def step(link: Link, seconds: float) -> dict[str, object]:
+            return await self._status(await self.search.leading(link, seconds), seconds)
+
+        return await self.search.ask(step, remaining)
+
+    async def get_entry(self, remaining: Remaining, index: int) -> dict[str, object]:
+        """Return a committed entry."""
+
+        async def step(link: Link, seconds: float) -> dict[str, object]:
+            answer = await self.search.small(link, "GetEntry", seconds, index=index)
+            return as_mapping(answer["entry"])
+
+        return await self.search.ask(step, remaining)
+
+    async def take_snapshot(self, remaining: Remaining, server: str) -> int:
+        """Let `server` take a snapshot; return its last index."""
+        link = await self._reach(server, remaining)
+        try:
+            return int((await link.request("TakeSnapshot", max(remaining(), 0.001)))["index"])
+        except OutcomeUnknown as error:
+            raise NotAppended(*error.args) from None
+
+    async def transfer_leadership(self, remaining: Remaining, target: str) -> str:
+        """Transfer the leadership; return the new leader's id."""
+        return str((await self._order(remaining, "TransferLeadership", target=target))["leader"])
+
+    async def skip(self, remaining: Remaining, index: int) -> int:
+        """Let no server execute an entry; return the index of the entry that says so."""
+        return int((await self._order(remaining, "Skip", index=index))["index"])
+
+    async def set_configuration(
+        self,
+        remaining: Remaining,
+        members: Iterable[MemberLike],
+        replace: bool = False,
+        expected_index: int | None = None,
+        force: bool = False,
+    ) -> None:
+        """Add or update `members`, or make them the cluster."""
+        given = {"replace": replace, "force": force}
+        options: dict[str, Any] = {name: True for name, wanted in given.items() if wanted}
+        if expected_index is not None:
+            options["expected_index"] = expected_index
+        await self._order(remaining, "SetConfiguration", members=packed_members(members), **options)
+
+    async def edit_members(self, remaining: Remaining, edit: Edit) -> None:
+        """Compute the members from the leader's status; the leader refuses if they have changed."""
+        seen = -1
+        while True:
+            status = await self.leader_status(remaining)
+            index = status.get("configuration_index")
+            if not isinstance(index, int) or not index:
+                raise NotApplied("the node knows no members: it belongs to no cluster yet")
+            try:
+                return await self.set_configuration(
+                    remaining, edit(members_of(status)), True, index
+                )
+            except ConfigurationInProgress:
+                # Incarnations may just have been pinned, or a follower was asked that is
+                # late. If the index is the same, another change is in progress.
+                if index == seen or status.get("target") or status.get("joint"):
+                    raise
+                seen = index
+
+    async def _order(self, remaining: Remaining, name: str, **arguments: Any) -> dict[str, Any]:
+        return await self.search.order(
+            lambda link, seconds: timed(link, name, seconds, **arguments), remaining
+        )
+
+    async def _status(self, link: Link, seconds: float) -> dict[str, object]:
+        return as_mapping((await self.search.small(link, "Status", seconds))["status"])
+
+    async def _reach(self, server: str, remaining: Remaining) -> Link:
+        if ":" not in server:
+            server = client_address(server, await self.search.ask(self._status, remaining))
+        seconds = min(max(remaining(), 0.001), self.search.connect_seconds)
+        link: Link = await self.search.links.reach(server, seconds)
+        return link
