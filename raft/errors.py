@@ -337,7 +337,7 @@ class LeaseLost(Refused):
 
 
 class AlreadyHeld(Refused):
-    """This lock object holds or waits already; make one for each user."""
+    """The caller holds this lock already, and would wait for itself."""
 
     code = "ALREADY_HELD"
 

@@ -87,9 +87,10 @@ api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security
 coordination        client clock errors interfaces machines transport
 bridge              client clock codec coordination errors numbering security
-aio                 bridge client codec coordination errors formats interfaces numbering security
+aio                 bridge client codec coordination errors formats interfaces machines numbering
+aio                 security
 blocking            bridge client clock codec coordination errors formats interfaces numbering
-blocking            security transport
+blocking            machines security transport
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings

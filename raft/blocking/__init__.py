@@ -8,19 +8,45 @@
 
 from __future__ import annotations
 
+import importlib
 from typing import TYPE_CHECKING
 
 from raft.blocking.client import BlockingClient
 
 if TYPE_CHECKING:
-    from raft.blocking.coordination import BlockingCoordination
+    from raft.blocking.coordination import (
+        BlockingCoordination,
+        BlockingCounter,
+        BlockingElection,
+        BlockingHold,
+        BlockingItem,
+        BlockingLease,
+        BlockingLock,
+        BlockingQueue,
+        BlockingSuccession,
+        BlockingWatch,
+    )
 
-__all__ = ["BlockingClient", "BlockingCoordination"]
+__all__ = [
+    "BlockingClient",
+    "BlockingCoordination",
+    "BlockingCounter",
+    "BlockingElection",
+    "BlockingHold",
+    "BlockingItem",
+    "BlockingLease",
+    "BlockingLock",
+    "BlockingQueue",
+    "BlockingSuccession",
+    "BlockingWatch",
+]
 
 
-def __getattr__(name: str) -> object:
-    if name != "BlockingCoordination":
+def _load(name: str) -> object:
+    if name not in __all__:
         raise AttributeError(f"module 'raft.blocking' has no attribute {name!r}")
-    from raft.blocking.coordination import BlockingCoordination
+    return getattr(importlib.import_module("raft.blocking.coordination"), name)
 
-    return BlockingCoordination
+
+if not TYPE_CHECKING:
+    __getattr__ = _load

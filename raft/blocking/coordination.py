@@ -1,77 +1,665 @@
-"""`BlockingCoordination`: the recipes for programs that wait. A thread renews their leases."""
+"""The recipes for threads and scripts. `raft.coordination` documents what each call guarantees."""
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
-from typing import Any, Self
+from datetime import datetime
+from functools import partial
+from typing import ParamSpec, Self, TypeVar, Unpack
+from zoneinfo import ZoneInfo
 
-from attrs import evolve
+from raft.blocking.futures import as_future, done_future
+from raft.bridge import recipes
+from raft.bridge.recipes import LeaseOf, RemoteCoordination, RemoteLock, inner
+from raft.bridge.remote import Bound, ClientOptions, RemoteClient
+from raft.bridge.thread import Call
+from raft.coordination import (
+    Coordination,
+    Elected,
+    Hold,
+    Item,
+    KeyChange,
+    KeyEntry,
+    Lease,
+    Watch,
+    WorkQueue,
+)
+from raft.coordination.blocks import (
+    GRACE_SECONDS,
+    Block,
+    Claim,
+    ErrorType,
+    block_exit,
+    current_owner,
+    entering,
+)
+from raft.coordination.client import Clauses
+from raft.coordination.deferreds import shielded
+from raft.coordination.elections import Succession
+from raft.errors import BadConfiguration
+from raft.interfaces import Value
+from raft.machines.coordination.queues import ATTEMPTS
 
-from raft.client import RaftClient
-from raft.coordination import Coordination
-from raft.coordination.bridge import Errand, StandIn, private_reactor
+T = TypeVar("T")
+P = ParamSpec("P")
 
 
-class BlockingStandIn(StandIn):
-    """A recipe whose calls wait."""
+class BlockingCoordination:
+    """Locks, keys, watches, queues and timers of one cluster. `with` closes it.
 
-    def _stand_in(self, original: object) -> StandIn:
-        return BlockingStandIn(self._reactor, original)
+    Threads and greenlets may share it. Its locks and items share one lease, unless they are given
+    another; a background thread renews it. Nothing interrupts your code if a lease is in doubt, so
+    call `hold.check()` and pass the fencing token on.
 
-    def _wait(self, method: str, /, *args: object, **named: object) -> Any:
-        return self._call(method, *args, **named)
+    It connects at its first call. After a fork the child gets connections and a lease of its own,
+    and holds nothing of its parent.
+    """
 
-    def _future(self, errand: Errand) -> Future[None]:
-        return errand.future
+    def __init__(
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        lease_seconds: float = 10.0,
+        **options: Unpack[ClientOptions],
+    ) -> None:
+        """Connect to nothing yet.
 
-    def _run(self, function: Callable[..., Any], /, *args: object, **named: object) -> Any:
-        with BlockingStandIn(self._reactor, evolve(self._original)):
+        Args:
+            endpoints: client addresses of some nodes.
+            lease_seconds: for how long the locks of a dead process stay.
+            **options: those of `raft.RaftClient`.
+
+        Raises:
+            BadConfiguration: an argument is wrong.
+        """
+        self._remote = RemoteCoordination(RemoteClient(endpoints, options), lease_seconds)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        self._close(kind)
+
+    def close(self) -> None:
+        """End all leases, fail what waits, and close the connections."""
+        self._close(None)
+
+    def _close(self, kind: ErrorType) -> None:
+        async def close(coordination: Coordination) -> None:
+            await coordination.__aexit__(recipes.ending(kind), None, None)
+            client = self._remote.client.get()
+            closed = shielded(client.close())
+            if kind is not None:
+                closed.addTimeout(GRACE_SECONDS, client.reactor, lambda *_: None)
+            await closed
+
+        self._remote.client.is_closed = True
+        _finish(self._remote.close(close))
+
+    def lease(self, seconds: float | None = None) -> BlockingLease:
+        """Return a lease of its own, for things that shall end together."""
+        return BlockingLease(self._remote.bind(lambda c: c.lease(seconds)))
+
+    def lock(self, name: str, *, lease: BlockingLease | None = None) -> BlockingLock:
+        """Return a lock for one holder at a time."""
+        return BlockingLock(self._remote.lock(name, _of(lease)))
+
+    def read_lock(self, name: str, *, lease: BlockingLease | None = None) -> BlockingLock:
+        """Return a lock that readers share while no writer holds or waits before them."""
+        return BlockingLock(self._remote.read_lock(name, _of(lease)))
+
+    def write_lock(self, name: str, *, lease: BlockingLease | None = None) -> BlockingLock:
+        """Return a lock that excludes readers and other writers."""
+        return BlockingLock(self._remote.write_lock(name, _of(lease)))
+
+    def semaphore(
+        self, name: str, size: int, *, lease: BlockingLease | None = None
+    ) -> BlockingLock:
+        """Return a lock for up to `size` holders."""
+        return BlockingLock(self._remote.semaphore(name, size, _of(lease)))
+
+    def barrier(
+        self, name: str, parties: int, *, lease: BlockingLease | None = None
+    ) -> BlockingLock:
+        """Return a lock that `parties` get together; the next round opens when all have left."""
+        return BlockingLock(self._remote.barrier(name, parties, _of(lease)))
+
+    def election(self, name: str, *, lease: BlockingLease | None = None) -> BlockingElection:
+        """Return an election, to lead or to follow."""
+        return BlockingElection(self._remote, name, _of(lease))
+
+    def queue(self, name: str, *, lease: BlockingLease | None = None) -> BlockingQueue:
+        """Return a queue, to put items or to get them."""
+        return BlockingQueue(self._remote, name, _of(lease))
+
+    def counter(self, key: str) -> BlockingCounter:
+        """Return the counter under a key."""
+        return BlockingCounter(self._remote, key)
+
+    def get(self, key: str) -> KeyEntry | None:
+        """Return a key's `value`, `revision`, `created` and `lease`, or None."""
+        return self._remote.call(lambda c: c.get(key)).wait()
+
+    def set(
+        self,
+        key: str,
+        value: object,
+        *,
+        lease: BlockingLease | None = None,
+        ttl: float | None = None,
+    ) -> int:
+        """Store a value that ends with `lease`, or after `ttl` seconds; return the revision."""
+        plain, owner = self._remote.client.plain(value), inner(_of(lease))
+        return self._remote.call(lambda c: c.set(key, plain, lease=owner, ttl=ttl)).wait()
+
+    def delete(self, key: str) -> bool:
+        """Remove a key; return whether it was there."""
+        return self._remote.call(lambda c: c.delete(key)).wait()
+
+    def scan(
+        self, prefix: str = "", limit: int = 1000, after: str | None = None
+    ) -> list[list[Value]]:
+        """Return a page of `[key, value, revision]`; go on `after` its last key until empty."""
+        return self._remote.call(lambda c: c.scan(prefix, limit, after)).wait()
+
+    def commit(
+        self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
+    ) -> tuple[bool, list[Value]]:
+        """Do `then` if all conditions are true, else `otherwise`; return which, and results."""
+        clauses = self._remote.client.plain([conditions, then, otherwise])
+        return self._remote.call(lambda c: c.commit(*clauses)).wait()
+
+    def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> BlockingWatch:
+        """Return the changes of a key, or of a directory; see `Coordination.watch`."""
+        return BlockingWatch(self._remote.bind(lambda c: c.watch(key, after=after, reload=reload)))
+
+    def schedule(
+        self,
+        name: str,
+        *,
+        at: datetime | None = None,
+        every: int | None = None,
+        cron: str | None = None,
+        zone: str | ZoneInfo | None = None,
+        operation: Sequence[object],
+    ) -> int:
+        """Let the cluster do an operation at certain dates; see `Coordination.schedule`."""
+        plain = self._remote.client.plain(operation)
+        return self._remote.call(
+            lambda c: c.schedule(name, at=at, every=every, cron=cron, zone=zone, operation=plain)
+        ).wait()
+
+    def unschedule(self, name: str) -> bool:
+        """Remove a timer; return whether it was there."""
+        return self._remote.call(lambda c: c.unschedule(name)).wait()
+
+
+class BlockingLease:
+    """A lease that is renewed in the background. `with` opens it and ends it."""
+
+    def __init__(self, lease: Bound[Lease]) -> None:
+        """Only `BlockingCoordination` makes leases."""
+        self._lease = lease
+
+    def __repr__(self) -> str:
+        return f"<BlockingLease {self.id}>"
+
+    def __enter__(self) -> Self:
+        entering(self).abandon = partial(recipes.abandon, self._lease)
+        try:
+            self._lease.call(Lease.__aenter__).wait()
+        except BaseException:
+            recipes.abandon(self._lease)
+            raise
+        return self
+
+    @block_exit
+    def __exit__(self, block: Block, kind: ErrorType) -> None:
+        _finish(recipes.exit_call(self._lease, kind))
+
+    @property
+    def id(self) -> int:
+        """Its number in the cluster; 0 until it is open."""
+        return self._lease.value.id
+
+    @property
+    def seconds(self) -> float:
+        """Its time to live."""
+        return self._lease.value.seconds
+
+    @property
+    def seconds_left(self) -> float:
+        """For how long the last renewal still counts; 0 or less if the lease is in doubt."""
+        return 0.0 if self._lease.is_inherited else self._lease.value.seconds_left
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the cluster or its owner has ended it. It never comes back."""
+        return self._lease.is_inherited or self._lease.value.is_lost
+
+    @property
+    def lost(self) -> Future[None]:
+        """A new future that is done when the lease is lost; not at a doubt.
+
+        Its callbacks run in a thread of their own, and may call the cluster.
+        """
+        return done_future() if self.is_lost else as_future(self._lease, lambda lease: lease.lost)
+
+    @property
+    def renewed(self) -> Future[None]:
+        """A new future that is done at the next renewal, or fails with `LeaseLost`."""
+        return as_future(self._lease, lambda lease: lease.renewed)
+
+    def open(self) -> None:
+        """Wait until the lease is open. Fails as a write does, and the lease is lost then."""
+        self._lease.call(Lease.open).wait()
+
+    def check(self) -> None:
+        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless the lease is certain."""
+        recipes.check(self._lease)
+
+    def when_uncertain(self, margin: float = 0.0) -> None:
+        """Wait until the lease is lost, or until `margin` seconds before it is in doubt."""
+        self._lease.call(lambda lease: lease.when_uncertain(margin)).wait()
+
+    def end(self) -> bool:
+        """Release all that the lease owns; return whether the cluster confirmed that."""
+        return not self._lease.is_inherited and self._lease.release(Lease.end).wait()
+
+    def abandon(self) -> None:
+        """Count the lease as lost and renew it no more; the cluster ends it after its ttl."""
+        if not self._lease.is_inherited:
+            self._lease.release(Lease.abandon).wait()
+
+    def guard(self, work: Awaitable[T]) -> T:
+        """Run a coroutine with `asyncio.run`; if the lease is lost, cancel it with `LeaseLost`."""
+        return asyncio.run(recipes.guard(self._lease, work))
+
+
+class BlockingLock:
+    """A lock, a semaphore or a barrier; first come, first served.
+
+    `with` gives an `BlockingHold`, and every way out of the block releases it. Threads may share
+    the object. It is not re-entrant: a thread that would wait for itself gets `AlreadyHeld`.
+
+    Attributes:
+        name: of the lock.
+    """
+
+    def __init__(self, lock: RemoteLock) -> None:
+        """Only `BlockingCoordination` makes locks."""
+        self.name = lock.users.claim.name
+        self._lock = lock
+
+    def __repr__(self) -> str:
+        return f"<BlockingLock {self.name!r}>"
+
+    def __enter__(self) -> BlockingHold:
+        block, owner = entering(self), current_owner()
+        call = self._lock.acquire(owner, None)
+        try:
+            block.abandon = call.abandon
+            hold = self._hold(call.wait())
+            self._lock.users.entered(block, hold, owner)
+            return hold
+        except BaseException:
+            block.is_open = False
+            call.abandon()
+            raise
+
+    @block_exit
+    def __exit__(self, block: Block, kind: ErrorType) -> None:
+        hold: BlockingHold | None = self._lock.users.left(block)
+        if hold is not None:
+            hold._exit(kind)
+
+    def acquire(self, timeout: float | None = None) -> BlockingHold:
+        """Wait for the lock. A request that fails or is interrupted leaves the line.
+
+        Raises:
+            Timeout: `timeout` seconds have passed, or no lease could be opened.
+            LeaseLost: the lease ended while the request waited.
+            AlreadyHeld: this thread would wait for itself.
+        """
+        owner = current_owner()
+        call = self._lock.acquire(owner, timeout)
+        try:
+            hold = self._hold(call.wait())
+            self._lock.users.acquired(hold, owner)
+            return hold
+        except BaseException:
+            call.abandon()
+            raise
+
+    def try_acquire(self) -> BlockingHold | None:
+        """Do as `acquire` does if the lock is free; else return None."""
+        owner = current_owner()
+        call = self._lock.try_acquire(owner)
+        try:
+            granted = call.wait()
+            hold = None if granted is None else self._hold(granted)
+            self._lock.users.acquired(hold, owner)
+            return hold
+        except BaseException:
+            call.abandon()
+            raise
+
+    def run(self, function: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T:
+        """Call `function` under the lock, and return its result."""
+        with self:
             return function(*args, **named)
 
-    def __enter__(self) -> Any:
-        return self._call("__aenter__")
+    def _hold(self, hold: Hold) -> BlockingHold:
+        return BlockingHold(self._lock.coordination, hold, self._lock.users.claim)
 
-    def __exit__(self, *error: object) -> None:
-        # A child that leaves the block after a fork releases nothing of its parent.
-        if self._reactor.pid == os.getpid():
-            self._call("__aexit__", *error)
+
+class BlockingHold:
+    """A lock that was granted. `with` releases it.
+
+    Attributes:
+        name: of the lock.
+        token: the fencing token, greater than that of each earlier grant.
+        lease: with which it ends.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, hold: Hold, claim: Claim) -> None:
+        """Only `BlockingLock` makes holds."""
+        self._hold = coordination.bound(hold)
+        self._plain, self._claim = coordination.client.plain, claim
+        self._is_leaving = False
+        self.name, self.token = hold.name, hold.token
+        self.lease = BlockingLease(self._hold.sibling(hold.lease))
+
+    def __repr__(self) -> str:
+        return f"<BlockingHold {self.name!r} with token {self.token}>"
+
+    def __enter__(self) -> Self:
+        block = entering(self)
+        block.abandon = partial(recipes.abandon, self._hold)
+        block.own(self._claim, self, current_owner())
+        return self
+
+    @block_exit
+    def __exit__(self, block: Block, kind: ErrorType) -> None:
+        """Release; raise `LeaseLost` or `LeaseInDoubt` if the body may have run unprotected."""
+        self._exit(kind)
+
+    def _exit(self, kind: ErrorType) -> None:
+        try:
+            self._is_leaving = True
+            _finish(recipes.exit_call(self._hold, kind))
+        except BaseException:
+            recipes.abandon(self._hold)
+            raise
+
+    @property
+    def is_released(self) -> bool:
+        """Whether its release has begun."""
+        return self._is_leaving or self._hold.is_inherited or self._hold.value.is_released
+
+    @property
+    def proof(self) -> list[Value]:
+        """The condition for `commit` that is true exactly while this holds."""
+        return self._hold.value.proof
+
+    @property
+    def lost(self) -> Future[None]:
+        """A new future that is done if the lease is lost before the release; not at a doubt.
+
+        Its callbacks run in a thread of their own, and may call the cluster.
+        """
+        if self._hold.is_inherited or (self.lease.is_lost and not self.is_released):
+            return done_future()
+        return as_future(self._hold, lambda hold: hold.lost)
+
+    def check(self) -> None:
+        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless this holds for certain."""
+        recipes.check(self._hold, self._is_leaving)
+
+    def tell(self, value: object) -> None:
+        """Replace the value that followers of an election see; fails with `LeaseLost` if late."""
+        plain = self._plain(value)
+        self._hold.call(lambda hold: hold.tell(plain)).wait()
+
+    def release(self) -> bool:
+        """Let the next in line hold; return whether this one held until now.
+
+        The release goes on in the background if the caller is interrupted.
+        """
+        self._is_leaving = True
+        return not self._hold.is_inherited and self._hold.release(Hold.release).wait()
+
+
+class BlockingElection:
+    """Candidates lead one after the other, in the order in which they came.
+
+    Attributes:
+        name: of the election.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
+        """Only `BlockingCoordination` makes elections."""
+        self.name = name
+        self._remote, self._lease = coordination, lease
+
+    def lead(self, value: object = None) -> BlockingLock:
+        """Return the lock whose holder leads, and shows `value`."""
+        return BlockingLock(self._remote.lead(self.name, value, self._lease))
+
+    def leader(self) -> Elected | None:
+        """Return the leader, or None."""
+        return self._remote.call(lambda c: c.election(self.name).leader()).wait()
+
+    def follow(self) -> BlockingSuccession:
+        """Yield the leader or None, now and after each change. It may miss a short term."""
+        return BlockingSuccession(self._remote.bind(lambda c: c.election(self.name).follow()))
+
+
+class BlockingSuccession:
+    """An iterator of the leaders of an election, never an earlier one after a later one."""
+
+    def __init__(self, succession: Bound[Succession]) -> None:
+        """Only `BlockingElection` makes it."""
+        self._succession = succession
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Any:
+    def __next__(self) -> Elected | None:
+        return recipes.next_leader(self._succession).wait()
+
+    def repeat(self) -> None:
+        """Let the next step give the present leader, even if that is the same."""
+        self._succession.release_later(Succession.repeat)
+
+
+class BlockingCounter:
+    """An int of 64 bits under a key; 0 while the key is absent.
+
+    Attributes:
+        key: where it is stored.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, key: str) -> None:
+        """Only `BlockingCoordination` makes counters."""
+        self.key = key
+        self._remote = coordination
+
+    def add(self, amount: int = 1) -> int:
+        """Add exactly once; return the new number."""
+        return self._remote.call(lambda c: c.counter(self.key).add(amount)).wait()
+
+    def get(self) -> int:
+        """Return the number."""
+        return self._remote.call(lambda c: c.counter(self.key).get()).wait()
+
+
+class BlockingQueue:
+    """A durable queue, oldest item first. `for` takes item after item.
+
+    Attributes:
+        name: of the queue.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
+        """Only `BlockingCoordination` makes queues."""
+        self.name = name
+        self._remote, self._lease = coordination, lease
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> BlockingItem:
+        return self.get()
+
+    def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
+        """Add an item that is offered after `delay` seconds; return its id."""
+        plain = self._remote.client.plain(value)
+        return self._ask(lambda queue: queue.put(plain, delay=delay, attempts=attempts))
+
+    def get(self, *, seconds: float = 300, timeout: float | None = None) -> BlockingItem:
+        """Wait for an item, and keep it for `seconds` or until the lease ends.
+
+        An interrupt costs no item an attempt. It fails as `BlockingLock.acquire` does.
+        """
+        item = self._ask(lambda queue: queue.get(seconds=seconds, timeout=timeout), Item.leave)
+        return BlockingItem(self._remote.bound(item))
+
+    def counts(self) -> dict[str, int]:
+        """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
+        return self._ask(WorkQueue.counts)
+
+    def failed(self, limit: int = 1000, after: int = 0) -> list[list[Value]]:
+        """Return `[id, value]` of the items that have no attempt left, after an id."""
+        return self._ask(lambda queue: queue.failed(limit, after))
+
+    def retry(self, id: int) -> bool:
+        """Offer a failed item again; return whether it had failed."""
+        return self._ask(lambda queue: queue.retry(id))
+
+    def drop(self, id: int) -> bool:
+        """Remove a failed item; return whether it had failed."""
+        return self._ask(lambda queue: queue.drop(id))
+
+    def _ask(
+        self,
+        method: Callable[[WorkQueue], Awaitable[T]],
+        undo: Callable[[T], object] | None = None,
+    ) -> T:
+        lease = inner(self._lease)
+        return self._remote.call(lambda c: method(c.queue(self.name, lease=lease)), undo).wait()
+
+
+class BlockingItem:
+    """One delivery of an item. The end of `with` says `done`, or `back` after an exception.
+
+    Attributes:
+        queue: the name of its queue.
+        id: the same in each delivery.
+        value: what was put.
+        token: greater in each delivery.
+        attempt: 1 in the first delivery.
+        due: the date for which a timer put it, or None.
+    """
+
+    def __init__(self, item: Bound[Item]) -> None:
+        """Only `BlockingQueue` makes items."""
+        self._item, given = item, item.value
+        self.queue, self.id, self.value = given.queue, given.id, given.value
+        self.token, self.attempt, self.due = given.token, given.attempt, given.due
+
+    def __repr__(self) -> str:
+        return f"<BlockingItem {self.id} of {self.queue!r}>"
+
+    def __enter__(self) -> Self:
+        entering(self).abandon = partial(recipes.abandon, self._item)
+        return self
+
+    @block_exit
+    def __exit__(self, block: Block, kind: ErrorType) -> None:
+        """Settle the item; raise `LeaseLost` if it was taken back before it was done."""
+        _finish(recipes.exit_call(self._item, kind))
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether this worker has heard the answer to `done` or `back`."""
+        return self._item.value.is_settled
+
+    @property
+    def proof(self) -> list[Value]:
+        """The condition for `commit` that is true while this delivery lasts."""
+        return self._item.value.proof
+
+    @property
+    def finish(self) -> list[Value]:
+        """The operation for `commit` that says `done`, together with a result."""
+        return self._item.value.finish
+
+    def done(self) -> bool:
+        """Remove the item; return False if this delivery has ended before."""
+        return self._item.release(Item.done).wait()
+
+    def back(self, delay: float = 0) -> bool:
+        """Count a failed attempt, and offer the item again after `delay` seconds."""
+        return self._item.release(lambda item: item.back(delay)).wait()
+
+    def leave(self) -> None:
+        """Give the item back untouched: it loses no attempt."""
+        self._item.release(Item.leave).wait()
+
+    def extend(self, seconds: float) -> bool:
+        """Keep the item for `seconds` from now."""
+        return self._item.call(lambda item: item.extend(seconds)).wait()
+
+
+class BlockingWatch:
+    """An iterator of `KeyChange`: each revision once, in order and whole.
+
+    It goes on through outages. It begins with `with`, or else with its first step.
+
+    Attributes:
+        key: what it watches.
+    """
+
+    def __init__(self, watch: Bound[Watch]) -> None:
+        """Only `BlockingCoordination` makes watches."""
+        self.key = watch.value.key
+        self._watch = watch
+
+    def __enter__(self) -> Self:
+        self._watch.call(Watch.__aenter__).wait()
+        return self
+
+    def __exit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> KeyChange:
+        """Return the next change. A step that is interrupted loses none."""
         try:
-            return self._call("__anext__")
+            return self._watch.call(Watch.__anext__, self._watch.value.put_back).wait()
         except StopAsyncIteration:
             raise StopIteration from None
 
-
-class BlockingCoordination(BlockingStandIn):
-    """A `raft.coordination.Coordination` whose calls wait; threads may share it.
-
-    Write `with` and `for` in place of `async with` and `async for`. `lost` is a
-    `concurrent.futures.Future`. Nothing interrupts your code at a doubt, so call `hold.check()`.
-    """
-
-    def __init__(
-        self, endpoints: str | Iterable[str], *, lease_seconds: float = 10.0, **options: Any
-    ) -> None:
-        """Connect to nothing yet; `options` are those of `raft.RaftClient`."""
-        reactor = private_reactor()
-
-        def make() -> Coordination:
-            self._client = RaftClient(endpoints, reactor=reactor, **options)
-            return Coordination(self._client, lease_seconds=lease_seconds)
-
-        super().__init__(reactor, Errand(reactor, make).future.result())
-
     def close(self) -> None:
-        """Release everything, and close the connections."""
-        if self._reactor.pid == os.getpid():
-            self._call("close")
-            Errand(self._reactor, self._client.close).future.result()
+        """End the iteration, also a step that waits."""
+        self._watch.release_later(Watch.close)
 
-    def __exit__(self, *error: object) -> None:
-        self.close()
+    def put_back(self, change: KeyChange) -> None:
+        """Let the next step give `change` again."""
+        self._watch.release_later(lambda watch: watch.put_back(change))
+
+
+def _of(lease: BlockingLease | None) -> LeaseOf:
+    if lease is not None and not isinstance(lease, BlockingLease):
+        raise BadConfiguration(f"lease is {lease!r}; give one of BlockingCoordination.lease()")
+    return None if lease is None else lease._lease
+
+
+def _finish(release: Call[None] | None) -> None:
+    if release is not None:
+        release.wait()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from attrs import evolve
+from typing import Any, TypeVar, cast
 
 from raft.codec import ANY_SIZE, PLAIN, Codec
 from raft.errors import ResultDropped
 from raft.interfaces import Indexed
+
+T = TypeVar("T")
 
 
 class ClientCodec:
@@ -25,15 +25,18 @@ class ClientCodec:
         self.is_typed = codec.has_result_type
         self._decode = codec.decode_result
 
-    def read(self, result: Any) -> Any:
+    def read(self, result: T) -> T:
         """Return a plain or `Indexed` result with its type; raise `BadCommand` if it has none."""
         if not self.is_typed:
             return result
+        typed: Any
         if isinstance(result, Indexed):
-            return evolve(result, value=self.read(result.value))
-        return self._decode(PLAIN.encode_result(result))
+            typed = Indexed(self.read(result.value), result.index, result.age_seconds)
+        else:
+            typed = self._decode(PLAIN.encode_result(result))
+        return cast("T", typed)
 
-    def written(self, result: Any) -> Any:
+    def written(self, result: T) -> T:
         """Do as `read` does. The command was applied, so a failure is `ResultDropped`."""
         try:
             return self.read(result)

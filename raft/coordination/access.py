@@ -12,7 +12,8 @@ from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.client.checks import checked_timeout
-from raft.coordination.deferreds import Turnstile
+from raft.coordination.blocks import GRACE_SECONDS, ErrorType
+from raft.coordination.deferreds import Slots, Turnstile, shielded, unheard
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -26,6 +27,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.transport.rate_limited_log import RateLimitedLog
+from raft.transport.steady_reactor import SteadyReactor
 
 _log = Logger()
 
@@ -60,6 +62,7 @@ class Access:
         clock: provides `IReactorTime`.
         opens_leases: false once closing has begun.
         turnstile: for the questions of watches.
+        lines: limit the requests that wait in the cluster, by verb and name.
     """
 
     def __init__(self, client: RaftClient, clock: Any) -> None:
@@ -68,6 +71,7 @@ class Access:
         self.clock = clock
         self.opens_leases = True
         self.turnstile = Turnstile(clock, *WATCH_PACE)
+        self.lines: dict[tuple[str, str], Slots] = {}
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)
 
@@ -108,6 +112,19 @@ class Access:
                     raise typed(error) if isinstance(error, CommandError) else error from None
                 self._complaints.warn("Coordination waits for the cluster: {error}", error=error)
             await self.sleep(PAUSE_SECONDS)
+
+    async def clean_up(self, release: Callable[[], Deferred[Any]], kind: ErrorType) -> None:
+        """Call `release` for a block that ends with an exception, and wait for it only briefly."""
+        if kind is GeneratorExit:
+            # The coroutine may not wait. And if the garbage collector closes it, this runs in any
+            # thread, or in the middle of the client's own code.
+            if isinstance(self.clock, SteadyReactor):
+                self.clock.callFromThread(lambda: unheard(release()))
+            elif not self.is_closed:
+                self.clock.callLater(0, lambda: unheard(release()))
+            return
+        waiting = shielded(unheard(release()))
+        await waiting.addTimeout(GRACE_SECONDS, self.clock, lambda *_: None)
 
     def sleep(self, seconds: float) -> Deferred[None]:
         """Fire after `seconds`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any, Final
+from typing import Any
 from weakref import WeakValueDictionary
 from zoneinfo import ZoneInfo
 
@@ -14,18 +14,16 @@ from twisted.internet.interfaces import IReactorTime
 from raft.client import RaftClient
 from raft.coordination import timers
 from raft.coordination.access import Access
+from raft.coordination.blocks import ErrorType
 from raft.coordination.elections import Election
 from raft.coordination.keys import KeyEntry, SharedCounter
 from raft.coordination.leases import Lease, checked_ttl
-from raft.coordination.locks import Lock
+from raft.coordination.locks import READERS, Lock
 from raft.coordination.queues import Item, WorkQueue
 from raft.coordination.watches import Watch
 from raft.errors import BadConfiguration
 from raft.interfaces import Value
 from raft.transport.steady_reactor import steady
-
-READERS: Final = 1_000_000
-"""The size of a read-write lock: a reader takes one share, a writer all."""
 
 Clauses = Sequence[Sequence[object]]
 
@@ -80,9 +78,10 @@ class Coordination:
     async def __aenter__(self) -> Coordination:
         return self
 
-    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
-        if kind is not GeneratorExit:
-            await self.close()
+    async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
+        # A singleton must have stopped before the caller goes on and closes the client.
+        waits = kind is None or (bool(self.before_close) and kind is not GeneratorExit)
+        await (self.close() if waits else self._access.clean_up(self.close, kind))
 
     def lease(self, seconds: float | None = None) -> Lease:
         """Return a lease of its own, for things that shall end together."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -18,6 +18,8 @@ class Signal:
 
     def __init__(self) -> None:
         self._waiting: dict[Deferred[Any], None] = {}
+        self._due: OrderedDict[Deferred[Any], Failure | None] = OrderedDict()
+        self._is_firing = False
 
     def wait(self) -> Deferred[None]:
         """Fire at the next `fire`."""
@@ -28,14 +30,58 @@ class Signal:
     def forget(self, waiting: Deferred[Any]) -> None:
         """Never fire this one."""
         self._waiting.pop(waiting, None)
+        self._due.pop(waiting, None)
 
     def fire(self, result: Failure | None = None) -> None:
-        """Tell all that wait."""
-        for waiting in list(self._waiting):
-            # An earlier caller may have cancelled it.
-            if waiting in self._waiting:
-                del self._waiting[waiting]
-                waiting.callback(result)
+        """Wake all that wait, in one loop: a waiter that fires again does not deepen the stack."""
+        self._due.update(dict.fromkeys(self._waiting, result))
+        self._waiting.clear()
+        if self._is_firing:
+            return
+        self._is_firing = True
+        try:
+            while self._due:
+                waiting, given = self._due.popitem(last=False)
+                waiting.callback(given)
+        finally:
+            self._is_firing = False
+
+
+class Slots:
+    """A semaphore, first come first served. `DeferredSemaphore` wakes its waiters by recursion."""
+
+    def __init__(self, count: int) -> None:
+        self._count = self._free = count
+        self._waiting: OrderedDict[Deferred[None], None] = OrderedDict()
+        self._is_waking = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no slot is taken, and nobody waits."""
+        return self._free == self._count and not self._waiting
+
+    def take(self) -> Deferred[None]:
+        """Fire when the caller has a slot."""
+        waiting: Deferred[None] = Deferred(self._waiting.pop)
+        self._waiting[waiting] = None
+        self._wake()
+        return waiting
+
+    def give_back(self) -> None:
+        """Free a slot."""
+        self._free += 1
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._is_waking:
+            return
+        self._is_waking = True
+        try:
+            while self._free and self._waiting:
+                self._free -= 1
+                self._waiting.popitem(last=False)[0].callback(None)
+        finally:
+            self._is_waking = False
 
 
 class Turnstile:

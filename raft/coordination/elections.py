@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any
 
 from attrs import define, field, frozen
@@ -38,7 +38,7 @@ class Election:
         """Fire with the leader, or with None."""
         return self._access.read("holders", self.name).addCallback(_elected)
 
-    def follow(self) -> AsyncIterator[Elected | None]:
+    def follow(self) -> Succession:
         """Yield the leader or None, now and after each change. It may miss a short term."""
         return Succession(self._access, self.name)
 

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.coordination.access import PAUSE_SECONDS, Access, Work, closed_error
+from raft.coordination.blocks import ErrorType
 from raft.coordination.deferreds import Signal, shielded, unheard
 from raft.errors import BadConfiguration, CommandError, LeaseInDoubt, LeaseLost, RaftError
 from raft.machines.coordination.leases import LONGEST_TTL
@@ -154,9 +155,8 @@ class Lease:
             raise
         return self
 
-    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
-        if kind is not GeneratorExit:
-            await self.end()
+    async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
+        await (self.end() if kind is None else self._access.clean_up(self.end, kind))
 
     async def guard(self, work: Work[T]) -> T:
         """Run a coroutine; if the lease is lost, cancel it and raise `LeaseLost`."""
@@ -178,6 +178,8 @@ class Lease:
         return LeaseLost(f"lease {self.id}")
 
     def _lose(self, failure: Failure | None = None) -> None:
+        if self.is_lost:
+            return
         self.is_lost = True
         self._open_leases.pop(self, None)
         self._opened.fire(failure or Failure(self._loss()))

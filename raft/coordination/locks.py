@@ -2,19 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Coroutine, Generator
+from inspect import isawaitable
+from typing import Any, Final
 
-from attrs import Factory, define, evolve, field
-from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
+from attrs import Factory, define, field
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.python.failure import Failure
 
 from raft.coordination.access import Access
+from raft.coordination.blocks import (
+    Block,
+    Claim,
+    Conflict,
+    ErrorType,
+    LockUsers,
+    Owner,
+    block_exit,
+    current_owner,
+    entering,
+)
 from raft.coordination.deferreds import Signal, unheard
 from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_LOCK, PlaceInLine
 from raft.errors import AlreadyHeld, LeaseInDoubt, LeaseLost, NotAppended, OutcomeUnknown, RaftError
 from raft.interfaces import Value
+
+READERS: Final = 1_000_000
+"""The size of a read-write lock: a reader takes one share, a writer all."""
 
 _CANCELLED = (CancelledError, NotAppended, OutcomeUnknown)
 """How cancelled work ends; the last two if it waited for a write."""
@@ -39,6 +54,8 @@ class Hold:
     is_released: bool = False
     _lost: Signal = field(factory=Signal, repr=False)
     _losing: Deferred[None] | None = field(default=None, repr=False)
+    _claim: Claim | None = field(default=None, repr=False)
+    _block: Block = field(factory=Block, init=False, repr=False)
 
     @property
     def proof(self) -> list[Value]:
@@ -97,23 +114,27 @@ class Hold:
             raise LeaseInDoubt(f"the release of {self.name} has no answer") from error
 
     async def __aenter__(self) -> Hold:
+        if self._claim is not None:
+            self._block.own(self._claim, self, current_owner())
         return self
 
-    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
+    async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
         """Release; raise `LeaseLost` or `LeaseInDoubt` if the body may have run unprotected."""
-        if self.is_released or kind is GeneratorExit:
+        self._block.is_open = False
+        if self.is_released:
             return
         if kind is not None:
-            await unheard(self.release())
+            await self._place.access.clean_up(self.release, kind)
         elif not await self._release():
             raise LeaseLost(f"{self.name} was lost before its release")
 
 
 @define(eq=False)
 class Lock:
-    """One user's request for a share of a name; first come, first served.
+    """A lock, a semaphore or a barrier; first come, first served.
 
-    `async with` gives a `Hold`. Ask `Coordination` for one of these for each user, or use `run`.
+    `async with` gives a `Hold`, and every way out of the block releases it. Coroutines may share
+    the object. It is not re-entrant: a coroutine that would wait for itself gets `AlreadyHeld`.
     """
 
     _access: Access = field(repr=False)
@@ -122,8 +143,12 @@ class Lock:
     _share: int = 1
     _size: int = 1
     _options: dict[str, object] = Factory(dict)
-    _hold: Hold | None = field(default=None, init=False)
-    _is_waiting: bool = field(default=False, init=False)
+    _users: LockUsers = field(init=False, repr=False)
+
+    def __attrs_post_init__(self) -> None:
+        kind = "read" if self._size == READERS else "lock"
+        kind = "barrier" if self._options.get("together") else kind
+        self._users = LockUsers(Claim(self._access, self.name, self._share, self._size, kind))
 
     def acquire(self, timeout: float | None = None) -> Deferred[Hold]:
         """Fire when the lock is granted. A request that fails or is cancelled leaves the line.
@@ -131,14 +156,20 @@ class Lock:
         Raises:
             Timeout: `timeout` seconds have passed, or no lease could be opened.
             LeaseLost: the lease ended while the request waited.
-            AlreadyHeld: this object holds or waits already.
+            AlreadyHeld: the caller is inside a block of this lock, or holds it by an earlier
+                `acquire` of this object.
         """
-        return self._access.run(self._acquire(), timeout)
+        return self._request(
+            lambda conflict: self._access.run(self._acquire(conflict), timeout), keeps=True
+        )
 
     def try_acquire(self) -> Deferred[Hold | None]:
         """Do as `acquire` does if the lock is free; else fire with None."""
-        asking = self._ask({**self._options, "wait": False})
-        return self._access.run(asking, self._lease().seconds)
+        return self._request(
+            lambda _: self._access.run(self._ask(waits=False), self._lease().seconds),
+            keeps=True,
+            waits=False,
+        )
 
     def run(self, function: Callable[..., Any], *args: object, **named: object) -> Deferred[Any]:
         """Call `function` under the lock, and fire with its result; each call stands in line.
@@ -148,37 +179,97 @@ class Lock:
         write raises a `RaftError`: a function that catches this goes on without the lock.
         """
 
-        async def locked() -> Any:
-            async with evolve(self) as hold:
-                return await _while_certain(hold, maybeDeferred(function, *args, **named))
+        async def work(hold: Hold) -> Any:
+            # It has a context of its own, whose requests for this lock must not wait either.
+            await hold.__aenter__()
+            result = function(*args, **named)
+            if isinstance(result, Failure):
+                result.raiseException()
+            return await result if isawaitable(result) else result
 
-        return Deferred.fromCoroutine(locked())
+        async def locked(conflict: Conflict) -> Any:
+            async with await self._acquire(conflict) as hold:
+                return await _while_certain(hold, Deferred.fromCoroutine(work(hold)))
 
-    async def __aenter__(self) -> Hold:
-        return await self._acquire()
+        return self._request(lambda conflict: Deferred.fromCoroutine(locked(conflict)))
 
-    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
-        if self._hold is not None:
-            await self._hold.__aexit__(kind, error, where)
+    def __aenter__(self) -> Coroutine[Any, Any, Hold]:
+        return self._enter(entering(self), current_owner())
 
-    async def _acquire(self) -> Hold:
-        hold = None
-        # A place disappears only with its lease; the next request is told so.
-        while hold is None:
-            hold = await self._ask(self._options)
+    async def _enter(self, block: Block, owner: Owner) -> Hold:
+        conflict = self._users.conflict(owner)
+        if conflict is Conflict.CERTAIN:
+            raise AlreadyHeld(self.name)
+        hold = await self._access.run(self._acquire(conflict))
+        self._users.entered(block, hold, owner)
         return hold
 
-    async def _ask(self, options: dict[str, object]) -> Hold | None:
-        if self._is_waiting or (self._hold is not None and not self._hold.is_released):
-            raise AlreadyHeld(self.name)
-        place = PlaceInLine(self._access, self._lease(), AT_LOCK, self.name)
-        self._is_waiting = True
+    @block_exit
+    def __aexit__(self, block: Block, kind: ErrorType) -> Coroutine[Any, Any, None]:
+        return _leave(self._users.left(block), kind)
+
+    def _request(
+        self, begin: Callable[[Conflict], Deferred[Any]], keeps: bool = False, waits: bool = True
+    ) -> Deferred[Any]:
+        """Begin a request outside a block. If it `keeps` the hold, that is its result."""
+        owner = current_owner()
         try:
-            token = await place.take(self._share, self._size, options)
-        finally:
-            self._is_waiting = False
-        self._hold = Hold(self.name, token, place.lease, place) if token else None
-        return self._hold
+            conflict = self._users.conflict(owner)
+        except AlreadyHeld as error:
+            return fail(error)
+
+        def acquired(hold: Hold | None) -> Hold | None:
+            self._users.acquired(hold, owner)
+            return hold
+
+        request = begin(conflict)
+        if keeps:
+            request.addCallback(acquired)
+        if waits and conflict is Conflict.CERTAIN:
+            return _NestedRequest(request, self._users.claim)
+        return request
+
+    async def _acquire(self, conflict: Conflict) -> Hold:
+        waits = conflict is not Conflict.IF_QUEUED
+        # A place disappears only with its lease; the next request is told so.
+        while (hold := await self._ask(waits)) is None:
+            if not waits:
+                raise AlreadyHeld(f"{self.name}, and a writer waits for it")
+        return hold
+
+    async def _ask(self, waits: bool) -> Hold | None:
+        options, claim = (
+            self._options if waits else {**self._options, "wait": False},
+            self._users.claim,
+        )
+        place = PlaceInLine(self._access, self._lease(), AT_LOCK, self.name)
+        is_limited = waits and claim.kind != "barrier"
+        token = await place.take(self._share, self._size, options, is_limited=is_limited)
+        return Hold(self.name, token, place.lease, place, claim=claim) if token else None
+
+
+class _NestedRequest(Deferred[Any]):
+    """A request made inside a block of the same lock. It may be awaited once that has ended."""
+
+    def __init__(self, request: Deferred[Any], claim: Claim) -> None:
+        super().__init__(lambda _: request.cancel())
+        self._claim = claim
+        request.addBoth(self._ended)
+
+    def _ended(self, result: Any) -> None:
+        if not self.called:
+            self.callback(result)
+
+    def __await__(self) -> Generator[Deferred[Any], None, Any]:
+        if not self.called and self._claim.conflict(current_owner()) is Conflict.CERTAIN:
+            unheard(self).cancel()
+            raise AlreadyHeld(self._claim.name)
+        return super().__await__()
+
+
+async def _leave(hold: Hold | None, kind: ErrorType) -> None:
+    if hold is not None:
+        await hold.__aexit__(kind, None, None)
 
 
 def _while_certain(hold: Hold, work: Deferred[Any]) -> Deferred[Any]:

@@ -10,7 +10,8 @@ from attrs import define, field
 from twisted.internet.defer import Deferred
 
 from raft.coordination.access import Access
-from raft.coordination.deferreds import unheard
+from raft.coordination.blocks import ErrorType
+from raft.coordination.deferreds import shielded
 from raft.coordination.leases import Lease
 from raft.coordination.waiters import AT_QUEUE, PlaceInLine
 from raft.errors import CommandError, LeaseLost
@@ -81,12 +82,12 @@ class Item:
     async def __aenter__(self) -> Item:
         return self
 
-    async def __aexit__(self, kind: object, error: BaseException | None, where: object) -> None:
-        if self.is_settled or kind is GeneratorExit:
+    async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
+        if self.is_settled:
             return
         if kind is not None:
-            await unheard(self.back())
-        elif not await self.done():
+            await self._place.access.clean_up(self.back, kind)
+        elif not await shielded(self.done()):
             raise LeaseLost(f"item {self.id} of {self.queue} was taken back before it was done")
 
 

@@ -9,7 +9,7 @@ from attrs import Factory, define
 from twisted.internet.defer import Deferred
 
 from raft.coordination.access import Access
-from raft.coordination.deferreds import shielded, unheard
+from raft.coordination.deferreds import Slots, shielded, unheard
 from raft.coordination.leases import Lease
 from raft.errors import LeaseLost
 from raft.machines.coordination.checks import PLACE_BYTES
@@ -17,6 +17,9 @@ from raft.machines.coordination.checks import PLACE_BYTES
 AT_LOCK: Final = ("acquire", "place", "release")
 AT_QUEUE: Final = ("take", "given", "leave")
 """The verbs that take a place, ask for it, and remove it."""
+
+MOST_WAITING: Final = 1000
+"""The requests of one process that wait in the cluster for one name. A lease may own 4,000."""
 
 
 @define(eq=False)
@@ -28,22 +31,43 @@ class PlaceInLine:
     verbs: tuple[str, str, str]
     name: str
     id: bytes = Factory(lambda: secrets.token_bytes(PLACE_BYTES))
+    is_sent: bool = False
 
-    async def take(self, *words: object) -> Any:
-        """Stand in line; return the grant, or None if there is no place (any more)."""
+    async def take(self, *words: object, is_limited: bool = True) -> Any:
+        """Stand in line; return the grant, or None if there is no place (any more).
+
+        If it `is_limited`, it waits in this process while `MOST_WAITING` others wait for the name.
+        """
         if not self.lease.id:
             await self.lease.open()
+        # A request that has a place already must not wait behind those that have none.
+        waits_here = is_limited and not self.is_sent and isinstance(self.name, str)
         try:
-            return await self.lease.guard(self._granted(words))
+            return await self.lease.guard((self._in_turn if waits_here else self._granted)(words))
         except Exception as error:
             if isinstance(error, LeaseLost):
                 self.lease.abandon()
-            unheard(self.leave())
+            if self.is_sent:
+                unheard(self.leave())
             raise
+
+    async def _in_turn(self, words: tuple[object, ...]) -> Any:
+        lines, key = self.access.lines, (self.verbs[0], self.name)
+        slots = lines[key] = lines.get(key) or Slots(MOST_WAITING)
+        await slots.take()
+        try:
+            if self.lease.is_lost:
+                raise LeaseLost(f"lease {self.lease.id}")
+            return await self._granted(words)
+        finally:
+            slots.give_back()
+            if slots.is_idle and lines.get(key) is slots:
+                del lines[key]
 
     async def _granted(self, words: tuple[object, ...]) -> Any:
         access = self.access
         command = [self.verbs[0], self.lease.id, self.name, self.id, *words]
+        self.is_sent = True
         # In the session, so that it cannot arrive after the command that removes the place.
         # Shielded, for a cancelled write fails as a lost one does, and would be repeated.
         answer = await access.insist(lambda: shielded(access.client.write(command)))

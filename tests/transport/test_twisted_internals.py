@@ -4,26 +4,20 @@ from __future__ import annotations
 
 import inspect
 import os
-import select
 import subprocess
 import sys
-import threading
 from typing import Any
 
 import pytest
 from twisted.internet import tcp
-from twisted.internet.base import ReactorBase
 from twisted.protocols.tls import TLSMemoryBIOProtocol
-from twisted.python import log, threadable
+from twisted.python import log
 
 from raft import RaftClient
-from raft.clock import elapsed_seconds
 from raft.core.server import Options
 from raft.transport.ports import address_of
-from raft.transport.twisted_internals import can_bypass_tls, drop_log_prefixes, new_reactor
+from raft.transport.twisted_internals import can_bypass_tls, drop_log_prefixes
 from tests.security.secured import SECONDS, SecuredNodes
-
-FUNCTIONS = ("epoll", "kqueue", "poll", "select")
 
 QUICK = Options(heartbeat_seconds=0.01, election_timeout_seconds=0.05)
 OWNERS = {
@@ -86,27 +80,6 @@ async def test_a_node_serves_with_and_without_tls_if_a_name_is_missing(
         assert "TLS failed" in await connection.lost
     finally:
         await nodes.stop()
-
-
-@pytest.mark.parametrize("is_renamed", [False, True])
-@pytest.mark.parametrize("best", [each for each in FUNCTIONS if hasattr(select, each)])
-def test_a_new_reactor_is_the_best_available_and_leaves_the_io_thread_alone(
-    best: str, is_renamed: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if is_renamed:
-        rename(monkeypatch, ReactorBase, "_registerAsIOThread")
-    for function in FUNCTIONS[: FUNCTIONS.index(best)]:
-        monkeypatch.delattr(select, function, raising=False)
-    reactor, io_thread, seen = new_reactor(), threadable.ioThread, []
-    thread = threading.Thread(target=reactor.run, args=(False,), daemon=True)
-    thread.start()
-    reactor.callFromThread(lambda: seen.append(threadable.ioThread))
-    reactor.callFromThread(reactor.stop)
-    thread.join(10)
-    reactor.waker.connectionLost(None)
-    assert seen == [io_thread]
-    assert type(reactor).__name__.lower() == f"{best}reactor"
-    assert reactor.seconds is elapsed_seconds
 
 
 @pytest.mark.integration

@@ -1,0 +1,40 @@
+"""The client and the recipes for asyncio programs, on any event loop.
+
+For example::
+
+    async with AsyncClient(addresses) as client, AsyncCoordination(client) as coordination:
+        async with coordination.lock("report") as hold:
+            ...
+
+They have the calls of `raft.RaftClient` and `raft.coordination`. A method that returns a Deferred
+there is a coroutine here, and cancelling a task cancels its request. Connections live in one
+background thread, which renews leases also while the loop is blocked.
+"""
+
+from raft.aio.client import AsyncClient
+from raft.aio.coordination import (
+    AsyncCoordination,
+    AsyncCounter,
+    AsyncElection,
+    AsyncHold,
+    AsyncItem,
+    AsyncLease,
+    AsyncLock,
+    AsyncQueue,
+    AsyncSuccession,
+    AsyncWatch,
+)
+
+__all__ = [
+    "AsyncClient",
+    "AsyncCoordination",
+    "AsyncCounter",
+    "AsyncElection",
+    "AsyncHold",
+    "AsyncItem",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncQueue",
+    "AsyncSuccession",
+    "AsyncWatch",
+]

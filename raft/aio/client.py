@@ -1,0 +1,260 @@
+"""`AsyncClient`: access to a cluster from an asyncio program."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Self, Unpack
+
+from raft.bridge.remote import ClientOptions, RemoteClient
+from raft.client.cluster_requests import (
+    BACKUP_SECONDS,
+    RESTORE_SECONDS,
+    SKIP_SECONDS,
+    SNAPSHOT_SECONDS,
+    no_progress,
+)
+from raft.client.member_changes import CHANGE_SECONDS, MemberLike
+from raft.coordination.blocks import GRACE_SECONDS, ErrorType
+from raft.interfaces import Indexed, Value
+from raft.numbering import SavedSession
+from raft.security.keys import NO_KEYS, Keyring
+
+if TYPE_CHECKING:
+    from raft.formats.backup_file import Backup
+
+
+class AsyncClient:
+    """A `raft.RaftClient` for asyncio, with the same arguments, results and errors.
+
+    `async with` closes it. Tasks of several loops may share it. It connects at its first call, and
+    after a fork the child makes connections and a session of its own.
+
+    Cancelling a write raises `asyncio.CancelledError`, and leaves its outcome unknown.
+    """
+
+    def __init__(self, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
+        """Connect to nothing yet; raise `BadConfiguration` if an argument is wrong."""
+        self._remote = RemoteClient(endpoints, options)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        closing = self._remote.close(lambda client: client.close())
+        if closing is not None and kind is GeneratorExit:
+            closing.abandon()
+        elif closing is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if kind is None else GRACE_SECONDS):
+                    await closing.wait_async()
+
+    # -- Commands and queries ------------------------------------------------------------
+
+    async def write(self, command: object, timeout: float | None = None) -> Value:
+        """Replicate and apply `command` exactly once; return the machine's result.
+
+        Raises:
+            Timeout: `appended` says whether the command may be applied, or is definitely not.
+            OutcomeUnknown: it may be applied, or not.
+            Overloaded: too many requests have no answer.
+            Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
+        """
+        remote = self._remote
+        plain = remote.plain(command)
+        result = await remote.call(lambda client: client.write(plain, timeout)).wait_async()
+        return remote.codec.written(result) if remote.codec.is_typed else result
+
+    async def write_indexed(self, command: object, timeout: float | None = None) -> Indexed:
+        """Do as `write` does; return the result with an index at or after that of its entry."""
+        remote = self._remote
+        plain = remote.plain(command)
+        result = await remote.call(lambda client: client.write_indexed(plain, timeout)).wait_async()
+        return remote.codec.written(result) if remote.codec.is_typed else result
+
+    async def read(
+        self,
+        query: object,
+        timeout: float | None = None,
+        *,
+        consistency: str = "",
+        min_index: int = 0,
+        max_age: float | None = None,
+    ) -> Value:
+        """Answer `query`; by default from a state with every write that had ended before."""
+        remote = self._remote
+        plain = remote.plain(query)
+        result = await remote.call(
+            lambda client: client.read(
+                plain, timeout, consistency=consistency, min_index=min_index, max_age=max_age
+            )
+        ).wait_async()
+        return remote.codec.read(result) if remote.codec.is_typed else result
+
+    async def read_indexed(
+        self,
+        query: object,
+        timeout: float | None = None,
+        *,
+        consistency: str = "",
+        min_index: int = 0,
+        max_age: float | None = None,
+    ) -> Indexed:
+        """Do as `read` does; return the answer with the index and age of its state."""
+        remote = self._remote
+        plain = remote.plain(query)
+        result = await remote.call(
+            lambda client: client.read_indexed(
+                plain, timeout, consistency=consistency, min_index=min_index, max_age=max_age
+            )
+        ).wait_async()
+        return remote.codec.read(result) if remote.codec.is_typed else result
+
+    async def wait(
+        self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
+    ) -> Value:
+        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
+        remote = self._remote
+        plain = remote.plain(query)
+        result = await remote.call(
+            lambda client: client.wait(plain, timeout, min_index=min_index, anywhere=anywhere)
+        ).wait_async()
+        return remote.codec.read(result) if remote.codec.is_typed else result
+
+    # -- The cluster ---------------------------------------------------------------------
+
+    async def leader(self, timeout: float | None = None) -> tuple[str, str]:
+        """Return the leader's id and its client address, once a node knows them."""
+        return await self._remote.call(lambda client: client.leader(timeout)).wait_async()
+
+    async def status(
+        self, server: str | None = None, timeout: float | None = None
+    ) -> dict[str, object]:
+        """Return the status of `server`, a member's id or an address, or of any node."""
+        return await self._remote.call(lambda client: client.status(server, timeout)).wait_async()
+
+    async def leader_status(self, timeout: float | None = None) -> dict[str, object]:
+        """Return the leader's status of itself and its cluster."""
+        return await self._remote.call(lambda client: client.leader_status(timeout)).wait_async()
+
+    async def get_entry(self, index: int, timeout: float | None = None) -> dict[str, object]:
+        """Return the committed entry at `index`; raise `NotFound` if the log does not have it."""
+        return await self._remote.call(lambda client: client.get_entry(index, timeout)).wait_async()
+
+    async def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> int:
+        """Let `server`, a member's id or an address, take a snapshot; return its last index."""
+        call = self._remote.call(lambda client: client.take_snapshot(server, timeout))
+        return await call.wait_async()
+
+    async def transfer_leadership(self, target: str = "", timeout: float | None = None) -> str:
+        """Transfer the leadership to `target`, or to the most up-to-date voter; return its id."""
+        call = self._remote.call(lambda client: client.transfer_leadership(target, timeout))
+        return await call.wait_async()
+
+    # -- Members -------------------------------------------------------------------------
+
+    async def set_configuration(
+        self,
+        members: Iterable[MemberLike],
+        timeout: float | None = CHANGE_SECONDS,
+        *,
+        replace: bool = False,
+        expected_index: int | None = None,
+        force: bool = False,
+    ) -> None:
+        """Add or update `members`, or make them the cluster; see `RaftClient.set_configuration`."""
+        listed = list(members)
+        await self._remote.call(
+            lambda client: client.set_configuration(
+                listed, timeout, replace=replace, expected_index=expected_index, force=force
+            )
+        ).wait_async()
+
+    async def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
+        """Add a voter: a learner at first, promoted once it has caught up."""
+        await self._remote.call(lambda client: client.add(member, timeout)).wait_async()
+
+    async def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
+        """Add a server that gets the log and never votes, until it is promoted."""
+        await self._remote.call(lambda client: client.add_learner(member, timeout)).wait_async()
+
+    async def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
+        """Let the learner `id` vote, once it has caught up."""
+        await self._remote.call(lambda client: client.promote(id, timeout)).wait_async()
+
+    async def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
+        """Remove the member `id`."""
+        await self._remote.call(lambda client: client.remove(id, timeout)).wait_async()
+
+    async def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
+        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        await self._remote.call(lambda client: client.replace(old, new, timeout)).wait_async()
+
+    # -- Disaster recovery ---------------------------------------------------------------
+
+    async def backup(
+        self,
+        path: str,
+        timeout: float = BACKUP_SECONDS,
+        *,
+        progress: Callable[[int], object] = no_progress,
+        keys: Keyring = NO_KEYS,
+    ) -> Backup:
+        """Save the cluster's state to the new file `path`; see `RaftClient.backup`."""
+        report = _on_this_loop(progress)
+        return await self._remote.call(
+            lambda client: client.backup(path, timeout, progress=report, keys=keys)
+        ).wait_async()
+
+    async def restore(
+        self,
+        path: str,
+        timeout: float = RESTORE_SECONDS,
+        *,
+        replace: bool = False,
+        progress: Callable[[int], object] = no_progress,
+        keys: Keyring = NO_KEYS,
+    ) -> int:
+        """Replace the cluster's state by the backup `path`; see `RaftClient.restore`."""
+        report = _on_this_loop(progress)
+        return await self._remote.call(
+            lambda client: client.restore(
+                path, timeout, replace=replace, progress=report, keys=keys
+            )
+        ).wait_async()
+
+    async def skip(self, index: int, timeout: float = SKIP_SECONDS) -> int:
+        """Let no server execute the command of entry `index`; see `RaftClient.skip`."""
+        return await self._remote.call(lambda client: client.skip(index, timeout)).wait_async()
+
+    # -- Sessions ------------------------------------------------------------------------
+
+    @property
+    def session(self) -> SavedSession | None:
+        """The session to save before a write, to repeat that after a restart; or None."""
+        return self._remote.fetch(lambda client: client.session)
+
+    @property
+    def has_sessions(self) -> bool:
+        """Whether it writes within sessions."""
+        return self._remote.has_sessions
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._remote.is_closed
+
+    async def open_session(self, timeout: float | None = None) -> SavedSession:
+        """Open the session, unless there is one; return the value of `session`."""
+        return await self._remote.call(lambda client: client.open_session(timeout)).wait_async()
+
+    async def close(self, keep_session: bool = False) -> None:
+        """Close the connections, and end the session unless the application will go on with it."""
+        if (closing := self._remote.close(lambda client: client.close(keep_session))) is not None:
+            await closing.wait_async()
+
+
+def _on_this_loop(progress: Callable[[int], object]) -> Callable[[int], object]:
+    loop = asyncio.get_running_loop()
+    return lambda size_bytes: loop.call_soon_threadsafe(progress, size_bytes)

@@ -1,0 +1,625 @@
+"""The recipes for asyncio. `raft.coordination` documents what each call guarantees."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from datetime import datetime
+from typing import Any, ParamSpec, Self, TypeVar, overload
+from zoneinfo import ZoneInfo
+
+from raft.aio.client import AsyncClient
+from raft.bridge import recipes
+from raft.bridge.recipes import LeaseOf, RemoteCoordination, RemoteLock, as_future, inner
+from raft.bridge.remote import Bound
+from raft.bridge.thread import Call
+from raft.coordination import Elected, Hold, Item, KeyChange, KeyEntry, Lease, Watch, WorkQueue
+from raft.coordination.blocks import (
+    Block,
+    Claim,
+    ErrorType,
+    Owner,
+    block_exit,
+    current_owner,
+    entering,
+)
+from raft.coordination.client import Clauses
+from raft.coordination.elections import Succession
+from raft.errors import BadConfiguration, LeaseInDoubt
+from raft.interfaces import Value
+from raft.machines.coordination.queues import ATTEMPTS
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class AsyncCoordination:
+    """Locks, keys, watches, queues and timers of one cluster. `async with` closes it.
+
+    Its locks and items share one lease, unless they are given another. After a fork the child gets
+    a lease of its own, and holds nothing of its parent.
+    """
+
+    def __init__(self, client: AsyncClient, *, lease_seconds: float = 10.0) -> None:
+        """Connect to nothing yet.
+
+        Args:
+            client: of a cluster with the coordination machine. It stays yours to close.
+            lease_seconds: for how long the locks of a dead process stay.
+
+        Raises:
+            BadConfiguration: the client has no sessions, or `lease_seconds` is out of range.
+        """
+        if not isinstance(client, AsyncClient):
+            raise BadConfiguration("client: give an AsyncClient")
+        self._remote = RemoteCoordination(client._remote, lease_seconds)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        closing = self._remote.close(lambda c: c.__aexit__(recipes.ending(kind), None, None))
+        await _finish(closing, kind)
+
+    async def close(self) -> None:
+        """End all leases, and fail what waits."""
+        await _finish(self._remote.close(lambda c: c.close()), None)
+
+    def lease(self, seconds: float | None = None) -> AsyncLease:
+        """Return a lease of its own, for things that shall end together."""
+        return AsyncLease(self._remote.bind(lambda c: c.lease(seconds)))
+
+    def lock(self, name: str, *, lease: AsyncLease | None = None) -> AsyncLock:
+        """Return a lock for one holder at a time."""
+        return AsyncLock(self._remote.lock(name, _of(lease)))
+
+    def read_lock(self, name: str, *, lease: AsyncLease | None = None) -> AsyncLock:
+        """Return a lock that readers share while no writer holds or waits before them."""
+        return AsyncLock(self._remote.read_lock(name, _of(lease)))
+
+    def write_lock(self, name: str, *, lease: AsyncLease | None = None) -> AsyncLock:
+        """Return a lock that excludes readers and other writers."""
+        return AsyncLock(self._remote.write_lock(name, _of(lease)))
+
+    def semaphore(self, name: str, size: int, *, lease: AsyncLease | None = None) -> AsyncLock:
+        """Return a lock for up to `size` holders."""
+        return AsyncLock(self._remote.semaphore(name, size, _of(lease)))
+
+    def barrier(self, name: str, parties: int, *, lease: AsyncLease | None = None) -> AsyncLock:
+        """Return a lock that `parties` get together; the next round opens when all have left."""
+        return AsyncLock(self._remote.barrier(name, parties, _of(lease)))
+
+    def election(self, name: str, *, lease: AsyncLease | None = None) -> AsyncElection:
+        """Return an election, to lead or to follow."""
+        return AsyncElection(self._remote, name, _of(lease))
+
+    def queue(self, name: str, *, lease: AsyncLease | None = None) -> AsyncQueue:
+        """Return a queue, to put items or to get them."""
+        return AsyncQueue(self._remote, name, _of(lease))
+
+    def counter(self, key: str) -> AsyncCounter:
+        """Return the counter under a key."""
+        return AsyncCounter(self._remote, key)
+
+    async def get(self, key: str) -> KeyEntry | None:
+        """Return a key's `value`, `revision`, `created` and `lease`, or None."""
+        return await self._remote.call(lambda c: c.get(key)).wait_async()
+
+    async def set(
+        self, key: str, value: object, *, lease: AsyncLease | None = None, ttl: float | None = None
+    ) -> int:
+        """Store a value that ends with `lease`, or after `ttl` seconds; return the revision."""
+        plain, owner = self._remote.client.plain(value), inner(_of(lease))
+        return await self._remote.call(
+            lambda c: c.set(key, plain, lease=owner, ttl=ttl)
+        ).wait_async()
+
+    async def delete(self, key: str) -> bool:
+        """Remove a key; return whether it was there."""
+        return await self._remote.call(lambda c: c.delete(key)).wait_async()
+
+    async def scan(
+        self, prefix: str = "", limit: int = 1000, after: str | None = None
+    ) -> list[list[Value]]:
+        """Return a page of `[key, value, revision]`; go on `after` its last key until empty."""
+        return await self._remote.call(lambda c: c.scan(prefix, limit, after)).wait_async()
+
+    async def commit(
+        self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
+    ) -> tuple[bool, list[Value]]:
+        """Do `then` if all conditions are true, else `otherwise`; return which, and results."""
+        clauses = self._remote.client.plain([conditions, then, otherwise])
+        return await self._remote.call(lambda c: c.commit(*clauses)).wait_async()
+
+    def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> AsyncWatch:
+        """Return the changes of a key, or of a directory; see `Coordination.watch`."""
+        return AsyncWatch(self._remote.bind(lambda c: c.watch(key, after=after, reload=reload)))
+
+    async def schedule(
+        self,
+        name: str,
+        *,
+        at: datetime | None = None,
+        every: int | None = None,
+        cron: str | None = None,
+        zone: str | ZoneInfo | None = None,
+        operation: Sequence[object],
+    ) -> int:
+        """Let the cluster do an operation at certain dates; see `Coordination.schedule`."""
+        plain = self._remote.client.plain(operation)
+        return await self._remote.call(
+            lambda c: c.schedule(name, at=at, every=every, cron=cron, zone=zone, operation=plain)
+        ).wait_async()
+
+    async def unschedule(self, name: str) -> bool:
+        """Remove a timer; return whether it was there."""
+        return await self._remote.call(lambda c: c.unschedule(name)).wait_async()
+
+
+class AsyncLease:
+    """A lease that is renewed in the background. `async with` opens it and ends it."""
+
+    def __init__(self, lease: Bound[Lease]) -> None:
+        """Only `AsyncCoordination` makes leases."""
+        self._lease = lease
+
+    def __repr__(self) -> str:
+        return f"<AsyncLease {self.id}>"
+
+    async def __aenter__(self) -> Self:
+        await self._lease.call(Lease.__aenter__, Lease.end).wait_async()
+        return self
+
+    async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        await _finish(recipes.exit_call(self._lease, kind), kind)
+
+    @property
+    def id(self) -> int:
+        """Its number in the cluster; 0 until it is open."""
+        return self._lease.value.id
+
+    @property
+    def seconds(self) -> float:
+        """Its time to live."""
+        return self._lease.value.seconds
+
+    @property
+    def seconds_left(self) -> float:
+        """For how long the last renewal still counts; 0 or less if the lease is in doubt."""
+        return 0.0 if self._lease.is_inherited else self._lease.value.seconds_left
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the cluster or its owner has ended it. It never comes back."""
+        return self._lease.is_inherited or self._lease.value.is_lost
+
+    @property
+    def lost(self) -> asyncio.Future[None]:
+        """A new future that is done when the lease is lost; not at a doubt."""
+        return _done() if self.is_lost else as_future(self._lease, lambda lease: lease.lost)
+
+    @property
+    def renewed(self) -> asyncio.Future[None]:
+        """A new future that is done at the next renewal, or fails with `LeaseLost`."""
+        return as_future(self._lease, lambda lease: lease.renewed)
+
+    async def open(self) -> None:
+        """Wait until the lease is open. Fails as a write does, and the lease is lost then."""
+        await self._lease.call(Lease.open).wait_async()
+
+    def check(self) -> None:
+        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless the lease is certain."""
+        recipes.check(self._lease)
+
+    async def when_uncertain(self, margin: float = 0.0) -> None:
+        """Wait until the lease is lost, or until `margin` seconds before it is in doubt."""
+        await self._lease.call(lambda lease: lease.when_uncertain(margin)).wait_async()
+
+    async def end(self) -> bool:
+        """Release all that the lease owns; return whether the cluster confirmed that."""
+        return not self._lease.is_inherited and await self._lease.release(Lease.end).wait_async()
+
+    def abandon(self) -> None:
+        """Count the lease as lost and renew it no more; the cluster ends it after its ttl."""
+        if not self._lease.is_inherited:
+            self._lease.release(Lease.abandon).wait()
+
+    async def guard(self, work: Awaitable[T]) -> T:
+        """Await `work` in this task; if the lease is lost, cancel it and raise `LeaseLost`."""
+        return await recipes.guard(self._lease, work)
+
+
+class AsyncLock:
+    """A lock, a semaphore or a barrier; first come, first served.
+
+    `async with` gives an `AsyncHold`, and every way out of the block releases it. Tasks may share
+    the object. It is not re-entrant: a task that would wait for itself gets `AlreadyHeld`.
+
+    Attributes:
+        name: of the lock.
+    """
+
+    def __init__(self, lock: RemoteLock) -> None:
+        """Only `AsyncCoordination` makes locks."""
+        self.name = lock.users.claim.name
+        self._lock = lock
+
+    def __repr__(self) -> str:
+        return f"<AsyncLock {self.name!r}>"
+
+    def __aenter__(self) -> Coroutine[Any, Any, AsyncHold]:
+        return self._enter(entering(self), current_owner())
+
+    async def _enter(self, block: Block, owner: Owner) -> AsyncHold:
+        hold = self._hold(await self._lock.acquire(owner, None).wait_async())
+        self._lock.users.entered(block, hold, owner)
+        return hold
+
+    @block_exit
+    def __aexit__(self, block: Block, kind: ErrorType) -> Coroutine[Any, Any, None]:
+        hold: AsyncHold | None = self._lock.users.left(block)
+        return _finish(None if hold is None else hold._exit_call(kind), kind)
+
+    async def acquire(self, timeout: float | None = None) -> AsyncHold:
+        """Wait for the lock. A request that fails or is cancelled leaves the line.
+
+        Raises:
+            Timeout: `timeout` seconds have passed, or no lease could be opened.
+            LeaseLost: the lease ended while the request waited.
+            AlreadyHeld: this task would wait for itself.
+        """
+        owner = current_owner()
+        hold = self._hold(await self._lock.acquire(owner, timeout).wait_async())
+        self._lock.users.acquired(hold, owner)
+        return hold
+
+    async def try_acquire(self) -> AsyncHold | None:
+        """Do as `acquire` does if the lock is free; else return None."""
+        owner = current_owner()
+        granted = await self._lock.try_acquire(owner).wait_async()
+        hold = None if granted is None else self._hold(granted)
+        self._lock.users.acquired(hold, owner)
+        return hold
+
+    @overload
+    async def run(
+        self, function: Callable[P, Awaitable[T]], /, *args: P.args, **named: P.kwargs
+    ) -> T: ...
+
+    @overload
+    async def run(self, function: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T: ...
+
+    async def run(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+        """Call `function` under the lock, await its result if it is awaitable, and return it.
+
+        If the lease comes into doubt or is lost, the work is cancelled once, and the call fails
+        with `LeaseInDoubt` or `LeaseLost`.
+        """
+        async with self as hold:
+            # The grant may have waited for a blocked loop.
+            hold.check()
+            result = function(*args, **named)
+            if not inspect.isawaitable(result):
+                return result
+            alarm = as_future(hold._hold, lambda each: each.lease.when_uncertain())
+            doubt = LeaseInDoubt(f"the work under {self.name} was cancelled")
+            try:
+                return await recipes.until(alarm, result, doubt)
+            except LeaseInDoubt as error:
+                if error is doubt:
+                    hold.check()
+                raise
+
+    def _hold(self, hold: Hold) -> AsyncHold:
+        return AsyncHold(self._lock.coordination, hold, self._lock.users.claim)
+
+
+class AsyncHold:
+    """A lock that was granted. `async with` releases it.
+
+    Attributes:
+        name: of the lock.
+        token: the fencing token, greater than that of each earlier grant.
+        lease: with which it ends.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, hold: Hold, claim: Claim) -> None:
+        """Only `AsyncLock` makes holds."""
+        self._hold = coordination.bound(hold)
+        self._plain, self._claim = coordination.client.plain, claim
+        self._is_leaving = False
+        self.name, self.token = hold.name, hold.token
+        self.lease = AsyncLease(self._hold.sibling(hold.lease))
+
+    def __repr__(self) -> str:
+        return f"<AsyncHold {self.name!r} with token {self.token}>"
+
+    async def __aenter__(self) -> Self:
+        Block().own(self._claim, self, current_owner())
+        return self
+
+    async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        """Release; raise `LeaseLost` or `LeaseInDoubt` if the body may have run unprotected."""
+        await _finish(self._exit_call(kind), kind)
+
+    def _exit_call(self, kind: ErrorType) -> Call[None] | None:
+        self._is_leaving = True
+        return recipes.exit_call(self._hold, kind)
+
+    @property
+    def is_released(self) -> bool:
+        """Whether its release has begun."""
+        return self._is_leaving or self._hold.is_inherited or self._hold.value.is_released
+
+    @property
+    def proof(self) -> list[Value]:
+        """The condition for `commit` that is true exactly while this holds."""
+        return self._hold.value.proof
+
+    @property
+    def lost(self) -> asyncio.Future[None]:
+        """A new future that is done if the lease is lost before the release; not at a doubt."""
+        if self._hold.is_inherited or (self.lease.is_lost and not self.is_released):
+            return _done()
+        return as_future(self._hold, lambda hold: hold.lost)
+
+    def check(self) -> None:
+        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless this holds for certain."""
+        recipes.check(self._hold, self._is_leaving)
+
+    async def tell(self, value: object) -> None:
+        """Replace the value that followers of an election see; fails with `LeaseLost` if late."""
+        plain = self._plain(value)
+        await self._hold.call(lambda hold: hold.tell(plain)).wait_async()
+
+    async def release(self) -> bool:
+        """Let the next in line hold; return whether this one held until now.
+
+        The release goes on in the background if the task is cancelled.
+        """
+        self._is_leaving = True
+        return not self._hold.is_inherited and await self._hold.release(Hold.release).wait_async()
+
+
+class AsyncElection:
+    """Candidates lead one after the other, in the order in which they came.
+
+    Attributes:
+        name: of the election.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
+        """Only `AsyncCoordination` makes elections."""
+        self.name = name
+        self._remote, self._lease = coordination, lease
+
+    def lead(self, value: object = None) -> AsyncLock:
+        """Return the lock whose holder leads, and shows `value`."""
+        return AsyncLock(self._remote.lead(self.name, value, self._lease))
+
+    async def leader(self) -> Elected | None:
+        """Return the leader, or None."""
+        return await self._remote.call(lambda c: c.election(self.name).leader()).wait_async()
+
+    def follow(self) -> AsyncSuccession:
+        """Yield the leader or None, now and after each change. It may miss a short term."""
+        return AsyncSuccession(self._remote.bind(lambda c: c.election(self.name).follow()))
+
+
+class AsyncSuccession:
+    """An async iterator of the leaders of an election, never an earlier one after a later one."""
+
+    def __init__(self, succession: Bound[Succession]) -> None:
+        """Only `AsyncElection` makes it."""
+        self._succession = succession
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Elected | None:
+        return await recipes.next_leader(self._succession).wait_async()
+
+    def repeat(self) -> None:
+        """Let the next step give the present leader, even if that is the same."""
+        self._succession.release_later(Succession.repeat)
+
+
+class AsyncCounter:
+    """An int of 64 bits under a key; 0 while the key is absent.
+
+    Attributes:
+        key: where it is stored.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, key: str) -> None:
+        """Only `AsyncCoordination` makes counters."""
+        self.key = key
+        self._remote = coordination
+
+    async def add(self, amount: int = 1) -> int:
+        """Add exactly once; return the new number."""
+        return await self._remote.call(lambda c: c.counter(self.key).add(amount)).wait_async()
+
+    async def get(self) -> int:
+        """Return the number."""
+        return await self._remote.call(lambda c: c.counter(self.key).get()).wait_async()
+
+
+class AsyncQueue:
+    """A durable queue, oldest item first. `async for` takes item after item.
+
+    Attributes:
+        name: of the queue.
+    """
+
+    def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
+        """Only `AsyncCoordination` makes queues."""
+        self.name = name
+        self._remote, self._lease = coordination, lease
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> AsyncItem:
+        return await self.get()
+
+    async def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
+        """Add an item that is offered after `delay` seconds; return its id."""
+        plain = self._remote.client.plain(value)
+        return await self._ask(lambda queue: queue.put(plain, delay=delay, attempts=attempts))
+
+    async def get(self, *, seconds: float = 300, timeout: float | None = None) -> AsyncItem:
+        """Wait for an item, and keep it for `seconds` or until the lease ends.
+
+        Cancelling costs no item an attempt. It fails as `AsyncLock.acquire` does.
+        """
+        item = await self._ask(
+            lambda queue: queue.get(seconds=seconds, timeout=timeout), Item.leave
+        )
+        return AsyncItem(self._remote.bound(item))
+
+    async def counts(self) -> dict[str, int]:
+        """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
+        return await self._ask(WorkQueue.counts)
+
+    async def failed(self, limit: int = 1000, after: int = 0) -> list[list[Value]]:
+        """Return `[id, value]` of the items that have no attempt left, after an id."""
+        return await self._ask(lambda queue: queue.failed(limit, after))
+
+    async def retry(self, id: int) -> bool:
+        """Offer a failed item again; return whether it had failed."""
+        return await self._ask(lambda queue: queue.retry(id))
+
+    async def drop(self, id: int) -> bool:
+        """Remove a failed item; return whether it had failed."""
+        return await self._ask(lambda queue: queue.drop(id))
+
+    def _ask(
+        self,
+        method: Callable[[WorkQueue], Awaitable[T]],
+        undo: Callable[[T], object] | None = None,
+    ) -> Awaitable[T]:
+        lease = inner(self._lease)
+        return self._remote.call(
+            lambda c: method(c.queue(self.name, lease=lease)), undo
+        ).wait_async()
+
+
+class AsyncItem:
+    """One delivery of an item. The end of `async with` says `done`, or `back` after an exception.
+
+    Attributes:
+        queue: the name of its queue.
+        id: the same in each delivery.
+        value: what was put.
+        token: greater in each delivery.
+        attempt: 1 in the first delivery.
+        due: the date for which a timer put it, or None.
+    """
+
+    def __init__(self, item: Bound[Item]) -> None:
+        """Only `AsyncQueue` makes items."""
+        self._item, given = item, item.value
+        self.queue, self.id, self.value = given.queue, given.id, given.value
+        self.token, self.attempt, self.due = given.token, given.attempt, given.due
+
+    def __repr__(self) -> str:
+        return f"<AsyncItem {self.id} of {self.queue!r}>"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        """Settle the item; raise `LeaseLost` if it was taken back before it was done."""
+        await _finish(recipes.exit_call(self._item, kind), kind)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether this worker has heard the answer to `done` or `back`."""
+        return self._item.value.is_settled
+
+    @property
+    def proof(self) -> list[Value]:
+        """The condition for `commit` that is true while this delivery lasts."""
+        return self._item.value.proof
+
+    @property
+    def finish(self) -> list[Value]:
+        """The operation for `commit` that says `done`, together with a result."""
+        return self._item.value.finish
+
+    async def done(self) -> bool:
+        """Remove the item; return False if this delivery has ended before."""
+        return await self._item.release(Item.done).wait_async()
+
+    async def back(self, delay: float = 0) -> bool:
+        """Count a failed attempt, and offer the item again after `delay` seconds."""
+        return await self._item.release(lambda item: item.back(delay)).wait_async()
+
+    async def leave(self) -> None:
+        """Give the item back untouched: it loses no attempt."""
+        await self._item.release(Item.leave).wait_async()
+
+    async def extend(self, seconds: float) -> bool:
+        """Keep the item for `seconds` from now."""
+        return await self._item.call(lambda item: item.extend(seconds)).wait_async()
+
+
+class AsyncWatch:
+    """An async iterator of `KeyChange`: each revision once, in order and whole.
+
+    It goes on through outages. It begins with `async with`, or else with its first step.
+
+    Attributes:
+        key: what it watches.
+    """
+
+    def __init__(self, watch: Bound[Watch]) -> None:
+        """Only `AsyncCoordination` makes watches."""
+        self.key = watch.value.key
+        self._watch = watch
+
+    async def __aenter__(self) -> Self:
+        await self._watch.call(Watch.__aenter__).wait_async()
+        return self
+
+    async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> KeyChange:
+        """Return the next change. A step that is cancelled loses none."""
+        return await self._watch.call(Watch.__anext__, self._watch.value.put_back).wait_async()
+
+    def close(self) -> None:
+        """End the iteration, also a step that waits."""
+        self._watch.release_later(Watch.close)
+
+    def put_back(self, change: KeyChange) -> None:
+        """Let the next step give `change` again."""
+        self._watch.release_later(lambda watch: watch.put_back(change))
+
+
+def _of(lease: AsyncLease | None) -> LeaseOf:
+    if lease is not None and not isinstance(lease, AsyncLease):
+        raise BadConfiguration(f"lease is {lease!r}; give one of AsyncCoordination.lease()")
+    return None if lease is None else lease._lease
+
+
+def _done() -> asyncio.Future[None]:
+    future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    future.set_result(None)
+    return future
+
+
+async def _finish(release: Call[None] | None, kind: ErrorType) -> None:
+    """Wait for the end of a block. A coroutine that is being closed may not wait."""
+    if release is None:
+        return
+    if kind is GeneratorExit:
+        release.abandon()
+    else:
+        await release.wait_async()

@@ -1,0 +1,203 @@
+"""The parts of the recipes that do not depend on how their caller waits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from attrs import frozen
+from twisted.internet.defer import Deferred
+
+from raft.bridge.remote import Bound, PerProcess, RemoteClient
+from raft.bridge.thread import Call, ReactorThread
+from raft.coordination import Coordination, Elected, Hold, Item, Lease, Lock
+from raft.coordination.blocks import Claim, Conflict, ErrorType, LockUsers, Owner
+from raft.coordination.elections import Succession
+from raft.coordination.leases import checked_ttl
+from raft.coordination.locks import READERS
+from raft.errors import AlreadyHeld, BadConfiguration, LeaseLost
+
+T = TypeVar("T")
+
+LeaseOf = Bound[Lease] | None
+
+
+class RemoteCoordination(PerProcess[Coordination]):
+    """A `Coordination` for each process, with a lease and locks of its own."""
+
+    def __init__(self, client: RemoteClient, lease_seconds: float) -> None:
+        """Check the arguments; raise `BadConfiguration` if they are wrong."""
+        if not client.has_sessions:
+            raise BadConfiguration("client: give one with sessions, as it has by default")
+        seconds = checked_ttl("lease_seconds", lease_seconds)
+        super().__init__(
+            lambda _: Coordination(client.get(), lease_seconds=seconds), Coordination.close
+        )
+        self.client = client
+
+    def thread(self) -> ReactorThread:
+        """See `Remote`; the client counts as used too."""
+        self.client.thread()
+        return super().thread()
+
+    def lock(self, name: str, lease: LeaseOf) -> RemoteLock:
+        """Return an exclusive lock."""
+        return self._lock(Claim(self, name), lambda c: c.lock(name, lease=inner(lease)))
+
+    def read_lock(self, name: str, lease: LeaseOf) -> RemoteLock:
+        """Return a reader's share."""
+        claim = Claim(self, name, 1, READERS, "read")
+        return self._lock(claim, lambda c: c.read_lock(name, lease=inner(lease)))
+
+    def write_lock(self, name: str, lease: LeaseOf) -> RemoteLock:
+        """Return a writer's share."""
+        claim = Claim(self, name, READERS, READERS)
+        return self._lock(claim, lambda c: c.write_lock(name, lease=inner(lease)))
+
+    def semaphore(self, name: str, size: int, lease: LeaseOf) -> RemoteLock:
+        """Return a share of a semaphore."""
+        claim = Claim(self, name, 1, size)
+        return self._lock(claim, lambda c: c.semaphore(name, size, lease=inner(lease)))
+
+    def barrier(self, name: str, parties: int, lease: LeaseOf) -> RemoteLock:
+        """Return a share of a barrier."""
+        claim = Claim(self, name, 1, parties, "barrier")
+        return self._lock(claim, lambda c: c.barrier(name, parties, lease=inner(lease)))
+
+    def lead(self, name: str, value: object, lease: LeaseOf) -> RemoteLock:
+        """Return the lock of an election."""
+        shown = self.client.plain(value)
+        return self._lock(
+            Claim(self, name), lambda c: c.election(name, lease=inner(lease)).lead(shown)
+        )
+
+    def _lock(self, claim: Claim, make: Callable[[Coordination], Lock]) -> RemoteLock:
+        return RemoteLock(self, make, LockUsers(claim))
+
+    def bound(self, value: T) -> Bound[T]:
+        """Return a reference to a result of this process."""
+        return Bound(self.thread(), value)
+
+
+@frozen
+class RemoteLock:
+    """Makes the requests of one lock object; each has a `Lock` of its own."""
+
+    coordination: RemoteCoordination
+    make: Callable[[Coordination], Lock]
+    users: LockUsers
+
+    def acquire(self, owner: Owner, timeout: float | None) -> Call[Hold]:
+        """Return the call that waits for the lock; raise `AlreadyHeld` if it never could end."""
+        conflict, name = self.users.conflict(owner), self.users.claim.name
+        if conflict is Conflict.CERTAIN:
+            raise AlreadyHeld(name)
+        if conflict is Conflict.NONE:
+            return self.coordination.call(lambda c: self.make(c).acquire(timeout), Hold.release)
+
+        async def at_once(coordination: Coordination) -> Hold:
+            if (hold := await self.make(coordination).try_acquire()) is None:
+                raise AlreadyHeld(f"{name}, and a writer waits for it")
+            return hold
+
+        return self.coordination.call(at_once, Hold.release)
+
+    def try_acquire(self, owner: Owner) -> Call[Hold | None]:
+        """Return the call that takes the lock if it is free."""
+        self.users.conflict(owner)
+        return self.coordination.call(
+            lambda c: self.make(c).try_acquire(), lambda hold: hold and hold.release()
+        )
+
+
+def inner(lease: LeaseOf) -> Lease | None:
+    """Return the lease behind a reference; raise `BadConfiguration` if it is the parent's."""
+    if lease is None:
+        return None
+    lease.thread()
+    return lease.value
+
+
+def check(held: Bound[Hold] | Bound[Lease], is_released: bool = False) -> None:
+    """Do as `Lease.check` does. A forked child holds nothing of its parent."""
+    if held.is_inherited:
+        raise LeaseLost("it belongs to the parent process")
+    held.value.check()
+    if is_released:
+        raise LeaseLost("it was released")
+
+
+def ending(kind: ErrorType) -> ErrorType:
+    """Return the error type for a Twisted recipe, which can wait after a `GeneratorExit` too."""
+    return None if kind is None else BaseException
+
+
+def exit_call(held: Bound[Hold] | Bound[Lease] | Bound[Item], kind: ErrorType) -> Call[None] | None:
+    """Return the call that ends a block; None in a forked child, which must release nothing."""
+    if held.is_inherited:
+        return None
+    value = held.value
+    return Call(held.thread(), lambda: value.__aexit__(ending(kind), None, None), is_release=True)
+
+
+def abandon(held: Bound[Hold] | Bound[Lease] | Bound[Item]) -> None:
+    """End a block whose own end was interrupted, without waiting."""
+    if (call := exit_call(held, BaseException)) is not None:
+        call.abandon()
+
+
+def next_leader(succession: Bound[Succession]) -> Call[Elected | None]:
+    """Return the call of the next step. If its caller leaves, the next step repeats the leader."""
+    return succession.call(Succession.__anext__, lambda _: succession.value.repeat())
+
+
+def as_future(remote: Bound[T], event: Callable[[T], Deferred[None]]) -> asyncio.Future[None]:
+    """Return a future of the running loop for a Deferred of the background thread."""
+    future = asyncio.get_running_loop().create_future()
+    call = remote.call(event)
+    ended = call.start_async()
+
+    def pass_on(_: object) -> None:
+        if not future.done():
+            try:
+                future.set_result(call.outcome())
+            except Exception as error:
+                future.set_exception(error)
+
+    ended.add_done_callback(pass_on)
+    future.add_done_callback(lambda _: call.abandon())
+    return future
+
+
+async def until(alarm: asyncio.Future[None], work: Awaitable[T], error: Exception) -> T:
+    """Await `work` in the running task; if `alarm` comes first, cancel it and raise `error`."""
+    limit = asyncio.timeout(None)
+
+    def expire(_: object) -> None:
+        # The work may have ended meanwhile.
+        with suppress(RuntimeError):
+            limit.reschedule(0)
+
+    try:
+        async with limit:
+            alarm.add_done_callback(expire)
+            return await work
+    except TimeoutError:
+        if limit.expired():
+            raise error from None
+        raise
+    finally:
+        alarm.remove_done_callback(expire)
+        alarm.cancel()
+
+
+async def guard(lease: Bound[Lease], work: Awaitable[T]) -> T:
+    """Do as `Lease.guard` does, on the running loop."""
+    loss = LeaseLost(f"lease {lease.value.id}")
+    if lease.is_inherited or lease.value.is_lost:
+        if asyncio.iscoroutine(work):
+            work.close()
+        raise loss
+    return await until(as_future(lease, lambda each: each.lost), work, loss)

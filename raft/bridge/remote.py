@@ -1,0 +1,181 @@
+"""References from the application's threads to Twisted objects in the background thread."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Iterable
+from random import Random
+from typing import Any, Generic, TypedDict, TypeVar
+
+from twisted.internet.task import Clock
+
+from raft.bridge.thread import Call, ReactorThread, current_thread
+from raft.client import RaftClient
+from raft.client.connections import Dial
+from raft.client.recording import Target
+from raft.client.results import ClientCodec
+from raft.codec import PLAIN, Codec
+from raft.errors import BadConfiguration
+from raft.numbering import SavedSession
+from raft.security.credentials import Credentials
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keyword arguments of `raft.RaftClient`, without `reactor`."""
+
+    timeout_seconds: float
+    connect_timeout_seconds: float
+    limit_bytes: int
+    cluster_id: str
+    allow_plaintext: bool
+    tls: Credentials | None
+    token: str
+    codec: Codec
+    sessions: bool
+    session: SavedSession | None
+    monotonic: bool
+    spread_reads: bool
+    record: Target | None
+    chance: Random | None
+    dial: Dial | None
+
+
+class Remote(Generic[T]):
+    """An object of the background thread."""
+
+    def thread(self) -> ReactorThread:
+        """Return the thread in which the object is."""
+        raise NotImplementedError
+
+    def get(self) -> T:
+        """Return the object; in that thread."""
+        raise NotImplementedError
+
+    def call(
+        self, method: Callable[[T], Awaitable[R]], undo: Callable[[R], object] | None = None
+    ) -> Call[R]:
+        """Return a call of `method` with the object; see `Call` for `undo`."""
+        return Call(self.thread(), lambda: method(self.get()), undo)
+
+    def fetch(self, method: Callable[[T], R]) -> R:
+        """Return what `method` returns at once. It blocks, but only briefly."""
+        return Call[R](self.thread(), lambda: method(self.get())).wait()
+
+    def bind(self, method: Callable[[T], R]) -> Bound[R]:
+        """Return a reference to the object that `method` makes at once."""
+        return Bound(self.thread(), self.fetch(method))
+
+
+class Bound(Remote[T]):
+    """An object that belongs to one process, such as a hold.
+
+    Attributes:
+        value: the object. Other threads may read its plain attributes.
+    """
+
+    def __init__(self, thread: ReactorThread, value: T) -> None:
+        self.value = value
+        self._thread = thread
+        self._pid = os.getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether it belongs to the parent of this process."""
+        return self._pid != os.getpid()
+
+    def thread(self) -> ReactorThread:
+        """See `Remote`; raise `BadConfiguration` in a forked child."""
+        if self.is_inherited:
+            raise BadConfiguration("this object belongs to the parent process; make a new one")
+        return self._thread
+
+    def get(self) -> T:
+        """See `Remote`."""
+        return self.value
+
+    def sibling(self, value: R) -> Bound[R]:
+        """Return a reference to another object of the same process."""
+        made = Bound(self._thread, value)
+        made._pid = self._pid
+        return made
+
+    def release(self, method: Callable[[T], Awaitable[R] | None]) -> Call[R]:
+        """Return a call that gives something back, and so goes on without its caller."""
+        return Call(self.thread(), lambda: method(self.value), is_release=True)
+
+    def release_later(self, method: Callable[[T], Any]) -> None:
+        """Begin such a call without waiting. In a forked child it does nothing."""
+        if not self.is_inherited:
+            self._thread.release(lambda: method(self.value))
+
+
+class PerProcess(Remote[T]):
+    """A client or a `Coordination`, of which each process makes its own at its first call.
+
+    Attributes:
+        is_closed: whether `close` was called.
+    """
+
+    def __init__(self, make: Callable[[Any], T], close: Callable[[T], object]) -> None:
+        """`make` gets the reactor; `close` is for an object that is made after the close."""
+        self.is_closed = False
+        self._make, self._close = make, close
+        self._made: dict[ReactorThread, T] = {}
+        self._user_pid = 0
+
+    def thread(self) -> ReactorThread:
+        """See `Remote`."""
+        self._user_pid = os.getpid()
+        return current_thread()
+
+    def get(self) -> T:
+        """See `Remote`."""
+        thread = current_thread()
+        made = self._made.get(thread)
+        if made is None:
+            made = self._made[thread] = self._make(thread.reactor)
+            if self.is_closed:
+                self._close(made)
+        return made
+
+    def close(self, method: Callable[[T], Any]) -> Call[None] | None:
+        """Return the call that closes the object; None if this process has not used it."""
+        self.is_closed = True
+        if self._user_pid != os.getpid():
+            return None
+        return Call(current_thread(), lambda: method(self.get()), is_release=True)
+
+
+class RemoteClient(PerProcess[RaftClient]):
+    """A `RaftClient` for each process. The application's codec stays in the caller's thread.
+
+    Attributes:
+        codec: gives results their type.
+        has_sessions: as `RaftClient` has it.
+    """
+
+    def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
+        """Check the arguments, and start no thread: the process may fork, or be patched, yet."""
+        addresses = endpoints if isinstance(endpoints, str) else list(endpoints)
+        codec, pid = options.get("codec", PLAIN), os.getpid()
+        self.codec, self._is_plain = ClientCodec(codec), codec is PLAIN
+        if not self._is_plain:
+            limits = Codec(limit_bytes=codec.limit_bytes, depth_limit=codec.depth_limit)
+            options = {**options, "codec": limits}
+        checked = RaftClient(addresses, reactor=Clock(), **options)
+        self.has_sessions = checked.has_sessions
+        checked.close(keep_session=True)
+
+        def make(reactor: Any) -> RaftClient:
+            # A number that two processes use in one session is applied only once.
+            own: ClientOptions = options if pid == os.getpid() else {**options, "session": None}
+            return RaftClient(addresses, reactor=reactor, **own)
+
+        super().__init__(make, lambda client: client.close(keep_session=True))
+
+    def plain(self, value: Any) -> Any:
+        """Return `value` in a form that needs none of the application's hooks."""
+        return value if self._is_plain else PLAIN.decode_trusted(self.codec.encode(value))

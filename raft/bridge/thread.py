@@ -1,0 +1,310 @@
+"""The background thread of a process, and calls into it.
+
+Calls travel in a deque and results in a list, with one wake-up for each batch. No lock is taken on
+the way, so finalizers, signal handlers and KeyboardInterrupt cannot leave one held. Under gevent or
+eventlet the thread is a greenlet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import sys
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from types import CoroutineType
+from typing import Any, Final, Generic, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raft.bridge.reactor import SelectorReactor
+from raft.errors import BadConfiguration, NotAppended, WrongThread
+
+T = TypeVar("T")
+
+EXIT_SECONDS: Final = 1.0
+"""How long the end of the process waits for releases that are in flight."""
+
+_log = Logger()
+_threads: Final[dict[int, ReactorThread]] = {}
+"""By process id. A child keeps its parent's, so that no finalizer runs for objects in use."""
+
+
+class ReactorThread:
+    """Runs a private reactor.
+
+    Attributes:
+        is_inherited: whether this is a forked child's copy, which must do nothing.
+        releases: the number of releases that the end of the process waits for.
+    """
+
+    def __init__(self) -> None:
+        self.reactor = SelectorReactor()
+        self.is_inherited = False
+        self.releases = 0
+        self.finished: list[Call[Any]] = []
+        self.lock_type = threading.Lock
+        self._inbox: deque[Callable[[], object]] = deque()
+        self._wait_number = 0
+        self._woken_number = -1
+        self._thread = threading.Thread(target=self._run, name="raft reactor", daemon=True)
+
+    @property
+    def is_running_here(self) -> bool:
+        """Whether the caller is in this thread, as a finalizer can be."""
+        return threading.get_ident() == self._thread.ident
+
+    def submit(self, function: Callable[[], object]) -> None:
+        """Let the thread call `function`."""
+        if self.is_inherited:
+            return
+        self._inbox.append(function)
+        number = self._wait_number
+        if number != self._woken_number:
+            self.reactor.wakeUp()
+            self._woken_number = number
+
+    def release(self, function: Callable[[], object]) -> None:
+        """Do as `submit` does, for something that gives back; its outcome is dropped."""
+        self.submit(Call(self, function, is_release=True).start)
+
+    def _run(self) -> None:
+        while not self.is_inherited:
+            try:
+                self._iterate()
+            except Exception:
+                if not self.is_inherited:
+                    _log.failure("The background thread has met an error")
+
+    def _iterate(self) -> None:
+        inbox, reactor = self._inbox, self.reactor
+        for _ in range(len(inbox)):
+            inbox.popleft()()
+        reactor.runUntilCurrent()
+        if self.finished:
+            self._deliver()
+        # In this order: a caller that sees the old number has appended before the check.
+        self._wait_number += 1
+        reactor.doIteration(0 if inbox else reactor.timeout())
+
+    def _deliver(self) -> None:
+        finished, self.finished = self.finished, []
+        by_loop: dict[asyncio.AbstractEventLoop, list[Call[Any]]] = {}
+        for call in finished:
+            if call.future is not None:
+                by_loop.setdefault(call.future.get_loop(), []).append(call)
+            elif call.lock is not None:
+                call.lock.release()
+        for loop, calls in by_loop.items():
+            try:
+                loop.call_soon_threadsafe(_wake_tasks, calls)
+            except RuntimeError:
+                # The loop is closed.
+                for call in calls:
+                    call.cancel()
+
+    def flush(self) -> None:
+        """Wait briefly until all releases have reached the cluster."""
+        deadline = time.monotonic() + EXIT_SECONDS
+        marks: list[None] = []
+        self.submit(lambda: marks.append(None))
+        while (not marks or self.releases) and time.monotonic() < deadline:
+            time.sleep(0.001)
+
+    def inherit(self) -> None:
+        """Stop a forked child's copy, which under gevent would go on renewing the leases."""
+        if not self.is_inherited:
+            self.is_inherited = True
+            self.reactor.close()
+
+
+def current_thread() -> ReactorThread:
+    """Return the thread of this process; start it if there is none.
+
+    Raises:
+        NotAppended: the process is ending.
+    """
+    pid = os.getpid()
+    thread = _threads.get(pid)
+    if thread is not None and not thread.is_inherited:
+        return thread
+    if sys.is_finalizing():
+        raise NotAppended("the process is ending")
+    # Some servers fork without Python's hooks.
+    _after_fork(keep=pid)
+    made = ReactorThread()
+    thread = _threads.setdefault(pid, made)
+    if thread is not made:
+        made.reactor.close()
+        return thread
+    try:
+        made._thread.start()
+    except BaseException as error:
+        if made._thread.ident is None:
+            del _threads[pid]
+        if isinstance(error, RuntimeError):
+            raise NotAppended(f"the background thread cannot start: {error}") from error
+        raise
+    return made
+
+
+def _after_fork(keep: int = 0) -> None:
+    for pid, thread in list(_threads.items()):
+        if pid != keep:
+            thread.inherit()
+            # A descendant may get the same process id.
+            _threads[-id(thread)] = _threads.pop(pid, thread)
+
+
+def _at_exit() -> None:
+    if (thread := _threads.get(os.getpid())) is not None:
+        thread.flush()
+
+
+atexit.register(_at_exit)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
+
+
+class Call(Generic[T]):
+    """One call in the background thread, for which a thread or a task may wait."""
+
+    __slots__ = (
+        "_deferred",
+        "_error",
+        "_function",
+        "_has_result",
+        "_is_done",
+        "_is_release",
+        "_result",
+        "_thread",
+        "_undo",
+        "future",
+        "lock",
+    )
+
+    def __init__(
+        self,
+        thread: ReactorThread,
+        function: Callable[[], Any],
+        undo: Callable[[Any], object] | None = None,
+        is_release: bool = False,
+    ) -> None:
+        """Begin nothing yet.
+
+        Args:
+            thread: where to call.
+            function: returns the result, a Deferred or a coroutine.
+            undo: gives back a result that its caller does not take.
+            is_release: it goes on without its caller, and the end of the process waits for it.
+        """
+        self._thread, self._function, self._undo = thread, function, undo
+        self._is_release = is_release
+        self._is_done = self._has_result = False
+        self._deferred: Deferred[Any] | None = None
+        self._result: Any = None
+        self._error: BaseException | None = None
+        self.future: asyncio.Future[None] | None = None
+        self.lock: threading.Lock | None = None
+
+    def wait(self) -> T:
+        """Begin, and block until it has ended. An interrupted call is abandoned."""
+        thread = self._thread
+        if thread.is_running_here or thread.lock_type is not threading.Lock or sys.is_finalizing():
+            self._without_waiting()
+            return self.outcome()
+        lock = self.lock = threading.Lock()
+        lock.acquire()
+        try:
+            thread.submit(self.start)
+            lock.acquire()
+        except BaseException:
+            self.abandon()
+            raise
+        return self.outcome()
+
+    def _without_waiting(self) -> None:
+        thread = self._thread
+        if self._is_release:
+            thread.submit(self.start)
+            return
+        if thread.is_running_here:
+            raise WrongThread("a finalizer ran in the background thread, and cannot wait for it")
+        if sys.is_finalizing():
+            raise NotAppended("the process is ending")
+        raise BadConfiguration(
+            "gevent or eventlet has patched this process after its first call to the cluster; "
+            "patch it before that call"
+        )
+
+    async def wait_async(self) -> T:
+        """Begin, and wait until it has ended. A cancelled call is abandoned."""
+        try:
+            await self.start_async()
+        except BaseException:
+            self.abandon()
+            raise
+        return self.outcome()
+
+    def start_async(self) -> asyncio.Future[None]:
+        """Begin; return a future of the running loop that is done when there is an `outcome`."""
+        future = self.future = asyncio.get_running_loop().create_future()
+        self._thread.submit(self.start)
+        return future
+
+    def outcome(self) -> T:
+        """Return the result, or raise the error."""
+        error, self._error = self._error, None
+        if error is not None:
+            raise error
+        result: T = self._result
+        return result
+
+    def abandon(self) -> None:
+        """Cancel the call, or undo its result; a release goes on. It does not block."""
+        self._thread.submit(self.start if self._is_release else self.cancel)
+
+    def start(self) -> None:
+        """Call the function, unless that has happened; in the background thread."""
+        if self._is_done or self._deferred is not None:
+            return
+        self._thread.releases += self._is_release
+        try:
+            result = self._function()
+        except Exception:
+            result = Failure()
+        if isinstance(result, CoroutineType):
+            result = Deferred.fromCoroutine(result)
+        if isinstance(result, Deferred):
+            self._deferred = result
+            result.addBoth(self._finish)
+        else:
+            self._finish(result)
+
+    def _finish(self, result: Any) -> None:
+        if isinstance(result, Failure):
+            self._error = result.value
+        else:
+            self._result, self._has_result = result, True
+        self._is_done, self._deferred = True, None
+        self._thread.releases -= self._is_release
+        self._thread.finished.append(self)
+
+    def cancel(self) -> None:
+        """Do what `abandon` asks for; in the background thread."""
+        if self._deferred is not None and not self._is_release:
+            self._deferred.addBoth(lambda _: self.cancel()).cancel()
+        elif self._undo is not None and self._has_result:
+            undo, self._undo, result = self._undo, None, self._result
+            Call(self._thread, lambda: undo(result), is_release=True).start()
+
+
+def _wake_tasks(calls: list[Call[Any]]) -> None:
+    for call in calls:
+        if call.future is not None and not call.future.done():
+            call.future.set_result(None)
