@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime
+from types import CoroutineType
 from typing import Any, ParamSpec, Self, TypeVar, overload
 from zoneinfo import ZoneInfo
 
@@ -20,6 +21,7 @@ from raft.coordination.blocks import (
     Claim,
     ErrorType,
     Owner,
+    awaitable,
     block_exit,
     current_owner,
     entering,
@@ -248,8 +250,8 @@ class AsyncLock:
     def __repr__(self) -> str:
         return f"<AsyncLock {self.name!r}>"
 
-    def __aenter__(self) -> Coroutine[Any, Any, AsyncHold]:
-        return self._enter(entering(self), current_owner())
+    def __aenter__(self) -> CoroutineType[Any, Any, AsyncHold]:
+        return awaitable(self._enter(entering(self), current_owner()))
 
     async def _enter(self, block: Block, owner: Owner) -> AsyncHold:
         hold = self._hold(await self._lock.acquire(owner, None).wait_async())
@@ -257,9 +259,9 @@ class AsyncLock:
         return hold
 
     @block_exit
-    def __aexit__(self, block: Block, kind: ErrorType) -> Coroutine[Any, Any, None]:
+    def __aexit__(self, block: Block, kind: ErrorType) -> CoroutineType[Any, Any, None]:
         hold: AsyncHold | None = self._lock.users.left(block)
-        return _finish(None if hold is None else hold._exit_call(kind), kind)
+        return awaitable(_finish(None if hold is None else hold._exit_call(kind), kind))
 
     async def acquire(self, timeout: float | None = None) -> AsyncHold:
         """Wait for the lock. A request that fails or is cancelled leaves the line.

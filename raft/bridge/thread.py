@@ -80,6 +80,9 @@ class ReactorThread:
             except Exception:
                 if not self.is_inherited:
                     _log.failure("The background thread has met an error")
+        # Only a greenlet gets here. `threading` has forgotten it, and would fail at its end.
+        while True:
+            time.sleep(3600)
 
     def _iterate(self) -> None:
         inbox, reactor = self._inbox, self.reactor

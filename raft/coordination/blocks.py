@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextvars import ContextVar, Token
 from enum import Enum, auto
 from functools import partial, update_wrapper
-from types import TracebackType
+from types import CoroutineType, TracebackType
 from typing import Any, Final, Protocol, TypeVar, cast
 
 from attrs import Factory, define, frozen
@@ -141,6 +141,11 @@ def entering(manager: object) -> Block:
         block: Block = exit.args[2]
         return block
     return Block()
+
+
+def awaitable(work: Coroutine[Any, Any, R]) -> CoroutineType[Any, Any, R]:
+    """Return `work` with the type that pyright demands of an asynchronous context manager."""
+    return cast("CoroutineType[Any, Any, R]", work)
 
 
 def block_exit(

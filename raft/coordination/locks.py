@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Generator
 from inspect import isawaitable
+from types import CoroutineType
 from typing import Any, Final
 
 from attrs import Factory, define, field
@@ -18,6 +19,7 @@ from raft.coordination.blocks import (
     ErrorType,
     LockUsers,
     Owner,
+    awaitable,
     block_exit,
     current_owner,
     entering,
@@ -193,8 +195,8 @@ class Lock:
 
         return self._request(lambda conflict: Deferred.fromCoroutine(locked(conflict)))
 
-    def __aenter__(self) -> Coroutine[Any, Any, Hold]:
-        return self._enter(entering(self), current_owner())
+    def __aenter__(self) -> CoroutineType[Any, Any, Hold]:
+        return awaitable(self._enter(entering(self), current_owner()))
 
     async def _enter(self, block: Block, owner: Owner) -> Hold:
         conflict = self._users.conflict(owner)
@@ -205,8 +207,8 @@ class Lock:
         return hold
 
     @block_exit
-    def __aexit__(self, block: Block, kind: ErrorType) -> Coroutine[Any, Any, None]:
-        return _leave(self._users.left(block), kind)
+    def __aexit__(self, block: Block, kind: ErrorType) -> CoroutineType[Any, Any, None]:
+        return awaitable(_leave(self._users.left(block), kind))
 
     def _request(
         self, begin: Callable[[Conflict], Deferred[Any]], keeps: bool = False, waits: bool = True

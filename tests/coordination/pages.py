@@ -27,6 +27,8 @@ EXCERPTS = {
     "watch": (RECIPES, "mirror"),
     "queue": (RECIPES, "deliver"),
     "timer": (RECIPES, "nightly"),
+    "flask": ("coordination/with_flask.py",),
+    "fastapi": ("coordination/with_fastapi.py",),
     "asyncio": ("coordination/with_asyncio.py",),
     "fixture": (
         "coordination/test_recipes.py",

@@ -155,6 +155,8 @@ async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
         statuses = await cluster.statuses()
         return all(status and status["machine_version"] == 2 for status in statuses.values())
 
+    await c.schedule("beat", at=datetime.now(UTC), every=1, operation=["put", "beats", 1])
+    held = await c.lock("held throughout").acquire()
     loading = Deferred.fromCoroutine(load())
     for upgraded, leader in ((third, second), (first, first)):
         await restarted(cluster, upgraded, twistd())
@@ -174,9 +176,16 @@ async def test_the_coordination_machine_switches_once_all_nodes_are_upgraded(
     words = [*released[1:], *worker, *cluster.addresses]
     assert await getProcessOutput("env", words, os.environ, tmp_path) == b"[('told', 'job')]\n"
     assert (await c.queue("cron").get()).due
+    killed = await cluster.wait_for_leader()
+    cluster.kill(killed)
+    killed_at, before, dates = datetime.now(UTC), rounds, []
+    while rounds < before + 5 or not dates or dates[-1] < killed_at:
+        dates.append((await c.queue("beats").get()).due)
     running = False
     await loading
+    assert dates == sorted(set(dates))
+    assert await held.release()
     assert await c.counter("sum").get() == sum(range(rounds)) > 100
     await c.close()
-    statuses = await cluster.statuses()
-    assert [status and status["diverged"] for status in statuses.values()] == [{}] * 3
+    statuses = await cluster.statuses([id for id in cluster.nodes if id != killed])
+    assert [status and status["diverged"] for status in statuses.values()] == [{}] * 2

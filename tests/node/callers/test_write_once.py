@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -13,6 +15,7 @@ from attrs import evolve
 from twisted.internet.defer import Deferred, fail, gatherResults, succeed
 from twisted.internet.task import Clock
 
+from raft import RaftClient
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -24,6 +27,7 @@ from raft.errors import (
     RaftError,
     SessionExpired,
     Timeout,
+    WrongThread,
 )
 from raft.formats.records import SessionLimits
 from raft.node.callers.forwarding import Forwarder
@@ -32,6 +36,7 @@ from raft.node.callers.write_once import WriteOnce
 from raft.node.context import Serving
 from raft.node.requests.pending import PendingRequests
 from raft.numbering import OpenedSession
+from raft.transport.ports import address_of
 from tests.core.cluster import leader
 from tests.node.running import Nodes, outcome, until
 from tests.node.world import a_context
@@ -200,3 +205,61 @@ def test_what_the_last_copy_came_to_says_nothing_of_those_before(
     appended = f"(appended={error.appended})" if isinstance(error, Timeout) else ""
     assert f"{type(error).__name__}{appended}" == expected
     assert not clock.getDelayedCalls()
+
+
+@pytest.mark.integration
+@pytest.mark.deadline(60)
+@pytest_twisted.ensureDeferred
+async def test_a_burst_beyond_the_session_s_window_keeps_its_order(nodes: Nodes) -> None:
+    (node,) = await nodes.found("a")
+    calls = [node.write_once(["set", "last", n], 50) for n in range(5000)]
+    for call in calls[::7]:
+        call.addErrback(lambda failure: failure.trap(NotAppended)).cancel()
+    await gatherResults(calls)
+    assert await node.read(["get", "last"]) == 4999
+
+
+def test_a_try_at_a_leader_that_hangs_ends_when_the_next_one_is_known(monkeypatch) -> None:
+    clock, tries = Clock(), []
+
+    class Opening(SessionEntries):
+        def open(self, *_: object, anywhere: bool) -> Deferred[OpenedSession]:
+            return succeed(OpenedSession(bytes(16), 60.0, 10, 1000))
+
+    def hanging(command: object, seconds: float, session: Any) -> Deferred[Any]:
+        tries.append(session.sequence)
+        return Deferred() if len(tries) < 3 else succeed(command)
+
+    context = a_context(leader(), clock)
+    monkeypatch.setattr(type(context.server), "leader_id", "b")
+    forwarder = Forwarder(context, lambda _: "127.0.0.1:1")
+    entries = Opening(context, PendingRequests(context), forwarder, lambda: 0)
+    serving = Serving(context.turns, 1.0, is_begun=True)
+    writes, results = WriteOnce(context, serving, forwarder, entries, hanging), []
+    for command in "xy":
+        writes.write(command, 60.0).addBoth(results.append)
+    for known in ("b", None):
+        writes.leader_changed(known)
+        clock.advance(0.1)
+    assert tries == [1, 2]
+    writes.leader_changed("c")
+    clock.advance(0.1)
+    assert (tries, results) == ([1, 2, 1, 2], ["x", "y"])
+
+
+@pytest.mark.integration
+@pytest_twisted.ensureDeferred
+async def test_a_call_from_another_thread_raises(nodes: Nodes) -> None:
+    (node,) = await nodes.found("a")
+    client = RaftClient(address_of(node.client_port))
+    calls = [
+        *(partial(each, ["count"]) for each in (node.write, node.write_once, node.read)),
+        *(partial(each, ["count"]) for each in (client.write, client.read)),
+        *(node.when_leader, node.open_session, node.take_snapshot, client.leader),
+    ]
+    with ThreadPoolExecutor(1) as pool:
+        errors = [pool.submit(call).exception() for call in calls]
+    assert {type(error) for error in errors} == {WrongThread}
+    assert "blockingCallFromThread" in str(errors[0])
+    assert await client.read(["count"]) == 0
+    await client.close()

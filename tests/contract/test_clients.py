@@ -1,0 +1,200 @@
+"""The three clients behave alike against real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import socket
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import wraps
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+import pytest_twisted
+from twisted.internet.threads import blockingCallFromThread, deferToThread
+
+from raft import RaftClient, errors
+from raft.aio import AsyncClient
+from raft.blocking import BlockingClient
+from raft.codec import Codec
+from raft.testing.processes import ProcessCluster
+from tests.contract.callers import interrupted_at, until
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
+
+
+class Waited:
+    """Any of the clients, with calls that block."""
+
+    def __init__(self, client: Any) -> None:
+        self.client = client
+
+    def __getattr__(self, name: str) -> Any:
+        def call(*arguments: Any, **named: Any) -> Any:
+            method = getattr(self.client, name)
+            if isinstance(self.client, RaftClient):
+                return blockingCallFromThread(self.client.reactor, method, *arguments, **named)
+            result = method(*arguments, **named)
+            return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+        return call
+
+
+def in_thread(test: Any) -> Any:
+    """Run a test that blocks beside the reactor."""
+    return wraps(test)(lambda **fixtures: deferToThread(test, **fixtures))
+
+
+@pytest.fixture(params=[RaftClient, AsyncClient, BlockingClient], ids=lambda kind: kind.__name__)
+def connect(request: pytest.FixtureRequest) -> Iterator[Any]:
+    made: list[Waited] = []
+
+    def make(endpoints: Any, **options: Any) -> Waited:
+        made.append(Waited(request.param(endpoints, **{"timeout_seconds": 30} | options)))
+        return made[-1]
+
+    yield make
+    for client in made:
+        pytest_twisted.blockon(deferToThread(client.close))
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    cluster = ProcessCluster(tmp_path_factory.mktemp("three"))
+    try:
+        cluster.start_processes()
+        with BlockingClient(cluster.addresses) as client:
+            client.read(["count"], 60)
+        yield cluster
+    finally:
+        cluster.destroy()
+
+
+@attrs.frozen
+class Seat:
+    row: int
+
+
+@in_thread
+def test_results_have_the_codec_s_type(connect: Any, three: ProcessCluster) -> None:
+    threads = set()
+
+    def encode(value: Any) -> Any:
+        threads.add(threading.current_thread().name)
+        return {"row": int(value.real)}
+
+    plain = connect(three.addresses, codec=Codec(encode_hook=encode))
+    typed = connect(three.addresses, codec=Codec(None, Seat))
+    plain.write(["set", "seat", 7 + 0j])
+    assert len(threads - {"raft reactor"}) == len(threads) == 1
+    assert typed.read(["get", "seat"]) == typed.read_indexed(["get", "seat"]).value == Seat(7)
+    with pytest.raises(errors.BadCommand):
+        typed.read(["count"])
+    with pytest.raises(errors.ResultDropped):
+        typed.write(["delete", "seat"])
+    assert plain.read(["get", "seat"]) is None
+
+
+@in_thread
+def test_the_calls_of_an_operator(connect: Any, three: ProcessCluster, tmp_path: Path) -> None:
+    client, sizes = connect(three.addresses), []
+    index = client.write_indexed(["set", "kept", 1]).index
+    assert client.get_entry(index)["index"] == index
+    assert client.backup(str(tmp_path / "b"), progress=sizes.append).size_bytes == sizes[-1]
+    client.write(["delete", "kept"])
+    assert client.restore(str(tmp_path / "b"), replace=True) > index
+    assert client.read(["get", "kept"]) == 1
+    assert client.take_snapshot(client.leader()[0]) > index
+    with pytest.raises(errors.NotFound):
+        client.remove("nobody")
+    with pytest.raises(errors.BadConfiguration, match="colour"):
+        client.add({"id": "x", "colour": "red"})
+    with pytest.raises(errors.Refused):
+        client.skip(index)
+    client.set_configuration([{"id": "node1"}])
+    client.close()
+    with pytest.raises(errors.NotAppended, match="closed"):
+        client.leader()
+
+
+@pytest.mark.parametrize("anywhere", [False, True])
+@in_thread
+def test_a_query_waits_for_a_change(connect: Any, address: str, admin: Any, anywhere: bool) -> None:
+    client, revision = connect(address), admin.write(["set", "awaited", 0])
+    query = ["changes", "awaited", revision, 10]
+    assert client.wait(query, 0.05, anywhere=anywhere)[1] == []
+    setter = threading.Timer(0.05, admin.write, [["set", "awaited", 1]])
+    setter.start()
+    assert client.wait(query, 30, anywhere=anywhere)[1][0][1] == [["awaited", 1]]
+    setter.join()
+
+
+@pytest.mark.slow
+@in_thread
+def test_one_address_is_enough_even_if_its_leader_hangs(
+    connect: Any, three: ProcessCluster
+) -> None:
+    leader, address = connect(three.addresses).leader()
+    client = connect(address)
+    client.write(["set", "n", 0])
+    three.pause(leader)
+    try:
+        assert client.write(["cas", "n", 0, 1]) is True
+        assert client.leader()[0] != leader
+    finally:
+        three.resume(leader)
+
+
+@in_thread
+def test_every_address_of_a_name_is_tried(connect: Any, address: str, monkeypatch: Any) -> None:
+    port, look_up = int(address.rpartition(":")[2]), socket.getaddrinfo
+
+    def both(host: str, *more: Any, **named: Any) -> list[Any]:
+        hosts = ["127.0.0.2", "127.0.0.1"] if host == "raft.example" else [host]
+        return [found for each in hosts for found in look_up(each, *more, **named)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", both)
+    client = connect(f"raft.example:{port}", allow_plaintext=True, connect_timeout_seconds=0.3)
+    with socket.create_server(("127.0.0.2", port)):
+        assert client.write(["add", "by name", 1]) > 0
+
+
+def test_threads_share_batches_and_a_slow_call_delays_no_other(address: str, admin: Any) -> None:
+    query = ["changes", "never", admin.write(["set", "shared", 0]), 10]
+    with BlockingClient(address, timeout_seconds=30) as client, ThreadPoolExecutor(33) as pool:
+        slow = pool.submit(client.wait, query, 60)
+        written = list(pool.map(lambda _: client.write_indexed(["add", "shared", 1]), range(640)))
+        assert not slow.done()
+        client.close()
+        assert isinstance(slow.exception(), errors.NotAppended)
+    assert sorted(each.value for each in written) == list(range(1, 641))
+    assert len({each.index for each in written}) < 500
+
+
+def test_an_interrupt_anywhere_in_a_write_spoils_no_other_write(address: str, admin: Any) -> None:
+    admin.write(["set", "steady", 0])
+    is_over = threading.Event()
+
+    def count() -> int:
+        counted = 0
+        while not is_over.is_set():
+            counted += 1
+            assert client.write(["add", "steady", 1]) == counted
+        return counted
+
+    with BlockingClient(address, timeout_seconds=30) as client, ThreadPoolExecutor(1) as pool:
+        counting = pool.submit(count)
+        try:
+            for number in range(1, 260):
+                with suppress(KeyboardInterrupt), interrupted_at(number):
+                    client.write(["add", f"interrupted/{number}", 1])
+        finally:
+            is_over.set()
+        assert counting.result() == client.read(["get", "steady"])[0]
+        assert until(lambda: client.write(["add", "steady", 0]))
+    assert {value for _, value, _ in admin.read(["scan", "interrupted/", 1000])} == {1}
