@@ -33,7 +33,7 @@ EPILOG = "Faults: " + ", ".join(FAULTS) + "."
 Draw = Callable[[random.Random], Value]
 
 
-class Names(click.ParamType[tuple[str, ...]]):
+class Names(click.ParamType):  # type: ignore[type-arg]
     """Names of faults, parted by commas."""
 
     name = "NAME,..."

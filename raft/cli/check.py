@@ -37,7 +37,7 @@ class _Undecided(click.ClickException):
     exit_code = UNKNOWN
 
 
-class _Budget(click.ParamType[tuple[int, float]]):
+class _Budget(click.ParamType):  # type: ignore[type-arg]
     """`30s` is a time, `5000000` a number of steps."""
 
     name = "budget"

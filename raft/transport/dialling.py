@@ -96,7 +96,7 @@ async def _connect(
     factory.noisy = False
     endpoint = client_endpoint(reactor, address, timeout_seconds)
     try:
-        await endpoint.connect(factory)
+        await _cancellable(endpoint.connect(factory))
     except (defer.CancelledError, ConnectingCancelledError) as error:
         # Twisted's own error would mean a node that cannot be reached: the next one would be
         # dialled.
@@ -110,6 +110,23 @@ async def _connect(
         raise
     connection.is_greeted = True
     return connection
+
+
+def _cancellable(attempt: Deferred[Any]) -> Deferred[Any]:
+    """Let `attempt` fail with `CancelledError` when it is cancelled.
+
+    Twisted 24.11 reports a cancelled name lookup as a name that does not exist.
+    """
+
+    def cancel(_: object) -> None:
+        cancelled.append(True)
+        attempt.cancel()
+
+    cancelled: list[bool] = []
+    result: Deferred[Any] = Deferred(cancel)
+    attempt.addErrback(lambda failure: defer.fail(defer.CancelledError()) if cancelled else failure)
+    attempt.chainDeferred(result)
+    return result
 
 
 async def greet(
