@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft.codec import (
+    DECODE_ERRORS,
     DEPTH_LIMIT,
     FEW_VALUES,
     LONG_BYTES,
@@ -292,7 +293,7 @@ def decodes(payload: bytes) -> bool:
     """Tell whether msgspec finds a plain value of at most the allowed depth in `payload`."""
     try:
         PLAIN.decode_trusted(payload)
-    except (ValueError, TypeError):
+    except DECODE_ERRORS:
         return False
     return not is_deeper(payload, DEPTH_LIMIT)
 

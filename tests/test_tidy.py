@@ -435,8 +435,7 @@ def twisted_internals(source: Source) -> Iterator[str]:
 
 
 def test_one_module_alone_uses_private_names_of_twisted() -> None:
-    allowed = (TWISTED_INTERNALS, "raft.coordination.bridge")
-    others = [source for source in sources() if source.module not in allowed]
+    others = [source for source in sources() if source.module != TWISTED_INTERNALS]
     assert [complaint for source in others for complaint in twisted_internals(source)] == []
 
 

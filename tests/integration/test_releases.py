@@ -16,6 +16,7 @@ import pytest_twisted
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.utils import getProcessOutput
+from twisted.protocols.policies import WrappingFactory
 
 from raft.client import RaftClient
 from raft.coordination import Coordination
@@ -47,6 +48,8 @@ def unpacked(commit: str, directory: Path) -> list[str]:
 @pytest.fixture(scope="module")
 def release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
     """Return the command that runs `twistd` with the first release."""
+    if not hasattr(WrappingFactory, "__class_getitem__"):
+        pytest.skip("the first release does not run with this old Twisted")
     return [*unpacked(COMMIT, tmp_path_factory.mktemp("release")), *twistd()]
 
 

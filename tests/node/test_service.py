@@ -494,6 +494,8 @@ async def test_who_dials_cannot_fill_a_nodes_memory_with_names(nodes: Nodes) -> 
     assert len(node.members.heard) <= 1025
 
 
+# Twisted 24.11 leaves the socket to the garbage collector if it cannot bind it.
+@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 @pytest_twisted.ensureDeferred
 async def test_a_port_that_is_taken_is_an_error_that_says_so_and_undoes_the_start(
     nodes: Nodes,

@@ -399,6 +399,8 @@ async def test_a_stop_closes_the_door_and_who_stands_in_it(node: RaftService) ->
     assert node.ops is None
 
 
+# Twisted 24.11 leaves the socket to the garbage collector if it cannot bind it.
+@pytest.mark.filterwarnings("ignore:unclosed <socket:ResourceWarning")
 async def test_a_taken_port_ends_the_start(
     node: RaftService, make_node: Callable[..., RaftService], tmp_path: Path
 ) -> None:

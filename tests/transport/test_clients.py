@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ import pytest_twisted
 from attrs import evolve
 from twisted.internet import endpoints, protocol
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IReactorPluggableNameResolver
 from twisted.internet.testing import MemoryReactorClock
 from zope.interface import implementer
 from zope.interface.verify import verifyObject
@@ -634,10 +636,17 @@ async def test_stop_writes_what_was_answered_and_fires_when_all_is_closed(
     assert here.listener.connection_count == 0
 
 
+@implementer(IReactorPluggableNameResolver)
+class SilentReactor(MemoryReactorClock):
+    """Nothing answers here, not even a name server; and no real one is asked."""
+
+    nameResolver = SimpleNamespace(resolveHostName=lambda *_, **__: None)
+
+
 @pytest.mark.parametrize("address", ["127.0.0.1:7001", "node1.example:7001", "unix:/run/node"])
 def test_who_gives_up_dialling_is_not_told_that_nobody_answers(address: str) -> None:
     """A client that was interrupted would dial the next node."""
-    dialled = dial(MemoryReactorClock(), address)
+    dialled = dial(SilentReactor(), address)
     ended: list[Any] = []
     dialled.addErrback(lambda failure: ended.append(failure.type))
     dialled.cancel()

@@ -38,6 +38,8 @@ from raft.transport.endpoints import (
         (" 127.0.0.1:7001\n", "tcp", "127.0.0.1", 7001),
     ],
 )
+# The MemoryReactor of Twisted 24.11 has no name resolver.
+@pytest.mark.filterwarnings("ignore:Passing HostnameEndpoint a reactor:DeprecationWarning")
 def test_addresses_to_dial(address: str, kind: str, host: str, port: int) -> None:
     parsed = parse_dial(address)
     assert (parsed.kind, parsed.host, parsed.port) == (kind, host, port)
