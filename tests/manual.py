@@ -32,7 +32,7 @@ from raft.cli.cluster_options import cluster_options
 from raft.cli.main import COMMANDS
 from raft.cli.main import raft as command_line
 from raft.core import messages
-from raft.machines import sqlite_rules
+from raft.machines.sqlite import rules as sqlite_rules
 from raft.node import status
 from raft.node.bounds import Bounds
 from raft.node.log import entries

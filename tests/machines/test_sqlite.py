@@ -12,8 +12,8 @@ from zope.interface.verify import verifyObject
 
 from raft.errors import RaftError, StateMachineFailed
 from raft.interfaces import IOnDiskStateMachine, Value
-from raft.machines import sqlite as sqlite_machine
 from raft.machines.sqlite import ROWS_LIMIT, SQLiteDatabase
+from raft.machines.sqlite import machine as sqlite_machine
 from tests.machines.sqlite_node import TABLE, TIME_US, Node, reason
 
 

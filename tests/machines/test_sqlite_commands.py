@@ -12,8 +12,8 @@ import pytest
 from raft.errors import CommandError
 from raft.formats.records import Kind, encode, encode_version
 from raft.interfaces import Value
-from raft.machines import sqlite
 from raft.machines.sqlite import SQLiteDatabase
+from raft.machines.sqlite import machine as sqlite_machine
 from raft.replica.machine import CommandContext
 from tests.machines.sqlite_node import TIME_US, Node
 
@@ -140,7 +140,7 @@ def test_a_command_that_does_not_end_is_refused_and_those_of_its_batch_stand(
     servers: list[Server], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """SQLite takes back the whole transaction, and what chance chose before must come again."""
-    monkeypatch.setattr(sqlite, "COMMAND_STEPS", 500_000)
+    monkeypatch.setattr(sqlite_machine, "COMMAND_STEPS", 500_000)
     live, restored = servers
     draw, endless, more = ["execute", DRAW], ["execute", ENDLESS], ["many", [[DRAW], [ENDLESS]]]
     together = live.apply(draw, endless, draw, more, draw)
@@ -158,7 +158,7 @@ def test_steps_are_counted_from_the_command_on(
     servers: list[Server], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A server that ran the same statement before must not refuse it earlier than another."""
-    monkeypatch.setattr(sqlite, "COMMAND_STEPS", 50_000)
+    monkeypatch.setattr(sqlite_machine, "COMMAND_STEPS", 50_000)
     live, restored = servers
     outcomes = set()
     for rows in range(2900, 3500, 10):

@@ -82,7 +82,7 @@ def test_after_an_end_between_any_two_steps_the_log_is_applied_once(
 KILLED = """
 import os, sys
 from pathlib import Path
-from raft.machines import sqlite
+from raft.machines.sqlite import machine as sqlite_machine
 steps, target, source, kept = int(sys.argv[1]), Path(sys.argv[2]), sys.argv[3], 0
 def stepping(call):
     def stepped(*arguments, **named):
@@ -92,10 +92,10 @@ def stepping(call):
             os._exit(9)
         return call(*arguments, **named)
     return stepped
-machine = sqlite.SQLiteDatabase(target)
+machine = sqlite_machine.SQLiteDatabase(target)
 machine.open()
 for name in ("_sync", "_connection"):
-    setattr(sqlite, name, stepping(getattr(sqlite, name)))
+    setattr(sqlite_machine, name, stepping(getattr(sqlite_machine, name)))
 Path.rename, Path.unlink = stepping(Path.rename), stepping(Path.unlink)
 machine.begin()
 machine.restore(iter([Path(source).read_bytes()]))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raft.errors import StateMachineFailed
-from raft.machines.sqlite_backup import DatabaseCopy
+from raft.machines.sqlite.snapshots import DatabaseCopy
 from tests.machines.sqlite_node import TABLE, Node
 
 
@@ -75,7 +75,7 @@ def test_a_snapshots_moment_is_that_of_the_call(
         def is_alive(self) -> bool:
             return False
 
-    monkeypatch.setattr("raft.machines.sqlite_backup.Thread", LateThread)
+    monkeypatch.setattr("raft.machines.sqlite.snapshots.Thread", LateThread)
     fill(node, 100)
     meta, chunks = node.replica.snapshot()
     node.execute("DELETE FROM t")

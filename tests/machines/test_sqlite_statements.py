@@ -7,8 +7,8 @@ import sqlite3
 import pytest
 
 from raft.errors import CommandError, StateMachineFailed
-from raft.machines.sqlite_files import KEPT_STATEMENTS, LONG_TEXT
-from raft.machines.sqlite_statements import Room, refusal, run
+from raft.machines.sqlite.files import KEPT_STATEMENTS, LONG_TEXT
+from raft.machines.sqlite.statements import Room, refusal, run
 
 # Every code of sqlite.org/rescode.html that stands for an error. Extended ones go with theirs.
 COMMANDS = {

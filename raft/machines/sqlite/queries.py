@@ -22,9 +22,9 @@ from typing import Final
 
 from raft.errors import CommandError
 from raft.interfaces import Value
-from raft.machines.sqlite_files import connection
-from raft.machines.sqlite_rules import LENGTH_LIMIT_BYTES, may_query
-from raft.machines.sqlite_statements import Parameters, Room, run
+from raft.machines.sqlite.files import connection
+from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, may_query
+from raft.machines.sqlite.statements import Parameters, Room, run
 
 QUERY_SECONDS: Final = 0.05
 """The longest wait of the reactor for a query; longer if its thread has had no time to work."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import BinaryIO, Final
 
-from raft.machines.sqlite_files import connection
+from raft.machines.sqlite.files import connection
 
 CHUNK_BYTES: Final = 256 * 1024
 

@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
-from raft.machines.sqlite_rules import LENGTH_LIMIT_BYTES
+from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES
 
 KEPT_STATEMENTS: Final = 32
 """The number of statements that a connection keeps prepared."""

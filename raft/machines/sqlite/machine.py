@@ -8,13 +8,13 @@ Commands and their results:
 
 Queries: `["query", sql]` and `["query", sql, parameters]`; `{"columns": [...], "rows": [...]}`.
 
-Parameters are a list, or a dict for names. `raft.machines.sqlite_rules` says what a statement may
+Parameters are a list, or a dict for names. `raft.machines.sqlite.rules` says what a statement may
 do. A refused command changes nothing: `CommandError` with `bad-command` for a value that is no
 command, `sql` with SQLite's own error, `too-large` for more than 10,000 rows or 1 MiB returned,
 `too-long` for a command that takes too many steps.
 
 Version 2 refuses or hides all that differs between healthy servers, and its bounds hold for a whole
-command: see `raft.machines.sqlite_commands`. Version 1 behaves like the first release.
+command: see `raft.machines.sqlite.commands`. Version 1 behaves like the first release.
 
 The database is durable by itself: a batch of commands, the progress in the log and the sessions
 are one transaction. It lives in a directory of its own, as
@@ -39,8 +39,7 @@ from zope.interface import implementer
 
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import Context, IOnDiskStateMachine, IVersionedStateMachine, Value
-from raft.machines.sqlite_backup import DatabaseCopy
-from raft.machines.sqlite_commands import (
+from raft.machines.sqlite.commands import (
     COMMAND_STEPS,
     RESULT_BYTES,
     STEPS_BETWEEN,
@@ -50,18 +49,18 @@ from raft.machines.sqlite_commands import (
     lacks_ids,
     refuse_explanation,
 )
-from raft.machines.sqlite_files import (
+from raft.machines.sqlite.files import (
     KEPT_STATEMENTS,
     LONG_TEXT,
     is_foreign,
     newest_generation,
     remove_leftovers,
 )
-from raft.machines.sqlite_files import connection as _connection
-from raft.machines.sqlite_files import sync as _sync
-from raft.machines.sqlite_files import whole_connection as _whole_connection
-from raft.machines.sqlite_reader import Queries
-from raft.machines.sqlite_rules import (
+from raft.machines.sqlite.files import connection as _connection
+from raft.machines.sqlite.files import sync as _sync
+from raft.machines.sqlite.files import whole_connection as _whole_connection
+from raft.machines.sqlite.queries import Queries
+from raft.machines.sqlite.rules import (
     LogAnswers,
     Scalar,
     add_date_functions,
@@ -70,9 +69,8 @@ from raft.machines.sqlite_rules import (
     refuse_other_functions,
     refuse_words,
 )
-from raft.machines.sqlite_statements import ROWS_BYTES as ROWS_BYTES
-from raft.machines.sqlite_statements import ROWS_LIMIT as ROWS_LIMIT
-from raft.machines.sqlite_statements import Parameters, Room, Statement, run
+from raft.machines.sqlite.snapshots import DatabaseCopy
+from raft.machines.sqlite.statements import Parameters, Room, Statement, run
 
 QUERY_STEPS: Final = 1_000_000
 """The most steps of SQLite's machine for a query: some tens of milliseconds."""

@@ -10,8 +10,8 @@ from attrs import define
 
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import Value
-from raft.machines.sqlite_files import LONG_TEXT, forget_statements
-from raft.machines.sqlite_rules import Scalar
+from raft.machines.sqlite.files import LONG_TEXT, forget_statements
+from raft.machines.sqlite.rules import Scalar
 
 ROWS_LIMIT: Final = 10_000
 """The most rows that are returned."""

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raft.interfaces import Value
-from raft.machines import sqlite_reader
+from raft.machines.sqlite import queries
 from tests.machines.sqlite_node import TABLE, Node, reason
 
 COUNT = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c)"
@@ -44,7 +44,7 @@ def test_no_query_holds_the_reactor_for_long(node: Node, query: list[Value]) -> 
 
 def test_queries_that_do_not_end_are_few(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of them keeps a thread and its memory until its step is done."""
-    monkeypatch.setattr(sqlite_reader, "_MOST_GIVEN_UP", 1)
+    monkeypatch.setattr(queries, "_MOST_GIVEN_UP", 1)
     assert reason(node.query(*LONG_STEP)) == "too-long"
     assert "have not ended yet" in str(node.query(*LONG_STEP))
     assert node.rows("SELECT 5") == [[5]]
@@ -64,7 +64,7 @@ def test_small_queries_need_no_thread_whatever_the_schema(
 ) -> None:
     node.execute(f"CREATE TABLE u (a /* {'long ' * 20_000} */)")
     assert node.rows("SELECT * FROM u") == []
-    monkeypatch.delattr(sqlite_reader.QueryThread, "ask")
+    monkeypatch.delattr(queries.QueryThread, "ask")
     node.execute("INSERT INTO u VALUES (1)")
     assert node.rows("SELECT * FROM u") == [[1]]
 

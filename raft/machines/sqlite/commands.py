@@ -16,7 +16,7 @@ from typing import Final
 from attrs import Factory, define
 
 from raft.errors import CommandError, StateMachineFailed
-from raft.machines.sqlite_rules import may_command
+from raft.machines.sqlite.rules import may_command
 
 COMMAND_STEPS: Final = 250_000_000
 """The most steps of SQLite's machine for a command: some seconds."""
