@@ -10,6 +10,7 @@ import math
 import random
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Protocol
 
 from attrs import field, frozen
@@ -33,8 +34,8 @@ class Context(Protocol):
     """What `IStateMachine.apply` may know besides the command; valid during the call only.
 
     All of it is the same on every server. `time` is the cluster's time in seconds: it
-    never runs backwards and no wall clock moves it. Use it, `random` and `uuid` in
-    place of the `time`, `random` and `uuid` modules.
+    never runs backwards and no wall clock moves it. Use it, `date`, `random` and `uuid` in
+    place of the `time`, `datetime`, `random` and `uuid` modules.
     """
 
     @property
@@ -48,6 +49,14 @@ class Context(Protocol):
     @property
     def time(self) -> float:
         """The cluster's time, in seconds; it stands still without a leader."""
+
+    @property
+    def date(self) -> datetime:
+        """The date in UTC at which the leader appended the command, by the leader's wall clock.
+
+        It goes back if that clock is set back, or the next leader's is behind: measure durations
+        with `time`. It is 1970-01-01 00:00 if the leader's release wrote no dates.
+        """
 
     @property
     def random(self) -> random.Random:

@@ -14,7 +14,8 @@ little-endian:
 
 Kinds, with their payloads; a name in brackets is a MessagePack array:
 
-    0  no-op           with which a leader begins its term: 16 random bytes
+    0  no-op           with which a leader begins its term, or corrects the date: 16 random bytes,
+                       then the date at cluster time 0, in microseconds since 1970 (i64)
     1  command         the application's
     2  configuration   [[[id, incarnation, peer address, client address, voter], ...],
                        [outgoing voter, ...]], and the target while a change is in progress
@@ -81,6 +82,13 @@ LOCAL_KINDS = 128
 """Kinds from here on never travel."""
 
 _TRAVELLING = frozenset(kind.value for kind in Kind if kind < LOCAL_KINDS)
+
+NO_OP_PAYLOAD = struct.Struct("<16sq")
+"""The payload of a NO_OP. Earlier releases write its first field alone.
+
+They take any payload as the seed of random values, and keep all of it in their snapshots and notes.
+So the date reaches every server that can read it, also by way of one that cannot.
+"""
 
 SESSION_HEADER = struct.Struct("<Q8sQQ")
 """Of a SESSION_COMMAND: session's index, its nonce, sequence number, low mark; the command follows.

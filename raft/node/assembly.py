@@ -113,6 +113,7 @@ class Assembly(RequestCalls, NodeCalls):
             self.context, recovered, self._changed, self._turned, self._failed
         )
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
+        self.turn.log.encoding.date = self.date
         self._follow_members(noted)
         self._serve_callers()
         self.network.take_lone_messages(partial(self.turn.receive, is_alone=True))

@@ -85,7 +85,7 @@ class RaftService(Service, Assembly):
         tls: its certificates, from the start on; None without TLS.
         usage: returns what the process has used, for the status; a process that is a node and
             nothing else sets it, and an application's own would tell of the application.
-        date: returns the wall clock for the ticks of a machine; a test may set it before the start.
+        date: returns the wall clock for entries and ticks; a test may set it before the start.
         ended: fires with None after a stop, or with the exception that stopped the node. A node
             with a diverged state still tells its status, and ends when it is stopped.
     """

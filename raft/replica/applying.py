@@ -9,6 +9,7 @@ Checksums were verified when the bytes came in.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Any, Final
 
 from raft.core.values import value
@@ -39,6 +40,8 @@ _NOBODY: Final = (b"", 0, 0)
 _COMMAND_KINDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
 _FACT_KINDS: Final = frozenset({Kind.CONFIGURATION, Kind.VERSION, Kind.RECOVERY})
 _SESSION_KINDS: Final = frozenset({Kind.REGISTER, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION})
+
+_Execute = Callable[[int, int, int, int, bytes | memoryview], Result]
 
 
 def _unpack_last(records: bytes, offset: int) -> tuple[Any, ...]:
@@ -198,6 +201,7 @@ class ApplyingReplica(RestorableReplica):
                 context.index = index
                 context.term = term
                 context.time_us = last_time_us
+                context.appended_us = time_us
                 try:
                     result = apply(decode(source[payload_at:after]), context)
                 except BaseException as error:
@@ -233,12 +237,12 @@ class ApplyingReplica(RestorableReplica):
         most_results, most_bytes = limits.results, limits.results_bytes
         last_time_us, end, source = self.last_time_us, len(records), self._source(records, offset)
         following, applied_term = self.last_applied + 1, self.last_applied_term
-        execute = self._refuse_skipped if following == self.skips.next else self._execute
+        execute: _Execute = self._refuse_skipped if following == self.skips.next else self._execute
         session, session_id, touched_us = None, b"", -1
         try:
             while offset < end and following < stop:
-                command_at = offset + _SESSION_COMMAND_AT
-                unpack = _unpack_session_record if command_at <= end else _unpack_last
+                start = offset + _SESSION_COMMAND_AT
+                unpack = _unpack_session_record if start <= end else _unpack_last
                 length, index, term, time_us, kind, named, sequence, low_mark = unpack(
                     records, offset
                 )
@@ -249,7 +253,7 @@ class ApplyingReplica(RestorableReplica):
                     raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
                 if time_us > last_time_us:
                     last_time_us = time_us
-                if command_at > after:
+                if start > after:
                     named, sequence, low_mark = _NOBODY
                 if named != session_id or last_time_us != touched_us:
                     session_id, touched_us = named, last_time_us
@@ -265,7 +269,7 @@ class ApplyingReplica(RestorableReplica):
                     elif sequence < session.kept_from:
                         outcome = outcomes.refused(session.refusal(sequence), index)
                     else:
-                        outcome = execute(index, term, last_time_us, source[command_at:after])
+                        outcome = execute(index, term, last_time_us, time_us, source[start:after])
                         kept[sequence] = outcome
                         size_bytes = session.size_bytes = session.size_bytes + len(outcome[1])
                         if size_bytes > most_bytes or len(kept) > most_results:
@@ -277,12 +281,15 @@ class ApplyingReplica(RestorableReplica):
             self._advance(following, applied_term, last_time_us)
         return offset
 
-    def _execute(self, index: int, term: int, time_us: int, payload: bytes | memoryview) -> Result:
+    def _execute(
+        self, index: int, term: int, time_us: int, appended_us: int, payload: bytes | memoryview
+    ) -> Result:
         """Let the machine apply a session's command; return the outcome, which is kept."""
         context, outcomes = self._context, self._outcomes
         context.index = index
         context.term = term
         context.time_us = time_us
+        context.appended_us = appended_us
         try:
             result = self.machine.apply(self.codec.decode_trusted(payload), context)
         except BaseException as error:
@@ -323,9 +330,7 @@ class ApplyingReplica(RestorableReplica):
             self.skips.pass_by(index)
         return offset
 
-    def _refuse_skipped(
-        self, index: int, term: int = 0, time_us: int = 0, payload: bytes | memoryview = b""
-    ) -> Result:
+    def _refuse_skipped(self, index: int, *_: object) -> Result:
         return self.skips.refused(self._outcomes, index)
 
     def _advance(self, following: int, term: int, time_us: int) -> None:
@@ -349,7 +354,7 @@ class ApplyingReplica(RestorableReplica):
             outcome = self._refuse_skipped(index)
         elif kind == Kind.NO_OP:
             # A leader begins its term with a number that nobody could guess: the source of random
-            # values, the same on every server.
+            # values, the same on every server. The date comes with it.
             self._context.seed = payload or self._context.seed
             self.restorations.current = None
             self._outcomes.digest.begin_term(index)
@@ -374,6 +379,7 @@ class ApplyingReplica(RestorableReplica):
                 " skipped: run the release that the rest of the cluster runs"
             )
         if index == self.revived_index:
+            self._context.appended_us = time_us
             self._revive(index, term, now_us)
         if results is not None:
             results.append(outcome)

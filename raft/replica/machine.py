@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import uuid
 import weakref
+from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from inspect import iscoroutinefunction
 from typing import Final
@@ -18,6 +19,7 @@ from zope.interface.exceptions import (
 from zope.interface.verify import verifyObject
 
 from raft.errors import BadConfiguration
+from raft.formats.records import NO_OP_PAYLOAD
 from raft.interfaces import (
     IGradualStateMachine,
     IOnDiskStateMachine,
@@ -40,15 +42,27 @@ _KINDS: Final = (
 )
 _ATTRIBUTES: Final = frozenset({"version", "active_version"})
 
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND: Final = timedelta(microseconds=1)
+_LAST_DATE_US: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
+
 
 @define
 class CommandContext:
-    """The facts that a command may know: the one `raft.interfaces.Context`, used for each."""
+    """The facts that a command may know: the one `raft.interfaces.Context`, used for each.
+
+    Attributes:
+        seed: the payload of the last no-op.
+        time_us: the cluster's time.
+        appended_us: the time in the entry's own record. It is behind `time_us` just after a backup
+            of a later time was restored, which must not move the date.
+    """
 
     seed: bytes
     index: int = 0
     term: int = 0
     time_us: int = 0
+    appended_us: int = 0
     _drawn_for: int = field(default=-1, init=False)
     _random: random.Random = field(factory=random.Random, init=False)
 
@@ -56,6 +70,14 @@ class CommandContext:
     def time(self) -> float:
         """The cluster's time, in seconds."""
         return self.time_us / 1_000_000
+
+    @property
+    def date(self) -> datetime:
+        """The leader's wall clock when it appended the entry; the start of 1970 if unknown."""
+        if len(self.seed) < NO_OP_PAYLOAD.size:
+            return _EPOCH
+        date_us: int = NO_OP_PAYLOAD.unpack_from(self.seed)[1] + self.appended_us
+        return _EPOCH + _MICROSECOND * min(max(date_us, 0), _LAST_DATE_US)
 
     @property
     def random(self) -> random.Random:

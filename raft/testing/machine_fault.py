@@ -17,8 +17,8 @@ SHOWN_CHARACTERS: Final = 300
 
 NOT_DETERMINISTIC: Final = (
     "What differs was not decided by the log: look for a clock, chance, the order of a set, hash() "
-    "or id(), the environment, or something that snapshot() leaves out. `context` has time, random "
-    "and uuid that are the same everywhere; sorted() makes an order of a set."
+    "or id(), the environment, or something that snapshot() leaves out. `context` has time, date, "
+    "random and uuid that are the same everywhere; sorted() makes an order of a set."
 )
 HALF_CHANGED: Final = (
     "A command that raises must leave the state as it was: check everything first, then change."

@@ -12,7 +12,7 @@ import msgspec
 
 from raft.codec import PLAIN, Codec
 from raft.errors import BadCommand, NodeFailed
-from raft.formats.records import Kind, encode, encode_version
+from raft.formats.records import NO_OP_PAYLOAD, Kind, encode, encode_version
 from raft.replica import Replica
 from raft.replica.outcomes import Result
 from raft.testing.machine_fault import Words, text_keys
@@ -22,7 +22,7 @@ from raft.testing.watched import Ledger, States, WallClock, Watched
 STEP_US = 1_000_000
 """How much of the cluster's time passes from one command to the next."""
 
-SEED = b"sixteen bytes..."
+SEED = NO_OP_PAYLOAD.pack(b"sixteen bytes...", 1_700_000_000 * STEP_US)
 UNREADABLE: Result = (BadCommand.code, b"\x80")
 """The outcome of a command that the codec does not decode again: the machine never sees it."""
 

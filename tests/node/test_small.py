@@ -308,7 +308,7 @@ def test_records_that_do_not_fit_their_message_are_refused() -> None:
 
 
 def test_each_kind_of_entry_becomes_its_record() -> None:
-    wrote = RecordEncoding(lambda: 0.0, lambda: b"s" * 16)
+    wrote = RecordEncoding(lambda: 0.0, lambda: b"s" * 16, date=lambda: 2.0)
     entries: tuple[out.Append, ...] = (
         out.NoOp(1, 1),
         out.Proposed(2, 4, 1, 7),
@@ -322,7 +322,7 @@ def test_each_kind_of_entry_becomes_its_record() -> None:
         (3, Kind.COMMAND),
         (4, Kind.CONFIGURATION),
     ]
-    assert found[0].payload == b"s" * 16
+    assert found[0].payload == b"s" * 16 + (2_000_000).to_bytes(8, "little")
 
 
 # What is sent.

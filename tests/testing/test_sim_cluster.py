@@ -251,7 +251,7 @@ FOUND = [
     (planted.CountsSeconds, {"result", "snapshot", "state"}, "context. has time"),
     (planted.TellsTheTime, {"result", "snapshot", "state"}, "context. has time"),
     (planted.TakesTheFirstOfASet, {"result"}, r"sorted\(\) makes an order of a set"),
-    (planted.DrawsLots, {"result"}, "context. has time, random"),
+    (planted.DrawsLots, {"result"}, "context. has time, date, random"),
     (planted.ChangesThenChecks, {"exception"}, "check everything first, then change"),
     (planted.Stumbles, {"exception"}, "CommandFailed: .*KeyError"),
     (planted.ForgetsInSnapshots, {"result", "snapshot"}, "restored"),

@@ -6,14 +6,17 @@ once, and summed up for the core while the bytes wait beside it.
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable
-from typing import assert_never
+from typing import Final, assert_never
 
 from attrs import Factory, define
 
 from raft.core import messages as ms
 from raft.core import outputs as out
 from raft.formats.records import (
+    NO_OP_PAYLOAD,
     BadRecord,
     Kind,
     encode,
@@ -25,6 +28,9 @@ from raft.formats.records import (
 from raft.node.log.cached_records import offset_of
 from raft.node.log.skip_entries import SkipEntries
 
+DATE_TOLERANCE_SECONDS: Final = 0.5
+"""How far the dates of entries may be from the leader's wall clock."""
+
 
 @define(eq=False)
 class RecordEncoding:
@@ -35,12 +41,16 @@ class RecordEncoding:
             state machine draws: the same on every server, and unknown before.
         log_time_us: the cluster's time as of the last entry that was written here.
         skips: the entries of the log that skip others.
+        date: returns the wall clock, in seconds since 1970.
     """
 
     clock: Callable[[], float]
     seed: Callable[[], bytes]
     log_time_us: int = 0
     skips: SkipEntries = Factory(SkipEntries)
+    date: Callable[[], float] = time.time
+    _date_ahead_seconds: float = math.inf
+    """How far `date` was ahead of `clock` at this leader's last no-op."""
     _led_since: tuple[int, float] | None = None
     """(cluster time in microseconds, monotonic seconds) when this server began to lead."""
     _number: int = 0
@@ -92,6 +102,23 @@ class RecordEncoding:
             self.log_time_us = time_us
             if self._led_since is not None:
                 self._led_since = (time_us, self.clock())
+                self._date_ahead_seconds = math.inf
+
+    def needs_no_op(self, now: float) -> bool:
+        """Tell whether this leader's next entry would get a wrong date without a no-op before it.
+
+        Dates follow the cluster's time from the last no-op on. They are wrong once the wall clock
+        was set, or a restored backup has moved the cluster's time. `now` is by `clock`.
+        """
+        error_seconds = self.date() - now - self._date_ahead_seconds
+        is_right = -DATE_TOLERANCE_SECONDS <= error_seconds <= DATE_TOLERANCE_SECONDS
+        return not is_right and self._led_since is not None
+
+    def _no_op(self, index: int, term: int) -> bytes:
+        date, now, time_us = self.date(), self.clock(), self.now_us()
+        self._date_ahead_seconds = date - now
+        payload = NO_OP_PAYLOAD.pack(self.seed(), round(date * 1_000_000) - time_us)
+        return encode(index, term, time_us, Kind.NO_OP, payload)
 
     def stop_leading(self) -> None:
         """Cluster time stands still here until a leader's entries arrive."""
@@ -116,9 +143,12 @@ class RecordEncoding:
                 if kind == Kind.SKIP:
                     for index, payload in enumerate(payloads, entry.start):
                         note_skip(self.skips.named, index, payload)
+                elif kind == Kind.NO_OP:
+                    indexes = range(entry.start, entry.end)
+                    return b"".join(self._no_op(index, entry.term) for index in indexes)
                 return encode_commands(entry.start, entry.term, self.now_us(), payloads, kind)
             case out.NoOp():
-                return encode(entry.index, entry.term, self.now_us(), Kind.NO_OP, self.seed())
+                return self._no_op(entry.index, entry.term)
             case out.Configured():
                 payload = encode_configuration(entry.configuration)
                 time_us = self.now_us()

@@ -5,6 +5,8 @@ What is too much is refused here, before it costs anything: see `raft.node.bound
 
 from __future__ import annotations
 
+import math
+
 from attrs import Factory, define, field
 
 from raft.core import events as ev
@@ -19,9 +21,9 @@ from raft.errors import (
     RaftError,
     StorageFull,
 )
-from raft.formats.records import Kind
+from raft.formats.records import NO_OP_PAYLOAD, Kind
 from raft.node.context import NodeContext
-from raft.node.requests.answers import Answers
+from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.backlog import Backlog
 from raft.node.requests.batches import Batch, groups_of
 from raft.node.requests.core_requests import CoreRequests
@@ -75,6 +77,17 @@ class PendingRequests:
         else:
             self.order.write(batch.place, batch)
             self.context.turns.schedule()
+
+    def correct_date(self) -> None:
+        """Put a no-op, which carries the date, before the commands that are queued.
+
+        A no-op would end a restoration, so the date stays wrong until that is over.
+        """
+        queued = self.writes.queued
+        is_restoring = self.context.replica.restorations.current is not None
+        if not is_restoring and all(batch.kind != Kind.RESTORE for batch in queued):
+            # Its payload is made with its record.
+            queued.insert(0, Batch([bytes(NO_OP_PAYLOAD.size)], math.inf, nobody, Kind.NO_OP))
 
     def take_room(self, size_bytes: int) -> None:
         """Count a command that is added to what is queued.

@@ -227,6 +227,8 @@ class Turn:
         context, pending = self.context, self.pending
         turns, server = context.turns, context.server
         if offered is None:
+            if pending.writes.queued and self.log.encoding.needs_no_op(now):
+                pending.correct_date()
             events, turns.events = turns.events + pending.events(now), []
         else:
             events = [offered]

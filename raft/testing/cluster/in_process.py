@@ -105,7 +105,7 @@ class InProcessCluster:
 
     @property
     def date(self) -> datetime:
-        """What the nodes' wall clocks show. Set it to make timers run; leases do not notice."""
+        """The nodes' wall clocks. Setting it moves timers and `context.date`, but no lease."""
         return datetime.fromtimestamp(self._epoch + self.seconds, UTC)
 
     @date.setter

@@ -101,13 +101,18 @@ class WholeNode:
         self.divergence = (
             DivergenceWatch(self.context, self.port, self._set_aside) if guarded else None
         )
-        self.ticks = Ticks.of(self.turn, lambda: EPOCH + self.clock())
+        self._simulate_sources(chance)
+        self.ticks = Ticks.of(self.turn, self.turn.log.encoding.date)
         wire.nodes[id] = self
-        if chance is not None:
-            self.turn.log.encoding.seed = lambda: chance.randbytes(16)
         self.turn.begin()
         if not found.hard_state.current_term:
             self._found(founders)
+
+    def _simulate_sources(self, chance: random.Random | None) -> None:
+        encoding = self.turn.log.encoding
+        encoding.date = lambda: EPOCH + self.clock()
+        if chance is not None:
+            encoding.seed = lambda: chance.randbytes(16)
 
     def _found(self, founders: Iterable[str]) -> None:
         members = tuple(Member(each, incarnation="1") for each in founders)

@@ -174,12 +174,12 @@ def test_an_id_that_is_minted_is_no_id_that_is_derived() -> None:
 async def test_a_node_without_members_names_no_leader_to_clients(nodes: Nodes) -> None:
     """It cannot tell where the leader is; whoever asks goes on to another node."""
     (leader,) = await nodes.found("a")
-    assert leader.client_service.leader() == ("a", leader.leader_address())
+    assert leader.client_service.leader()[:2] == ("a", leader.leader_address())
     waiting = nodes.start("b")
     heartbeat = AppendEntries(2, 9, 2, Entries(10), 0, 1)
     waiting.context.turns.post(Received("a", heartbeat))
     await until(lambda: waiting.leader() == "a")
-    assert waiting.client_service.leader() == ("", "")
+    assert waiting.client_service.leader()[:2] == ("", "")
     await nodes.stop()
 
 
