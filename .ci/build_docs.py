@@ -14,6 +14,7 @@ import raft
 import raft.aio
 import raft.blocking
 import raft.coordination
+import raft.objects
 import raft.testing
 from raft import errors, interfaces
 
@@ -22,6 +23,7 @@ EXPORTS = {
     "raft.blocking": raft.blocking.__all__,
     "raft.aio": raft.aio.__all__,
     "raft.coordination": raft.coordination.__all__,
+    "raft.objects": raft.objects.__all__,
     "raft.testing": raft.testing.__all__,
 }
 WHOLE = ("raft.errors", "raft.interfaces")

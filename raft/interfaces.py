@@ -69,7 +69,8 @@ class Context(Protocol):
 class IStateMachine(Interface):
     """The application's state: replicated by applying the same commands everywhere.
 
-    Called in the reactor's thread, one call at a time, never concurrently.
+    Called in the reactor's thread, one call at a time, never concurrently. Wherever a machine is
+    wanted, an object that can be adapted to this interface will do, such as a `Replicated` one.
     """
 
     def apply(command: Value, context: Context) -> Value:
@@ -248,6 +249,33 @@ class IVersionedStateMachine(IStateMachine):
         `active_version` is still the one before, and steps between may be skipped. It must be as
         deterministic as `apply`; a snapshot that is being read must show none of it. Any
         exception stops this node.
+        """
+
+
+class ISchemaStateMachine(IStateMachine):
+    """A machine whose schema travels in the log, so that the data refuses code that does not fit.
+
+    A schema is any description of the commands and the state, as bytes. The leader appends its own
+    before the first command, and again once all members run code with the same other one. Until
+    then new code behaves as `active_schema` says. `raft.objects` is built on this.
+    """
+
+    schema: bytes = Attribute("The schema of this code; not empty, and the same in each instance.")
+    active_schema: bytes = Attribute(
+        "The schema in force, empty in a new instance. It is part of the machine's snapshots."
+    )
+
+    def check_schema(schema: bytes) -> None:
+        """Raise `BadConfiguration` unless this code can behave as `schema` says.
+
+        Its text should give the difference and the remedy. A node calls it at its start for each
+        schema in its log, and before each switch.
+        """
+
+    def switch_schema(schema: bytes) -> None:
+        """Let `schema` be `active_schema` from the next command on.
+
+        It must be as deterministic as `apply`. Any exception stops this node.
         """
 
 

@@ -63,7 +63,7 @@ node.rescue         codec core errors formats interfaces node.context node.log n
 node.rescue         node.snapshots replica
 node.callers        codec core errors formats interfaces node.context node.requests numbering
 node.callers        node.parked_queries transport security
-node.members        core errors formats node.context node.requests storage transport
+node.members        core errors formats node.context node.requests replica storage transport
 node.health         codec core errors formats interfaces node.context ops storage transport
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
@@ -74,7 +74,7 @@ node.status         node.turn replica transport
 node.assembly       codec core errors interfaces node.callers node.client_service node.context
 node.assembly       node.health node.members node.parked_queries node.requests node.rescue
 node.assembly       node.self_check node.settings node.status node.ticks node.turn
-node.assembly       replica storage transport
+node.assembly       node.log replica storage transport
 node.service        clock codec core errors interfaces node.assembly node.context node.health
 node.service        node.log node.requests node.settings node.status ops replica storage transport
 service             node.service
@@ -91,6 +91,7 @@ aio                 bridge client codec coordination errors formats interfaces m
 aio                 security
 blocking            bridge client clock codec coordination errors formats interfaces numbering
 blocking            machines security transport
+objects             errors interfaces machines
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings

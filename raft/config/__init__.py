@@ -354,10 +354,14 @@ def load_machine(name: str) -> Callable[..., object]:
         raise ValueError(
             f"the module {module_name} has no {class_name}{nearest(class_name, classes)}"
         )
-    if not isinstance(found, type) or not IStateMachine.implementedBy(found):
+    is_machine = isinstance(found, type) and (
+        IStateMachine.implementedBy(found) or hasattr(found, "__conform__")
+    )
+    if not isinstance(found, type) or not is_machine:
         raise ValueError(
             f"{module_name}:{class_name} does not implement raft.interfaces.IStateMachine; "
-            "write @implementer(IStateMachine) above the class"
+            "write @implementer(IStateMachine) above the class, or derive it from "
+            "raft.objects.Replicated"
         )
     return found
 

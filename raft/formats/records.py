@@ -27,6 +27,7 @@ Kinds, with their payloads; a name in brackets is a MessagePack array:
     8  restore         a backup that is being restored; see `raft.replica.restoration`
     9  recovery        [cluster id, old cluster id, seconds since 1970, command, old configuration]
     10 skip            [index of the entry that is not executed]
+    11 schema          [fingerprint of the schema that it replaces, the new schema]
 
 Kinds from 128 on are local to one server's log and never travel.
 """
@@ -72,6 +73,7 @@ class Kind(IntEnum):
     RESTORE = 8
     RECOVERY = 9
     SKIP = 10
+    SCHEMA = 11
     HARD_STATE = 128
     TRUNCATE = 129
     SNAPSHOT = 130
@@ -322,6 +324,19 @@ def decode_version(payload: bytes) -> int:
         return _version_decoder.decode(payload)[0]
     except UNREADABLE as error:
         raise BadRecord(0, f"no version: {error}") from error
+
+
+def encode_schema(replaced: str, schema: bytes) -> bytes:
+    """Return the payload of a SCHEMA: the fingerprint of the one before, and the new schema."""
+    return msgspec.msgpack.encode([replaced, schema])
+
+
+def decode_schema(payload: bytes) -> tuple[str, bytes]:
+    """Return what `encode_schema` was given; raise `BadRecord` if it is something else."""
+    try:
+        return msgspec.msgpack.decode(payload, type=tuple[str, bytes])
+    except UNREADABLE as error:
+        raise BadRecord(0, f"no schema: {error}") from error
 
 
 def encode_skip(index: int) -> bytes:

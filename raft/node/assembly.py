@@ -31,6 +31,7 @@ from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import tell_start
+from raft.node.log.entries import stored_records
 from raft.node.members.changes import Changes
 from raft.node.members.cloned_directories import ClonedDirectories, durable_term
 from raft.node.members.connections import Connections
@@ -50,7 +51,7 @@ from raft.node.settings import NodeSettings, client_limits, peer_limits
 from raft.node.status import Parts
 from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
-from raft.replica import Replica, digest
+from raft.replica import Replica, digest, schemas
 from raft.storage.directory import DataDirectory
 from raft.storage.repair_plan import recover
 from raft.storage.starts import PeerLives
@@ -235,6 +236,8 @@ class Assembly(RequestCalls, NodeCalls):
         self.replica.open()
         if recovered.snapshot is not None and recovered.snapshot.index > self.replica.last_applied:
             self.replica.restore(*self.storage.open_snapshot(recovered.snapshot.index))
+        if self.replica.schemas is not None and not self.settings.hold:
+            schemas.check_log(self.replica.schemas, stored_records(self.storage, recovered))
         return recovered
 
     def _identity(self, directory: DataDirectory) -> Identity:
@@ -249,6 +252,7 @@ class Assembly(RequestCalls, NodeCalls):
             directory.begin_life(),
             digests=digest.FORMAT,
             reports=self.settings.reports,
+            schema=schemas.fingerprint(self.replica.schemas.schema) if self.replica.schemas else "",
             command_bytes=self.codec.limit_bytes,
             founders={each.id: each.peer_address for each in self.settings.first_members},
         )

@@ -24,6 +24,7 @@ from raft.formats.records import (
     decode_recovery,
     decode_version,
 )
+from raft.replica import schemas
 from raft.replica.backups import RestorableReplica
 from raft.replica.digest import BLOCK_ENTRIES
 from raft.replica.outcomes import NOTHING, Result, repeated
@@ -38,7 +39,7 @@ _unpack_session_record = struct.Struct("<4xIQQQB16sQQ").unpack_from
 _SESSION_COMMAND_AT: Final = HEADER_BYTES + SESSION_HEADER_BYTES
 _NOBODY: Final = (b"", 0, 0)
 _COMMAND_KINDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
-_FACT_KINDS: Final = frozenset({Kind.CONFIGURATION, Kind.VERSION, Kind.RECOVERY})
+_FACT_KINDS: Final = frozenset({Kind.CONFIGURATION, Kind.VERSION, Kind.SCHEMA, Kind.RECOVERY})
 _SESSION_KINDS: Final = frozenset({Kind.REGISTER, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION})
 
 _Execute = Callable[[int, int, int, int, bytes | memoryview], Result]
@@ -394,6 +395,8 @@ class ApplyingReplica(RestorableReplica):
                 self.configuration_index = index
             elif kind == Kind.VERSION:
                 self.versions.switch(decode_version(payload), index)
+            elif kind == Kind.SCHEMA:
+                schemas.switch(self.schemas, payload, index)
             else:
                 self.recovery = decode_recovery(payload)
                 self.revived_index = index

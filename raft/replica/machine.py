@@ -8,7 +8,7 @@ import weakref
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from inspect import iscoroutinefunction
-from typing import Final
+from typing import Any, Final
 
 from attrs import define, field
 from zope.interface.exceptions import (
@@ -25,6 +25,7 @@ from raft.interfaces import (
     IOnDiskStateMachine,
     IPreparingStateMachine,
     IRevivedStateMachine,
+    ISchemaStateMachine,
     IStateMachine,
     ITimedStateMachine,
     IVersionedStateMachine,
@@ -37,6 +38,7 @@ _KINDS: Final = (
     IOnDiskStateMachine,
     IVersionedStateMachine,
     IRevivedStateMachine,
+    ISchemaStateMachine,
     ITimedStateMachine,
     IWaitingStateMachine,
 )
@@ -91,6 +93,11 @@ class CommandContext:
     def uuid(self) -> uuid.UUID:
         """Return the next UUID (RFC 4122, shaped as version 4) drawn from `random`."""
         return uuid.UUID(int=self.random.getrandbits(128), version=4)
+
+
+def adapted(machine: object) -> Any:
+    """Return the `IStateMachine` that `machine` can be adapted to, or else `machine` itself."""
+    return machine if isinstance(machine, type) else IStateMachine(machine, machine)
 
 
 def verified_machine(machine: object) -> IStateMachine:

@@ -10,10 +10,10 @@ from raft.codec import PLAIN, Codec
 from raft.core.configuration import Configuration
 from raft.errors import NodeFailed
 from raft.formats.records import RecoveryNote
-from raft.interfaces import IOnDiskStateMachine
+from raft.interfaces import IOnDiskStateMachine, ISchemaStateMachine
 from raft.replica.digest import Digest
 from raft.replica.durable import MachineNotes, progress_of
-from raft.replica.machine import CommandContext, give_back, take, verified_machine
+from raft.replica.machine import CommandContext, adapted, give_back, take, verified_machine
 from raft.replica.outcomes import Outcomes
 from raft.replica.restoration import Restoration, RestorationState
 from raft.replica.sessions import Sessions
@@ -37,6 +37,7 @@ class ReplicaState:
         last_applied: Figure 2's; 0 before the first entry.
         last_applied_term: the term of that entry.
         last_time_us: the cluster's time as of that entry, in microseconds.
+        schemas: the machine again, if it has a schema; else None.
         configuration: the members as of that entry.
         configuration_index: the index of that configuration's entry.
         recovery: the log's entry on a survivor of this cluster that went on alone, or None.
@@ -68,7 +69,8 @@ class ReplicaState:
         Raises:
             BadConfiguration: the machine is none; names its class and what it lacks.
         """
-        self.machine = verified_machine(machine)
+        self.machine = machine = verified_machine(adapted(machine))
+        self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
         self.versions = Versions.of(self.machine)
         self.codec = codec
         self.last_applied = 0

@@ -21,6 +21,7 @@ import msgspec
 
 from raft.codec import PLAIN, Codec
 from raft.errors import BadConfiguration
+from raft.replica.machine import adapted
 from raft.replica.outcomes import is_refusal
 from raft.replica.versions import Versions
 from raft.testing.machine_fault import (
@@ -103,7 +104,7 @@ def _histories(
     factory: Callable[[], Any], version: int | None, count: int
 ) -> list[list[tuple[int, int]]]:
     """Return to which versions the log switches, and where, in each of the histories to check."""
-    versions = Versions.of(factory())
+    versions = Versions.of(adapted(factory()))
     if version is not None:
         if not versions.oldest <= version <= versions.newest:
             can = f"{versions.oldest} to {versions.newest}"

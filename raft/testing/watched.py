@@ -19,6 +19,7 @@ from raft.codec import Codec
 from raft.errors import CommandError, CommandFailed
 from raft.interfaces import Context, Value
 from raft.replica.error_facts import HOST_ERRORS
+from raft.replica.machine import adapted
 from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
 from raft.testing.machine_fault import NOT_DETERMINISTIC, MachineFault, Words, shown, table
 
@@ -112,6 +113,7 @@ class Watched:
 
     Attributes:
         machine: the application's.
+        adapted: the same as an `IStateMachine`.
         name: of the server that it runs on.
     """
 
@@ -119,18 +121,19 @@ class Watched:
         self.machine, self.name, self.ledger, self.clock = machine, name, ledger, clock
         self.codec: Codec = ledger.words.codec
         self.was_restored, self.origin = False, ""
-        directlyProvides(self, *providedBy(machine))
+        self.adapted = adapted(machine)
+        directlyProvides(self, *providedBy(self.adapted))
 
     def __getattr__(self, name: str) -> Any:
         if name in _OWN:
             raise AttributeError(name)
-        return getattr(self.machine, name)
+        return getattr(self.adapted, name)
 
     def __setattr__(self, name: str, value: object) -> None:
         if name in _OWN or name.startswith("__"):
             object.__setattr__(self, name, value)
         else:
-            setattr(self.machine, name, value)
+            setattr(self.adapted, name, value)
 
     def apply(self, command: Value, context: Context) -> Value:
         """Let the machine apply, and note what it answers."""
@@ -141,7 +144,7 @@ class Watched:
             self.origin = f", restored from a snapshot of entry {index - 1}"
         try:
             with self.clock:
-                result = self.machine.apply(command, context)
+                result = self.adapted.apply(command, context)
         except CommandError as error:
             self._note(index, payload, encoded_error(error))
             raise
@@ -165,27 +168,37 @@ class Watched:
     def switch(self, version: int) -> None:
         """Let the machine go over to a version, if it has any."""
         with self.clock:
-            self.machine.switch(version)
+            self.adapted.switch(version)
 
     def query(self, query: Value) -> Value:
         """Let the machine answer."""
         with self.clock:
-            return self.machine.query(query)  # type: ignore[no-any-return]
+            return self.adapted.query(query)  # type: ignore[no-any-return]
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Let the machine take a state."""
         self.was_restored = True
         with self.clock:
-            self.machine.restore(chunks)
+            self.adapted.restore(chunks)
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """Let a gradual machine take a state."""
         self.was_restored = True
-        return self.machine.restoring(chunks)  # type: ignore[no-any-return]
+        return self.adapted.restoring(chunks)  # type: ignore[no-any-return]
 
 
 _OWN: Final = frozenset(
-    {"machine", "name", "ledger", "clock", "codec", "was_restored", "origin", "__provides__"}
+    {
+        "machine",
+        "adapted",
+        "name",
+        "ledger",
+        "clock",
+        "codec",
+        "was_restored",
+        "origin",
+        "__provides__",
+    }
 )
 
 
@@ -202,7 +215,9 @@ class States:
     def of(self, machine: Any) -> object:
         """Return the state of a machine, as it is compared; raise `MachineFault` if it has none."""
         try:
-            return b"".join(machine.snapshot()) if self.read is None else self.read(machine)
+            return (
+                b"".join(adapted(machine).snapshot()) if self.read is None else self.read(machine)
+            )
         except Exception as error:
             what = "snapshot()" if self.read is None else "state"
             text = f"{what} failed: {type(error).__name__}: {error}"

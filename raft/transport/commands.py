@@ -212,7 +212,7 @@ class Hello(Question):
     - `role`: `peer` or `client`. `target`: the id of the server that is meant.
     - `address`: where other servers dial the speaker.
     - `oldest_machine`, `newest_machine`: the versions that its state machine supports; 1 if
-      missing.
+      missing. `schema`: the fingerprint of that machine's schema, if it has one.
     - `life_count`, `lives`: how often the speaker was started from its directory, and the random
       names of the last 16 starts, the newest first, with a blank between them.
     - `term`: the last one that is durable at the speaker.
@@ -245,6 +245,7 @@ class Hello(Question):
         (b"address", _OPTIONAL_UNICODE),
         (b"oldest_machine", _OPTIONAL_INTEGER),
         (b"newest_machine", _OPTIONAL_INTEGER),
+        (b"schema", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
         (b"term", _OPTIONAL_INTEGER),
@@ -261,6 +262,7 @@ class Hello(Question):
         (b"incarnation", _UNICODE),
         (b"oldest_machine", _OPTIONAL_INTEGER),
         (b"newest_machine", _OPTIONAL_INTEGER),
+        (b"schema", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
         (b"excluded_index", _OPTIONAL_INTEGER),

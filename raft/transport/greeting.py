@@ -59,6 +59,8 @@ class Identity:
     founders: Mapping[str, str] = Factory(dict)
     reports: bool = False
     """Whether it sends and takes `Report`."""
+    schema: str = ""
+    """The fingerprint of its machine's schema, if that has one."""
 
 
 @frozen
@@ -90,6 +92,7 @@ class Greeting:
     recovered_at: int = 0
     is_new: bool = False
     reports: bool = False
+    schema: str = ""
 
 
 def encode_greeting(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
@@ -155,11 +158,12 @@ def _names(identity: Identity) -> list[tuple[bytes, bytes]]:
 
 
 def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
-    """Return the pairs of the machine's versions: none if it has version 1 alone."""
+    """Return the pairs of the machine's schema and versions; none for version 1 alone."""
     oldest, newest = identity.versions
+    schema = [(b"schema", identity.schema.encode())] if identity.schema else []
     if newest == 1:
-        return []
-    return [(b"oldest_machine", b"%d" % oldest), (b"newest_machine", b"%d" % newest)]
+        return schema
+    return [*schema, (b"oldest_machine", b"%d" % oldest), (b"newest_machine", b"%d" % newest)]
 
 
 def _lives(identity: Identity) -> list[tuple[bytes, bytes]]:
@@ -213,6 +217,7 @@ def read_greeting(box: Box) -> Greeting:
         _number(box, b"recovered_at", TERM_DIGITS) if b"recovered_at" in box else 0,
         box.get(b"is_new") == b"True",
         box.get(b"reports") == b"True",
+        _text(box, b"schema") if b"schema" in box else "",
     )
 
 

@@ -34,6 +34,13 @@ EXCERPTS = {
         "coordination/test_recipes.py",
         "test_the_lock_of_a_dead_process_is_free_after_its_lease",
     ),
+    "hall": ("booking/hall.py",),
+    "hall-client": ("booking/book.py",),
+    "hall-test": (
+        "booking/test_hall.py",
+        "BlockingHall",
+        "test_a_seat_stays_taken_when_the_leader_dies",
+    ),
     "lockers-test": ("test_lockers.py", "LockersTest"),
     "lockers-commands": ("lockers.py", "commands"),
     "upgrade": ("upgraded_counter.py", "UpgradedCounter"),

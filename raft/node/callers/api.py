@@ -12,6 +12,7 @@ from raft.errors import RaftError, Refused
 from raft.interfaces import Indexed, ReadTerms, Value
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.local_calls import LocalReads, LocalWrites
+from raft.node.callers.retried_reads import retried
 from raft.node.callers.write_once import WriteOnce
 from raft.node.context import NodeContext, Serving
 from raft.node.parked_queries import ParkedQueries
@@ -158,6 +159,7 @@ class RequestCalls:
         consistency: str = "",
         min_index: int = 0,
         max_age: float | None = None,
+        retry: bool = False,
     ) -> Deferred[Value]:
         """Answer `query` from applied state that is as current as `consistency` says.
 
@@ -176,13 +178,16 @@ class RequestCalls:
             min_index: wait until this entry is applied here: what `write_indexed` or
                 `read_indexed` told, by whichever node.
             max_age: in seconds, for `bounded`.
+            retry: wait through an election, until `timeout`. A follower then answers a read
+                without `consistency` too.
 
         Raises:
             NotLeader, ElectionInProgress, Overloaded: try again, elsewhere or later.
             Timeout: there was no answer in time, or no state that is new enough.
             CommandError, CommandFailed, BadCommand, CommandTooLarge: refused.
         """
-        return self._read(query, timeout, consistency, min_index, max_age, False)
+        read = self._retry_read if retry else self._read
+        return read(query, timeout, consistency, min_index, max_age, False)
 
     def read_indexed(
         self,
@@ -192,9 +197,24 @@ class RequestCalls:
         consistency: str = "",
         min_index: int = 0,
         max_age: float | None = None,
+        retry: bool = False,
     ) -> Deferred[Indexed]:
         """Do as `read` does; fires with the answer, and the index and age of its state."""
-        return self._read(query, timeout, consistency, min_index, max_age, True)
+        read = self._retry_read if retry else self._read
+        return read(query, timeout, consistency, min_index, max_age, True)
+
+    def _retry_read(
+        self, query: object, timeout: float | None, consistency: str, *terms: Any
+    ) -> Deferred[Any]:
+        def read(seconds: float) -> Deferred[Any]:
+            is_for_leader = consistency in ("", "lease") and self.forwarder.follows
+            return self._read(
+                query, seconds, "linearizable" if is_for_leader else consistency, *terms
+            )
+
+        return self.serving.call(
+            timeout, lambda seconds: retried(self.context, self.serving, read, seconds)
+        )
 
     def _read(
         self,

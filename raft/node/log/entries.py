@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from raft.codec import DECODE_ERRORS, Codec
@@ -11,11 +11,13 @@ from raft.formats.records import (
     SESSION_HEADER_BYTES,
     Kind,
     Record,
+    decode,
     decode_recovery,
+    decode_schema,
     decode_skip,
     decode_version,
 )
-from raft.interfaces import Value
+from raft.interfaces import IStorage, Recovered, Value
 
 if TYPE_CHECKING:
     from raft.node.context import NodeContext
@@ -27,10 +29,12 @@ KEYS: Final[Mapping[str, str]] = {
     "time": "The cluster's time, in seconds.",
     "kind": "What it is, such as `command`, `session_command` or `configuration`.",
     "size_bytes": "The size of its payload.",
-    "command": "The command. The new version, if the entry switches the state machine's version. "
+    "command": "The command. The new version or schema, if the entry switches the machine to one. "
     "The index of the skipped entry, if it skips one. Otherwise null.",
 }
 """Each key of an entry, with its documentation."""
+
+READ_BYTES: Final = 1 << 20
 
 _COMMANDS = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
 
@@ -61,6 +65,8 @@ def entry_of(record: Record, codec: Codec) -> dict[str, object]:
         command = decode_recovery(record.payload).command
     elif record.kind == Kind.VERSION:
         command = decode_version(record.payload)
+    elif record.kind == Kind.SCHEMA:
+        command = decode_schema(record.payload)[1].decode("utf-8", "replace")
     elif record.kind == Kind.SKIP:
         command = decode_skip(record.payload)
     elif record.kind in _COMMANDS:
@@ -77,3 +83,12 @@ def entry_of(record: Record, codec: Codec) -> dict[str, object]:
         "size_bytes": len(record.payload),
         "command": command,
     }
+
+
+def stored_records(storage: IStorage, recovered: Recovered) -> Iterator[Record]:
+    """Yield all entries of a log that was just recovered. It blocks."""
+    index = recovered.first_index
+    end = recovered.runs[-1].end if recovered.runs else index
+    while index < end:
+        index, records = storage.read(index, end, READ_BYTES)
+        yield from decode(records)

@@ -17,9 +17,10 @@ from raft.errors import BadBackup, RaftError
 from raft.formats.backup_file import BackupMeta
 from raft.formats.records import Kind, encode_version
 from raft.node.context import NodeContext
-from raft.node.requests.answers import Outcome
+from raft.node.requests.answers import Outcome, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
+from raft.replica.schemas import switch_payload
 from raft.transport.greeting import Greeting
 from raft.transport.peers import PeerNetwork
 
@@ -62,10 +63,24 @@ class MachineVersions:
     def waits_for(self) -> list[str]:
         """The members that keep the newest version from beginning, in order."""
         newest = self.context.replica.versions.newest
+        if self._has_new_schema:
+            return self._with_another_schema
         if newest <= self.context.replica.versions.active:
             return []
         ids = sorted(self.context.server.configuration.ids)
         return [id for id in ids if (self.span_of(id) or (0, 0))[1] < newest]
+
+    @property
+    def _has_new_schema(self) -> bool:
+        machine = self.context.replica.schemas
+        return machine is not None and machine.active_schema not in (b"", machine.schema)
+
+    @property
+    def _with_another_schema(self) -> list[str]:
+        """The members that are not known to run code with this node's schema."""
+        own = self.network.identity.schema
+        others = sorted(self.context.server.configuration.ids - {self.context.id})
+        return [id for id in others if getattr(self.network.greeting_of(id), "schema", "") != own]
 
     def objection(self, greeting: Greeting) -> str | None:
         """Return why a server is not let in because of its machine, or None.
@@ -115,6 +130,8 @@ class MachineVersions:
             version = self._next()
             if version > versions.active:
                 self._append(version)
+        if self._has_new_schema and self._knows_members and not self._with_another_schema:
+            self._append_schema()
 
     def _judge_newcomers(self, newcomers: tuple[str, ...]) -> None:
         for newcomer in newcomers:
@@ -122,17 +139,32 @@ class MachineVersions:
             if span is not None and not span[0] <= self.required <= span[1]:
                 self._give_up(newcomer, self._mismatch(span))
 
+    @property
+    def _knows_members(self) -> bool:
+        server = self.context.server
+        is_changing = server.configuration.is_joint or server.configuration.target
+        return membership.may_change(server) and not is_changing
+
+    def _append_schema(self) -> None:
+        """Append the switch to this node's schema, once the earlier terms are applied."""
+        context, machine, now = self.context, self.context.replica.schemas, self.context.clock()
+        is_current = context.replica.last_applied_term == context.server.current_term
+        if machine is None or not is_current or now < self._not_before:
+            return
+        # An entry that is appended twice has no effect.
+        self._not_before = now + context.settings.timeout_seconds
+        _log.info("All members run code with a new schema: the log switches to it")
+        self.pending.write(Batch([switch_payload(machine)], self._not_before, nobody, Kind.SCHEMA))
+
     def _next(self) -> int:
         """Return the greatest version that every member can, or 0 if none is to be appended.
 
         Learners count as voters do: one that stops serves no reads. While members change, and
         while a configuration is not committed, the members are not known well enough.
         """
-        server = self.context.server
-        configuration = server.configuration
-        if not membership.may_change(server) or configuration.is_joint or configuration.target:
+        if not self._knows_members:
             return 0
-        spans = [self.span_of(member) for member in configuration.ids]
+        spans = [self.span_of(member) for member in self.context.server.configuration.ids]
         known = [span for span in spans if span is not None]
         if len(known) < len(spans):
             return 0

@@ -31,7 +31,10 @@ from raft.node.requests.reads import ReadBatch, Reads
 from raft.node.requests.refusals import refusal
 from raft.node.requests.session_order import SessionOrder
 from raft.node.requests.writes import Writes
+from raft.replica.schemas import switch_payload
 from raft.transport.overload import is_too_much
+
+_COMMAND_KINDS = (Kind.COMMAND, Kind.SESSION_COMMAND)
 
 
 @define(eq=False)
@@ -45,6 +48,8 @@ class PendingRequests:
     reads: Reads = field(init=False)
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
+    _schema_term: int = field(default=0, init=False)
+    """The term in which a first schema is in flight, or 0."""
 
     def __attrs_post_init__(self) -> None:
         """Let nothing be on its way."""
@@ -166,12 +171,30 @@ class PendingRequests:
         elif leads and self.is_behind:
             self._refuse(queued, Overloaded("the machine is behind the log"))
             return []
+        machine = context.replica.schemas
+        if leads and machine is not None and not machine.active_schema:
+            queued = self._after_first_schema(switch_payload(machine), queued)
         events: list[ev.Event] = []
         for group in groups_of(queued):
             number = self.core.next_number()
             self.writes.proposed[number] = group
             events.append(ev.Propose(number, group.count, group.size_bytes))
         return events
+
+    def _after_first_schema(self, payload: bytes, queued: list[Batch]) -> list[Batch]:
+        """Put the machine's schema before the first commands of this term."""
+        term = self.context.server.current_term
+        first = next((batch for batch in queued if batch.kind in _COMMAND_KINDS), None)
+        if first is None or self._schema_term == term:
+            return queued
+        self._schema_term = term
+
+        def answer(_: object) -> None:
+            self._schema_term = 0
+
+        batch = Batch([payload], first.deadline, answer, Kind.SCHEMA)
+        batch.taken = True
+        return [batch, *queued]
 
     @property
     def is_behind(self) -> bool:

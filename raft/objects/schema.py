@@ -1,0 +1,92 @@
+"""The schema of a replicated class, as the log and snapshots hold it: JSON of these structs.
+
+Queries are not in it, because they are never replayed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from raft.errors import BadConfiguration
+from raft.objects.shapes import PLAIN_ERRORS, Field, Shape, differences, field_differences
+
+FORMAT: Final = 1
+
+
+class Signature(Struct, frozen=True):
+    """A command: its arguments as a record, and its result."""
+
+    arguments: Shape
+    result: Shape
+
+
+class Schema(Struct, frozen=True):
+    """All that decides how a log replays, except for the bodies of the methods."""
+
+    format: int
+    version: int
+    state: dict[str, Field]
+    commands: dict[str, Signature]
+    refusals: dict[str, Shape]
+
+    def encode(self) -> bytes:
+        """Return the same bytes for equal schemas."""
+        return msgspec.json.encode(self, order="sorted")
+
+    @classmethod
+    def decode(cls, content: bytes) -> Schema:
+        """Return the schema in `content`; raise `BadConfiguration` if there is none."""
+        try:
+            found = msgspec.json.decode(content, type=cls)
+        except PLAIN_ERRORS as error:
+            raise BadConfiguration(
+                f"the stored schema is of no replicated class: {error}"
+            ) from error
+        if found.format != FORMAT:
+            raise BadConfiguration(f"the stored schema has format {found.format}: upgrade txraft")
+        return found
+
+    def without(self, names: frozenset[str]) -> Schema:
+        """Return the schema without some fields, commands and refusals."""
+        state, commands, refusals = self.state, self.commands, self.refusals
+        return Schema(
+            self.format,
+            self.version,
+            {name: each for name, each in state.items() if name not in names},
+            {name: each for name, each in commands.items() if name not in names},
+            {name: each for name, each in refusals.items() if name not in names},
+        )
+
+    def check_replays(self, stored: Schema, class_name: str) -> None:
+        """Raise `BadConfiguration` unless code with this schema can behave as `stored` says."""
+        if found := list(self._differences(stored)):
+            raise BadConfiguration(
+                f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the former "
+                "code, or undo that change. A class may gain commands, enum members, and fields "
+                "and arguments with defaults. To rename or remove something, see `renamed` and "
+                "`retired` of raft.objects.Replicated"
+            )
+
+    def _differences(self, stored: Schema) -> Iterator[str]:
+        if stored.version > self.version:
+            yield f"its version was {stored.version}, and is {self.version}"
+        for name, field in stored.state.items():
+            if name not in self.state:
+                yield f"the field {name} is gone"
+            else:
+                yield from field_differences(field, self.state[name], name)
+        for name, signature in stored.commands.items():
+            if (own := self.commands.get(name)) is None:
+                yield f"the command {name} is gone"
+            else:
+                yield from differences(signature.arguments, own.arguments, f"{name}()")
+                yield from differences(signature.result, own.result, f"the result of {name}()")
+        for name, shape in stored.refusals.items():
+            if name not in self.refusals:
+                yield f"the refusal {name} is gone"
+            else:
+                yield from differences(shape, self.refusals[name], name)

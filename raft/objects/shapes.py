@@ -1,0 +1,298 @@
+"""Shapes: annotations as data, so that they can be stored, compared and enforced by other code.
+
+A shape has no class names, so classes can be renamed and moved. Values are handled in their *plain*
+form, which `msgspec.to_builtins` gives: a record is a dict, and a date or a Decimal is a string.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Mapping
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import partial
+from typing import Annotated, Any, Final, Literal, Union
+from uuid import UUID
+
+import msgspec
+from msgspec import UNSET, Struct
+from msgspec import inspect as types
+
+from raft.errors import BadConfiguration
+
+_SCALARS: Final[dict[str, tuple[type, Any]]] = {
+    "None": (types.NoneType, None),
+    "bool": (types.BoolType, bool),
+    "int": (types.IntType, int),
+    "float": (types.FloatType, float),
+    "str": (types.StrType, str),
+    "bytes": (types.BytesType, bytes),
+    "Decimal": (types.DecimalType, Decimal),
+    "UUID": (types.UUIDType, UUID),
+    "datetime": (types.DateTimeType, datetime),
+    "date": (types.DateType, date),
+    "time": (types.TimeType, time),
+    "timedelta": (types.TimeDeltaType, timedelta),
+}
+_KIND_OF: Final = {info: kind for kind, (info, _) in _SCALARS.items()}
+_LIMITS: Final = "gt ge lt le multiple_of min_length max_length pattern tz".split()
+_SUPPORTED: Final = (
+    f"use {', '.join(_SCALARS)}, an enum, a Literal, a tuple, a union of these, or an attrs class "
+    "or dataclass of them"
+)
+
+BYTES: Final = (bytes,)
+to_plain: Final = partial(msgspec.to_builtins, builtin_types=BYTES)
+from_plain: Final = partial(msgspec.convert, builtin_types=BYTES)
+
+PLAIN_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
+"""What the conversion or encoding of a wrong value raises."""
+
+
+class Shape(Struct, frozen=True, omit_defaults=True):
+    """One type.
+
+    Attributes:
+        kind: the name of a scalar, or enum, list, tuple, dict, table, union or record.
+        items: the types inside a list, tuple, dict, table or union.
+        fields: of a record.
+        values: of an enum or a Literal.
+        limits: the constraints of `msgspec.Meta`.
+    """
+
+    kind: str
+    items: tuple[Shape, ...] = ()
+    fields: dict[str, Field] = {}
+    values: tuple[int | str | None, ...] = ()
+    limits: dict[str, Any] = {}
+
+    def __str__(self) -> str:
+        inside = [*map(str, self.items), *self.fields, *map(repr, self.values)]
+        inside += [f"{name}={limit!r}" for name, limit in self.limits.items()]
+        return f"{self.kind}[{', '.join(inside)}]" if inside else self.kind
+
+    def walk(self) -> Iterator[Shape]:
+        """Yield this shape and all inside it."""
+        yield self
+        for each in (*self.items, *(field.shape for field in self.fields.values())):
+            yield from each.walk()
+
+
+class Field(Struct, frozen=True):
+    """A field of a record or an argument; `default` is its JSON value, or unset."""
+
+    shape: Shape
+    default: Any = UNSET
+
+
+def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
+    """Return the shape of an annotation; what `is_stored` must be immutable.
+
+    Raises:
+        BadConfiguration: it is not supported; the text begins with `path`, and has the remedy.
+    """
+    try:
+        info = types.type_info(annotation)
+        msgspec.msgpack.Decoder(annotation)
+    except (TypeError, NameError) as error:
+        raise BadConfiguration(f"{path}: {error}") from error
+    return _shape(info, path, is_stored, ())
+
+
+def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Shape:
+    while isinstance(info, types.Metadata):
+        info = info.type
+    limits = {name: limit for name in _LIMITS if (limit := getattr(info, name, None)) is not None}
+
+    def holding(kind: str, *items: Any) -> Shape:
+        return Shape(
+            kind, tuple(_shape(one, path, is_stored, outer) for one in items), limits=limits
+        )
+
+    if is_stored and isinstance(info, types.ListType | types.DictType):
+        raise BadConfiguration(
+            f"{path}: a list or dict can change in place, which cannot be undone; use "
+            "tuple[X, ...], or a Table as a field of the replicated class"
+        )
+    match info:
+        case _ if type(info) in _KIND_OF:
+            return Shape(_KIND_OF[type(info)], limits=limits)
+        case types.LiteralType():
+            return Shape("enum", values=tuple(sorted(info.values, key=repr)))
+        case types.EnumType() if not issubclass(info.cls, enum.Flag):
+            return Shape("enum", values=tuple(sorted((one.value for one in info.cls), key=repr)))
+        case types.ListType() | types.VarTupleType():
+            return holding("list", info.item_type)
+        case types.TupleType():
+            return holding("tuple", *info.item_types)
+        case types.DictType():
+            return holding("dict", info.key_type, info.value_type)
+        case types.UnionType():
+            members = holding("union", *info.types).items
+            return Shape("union", tuple(sorted(members, key=lambda each: each.kind)))
+        case types.DataclassType() | types.StructType():
+            return _record(info, path, is_stored, outer)
+        case types.SetType() | types.FrozenSetType():
+            raise BadConfiguration(
+                f"{path}: a set has another order on each node; use a tuple, or Table[X, None]"
+            )
+    name = getattr(getattr(info, "cls", None), "__name__", type(info).__name__.removesuffix("Type"))
+    raise BadConfiguration(f"{path}: {name} is not supported; {_SUPPORTED}")
+
+
+def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Shape:
+    kind = getattr(info.cls, "__origin__", info.cls)
+    if info.cls in outer:
+        raise BadConfiguration(f"{path}: {kind.__name__} contains itself; refer to it by a key")
+    if getattr(info, "array_like", False) or getattr(info, "tag", None) is not None:
+        raise BadConfiguration(f"{path}: define {kind.__name__} without array_like and tag")
+    if is_stored and not _is_frozen(kind):
+        raise BadConfiguration(
+            f"{path}: {kind.__name__} can change in place, which cannot be undone; make it frozen"
+        )
+    fields = {}
+    for each in info.fields:
+        at = f"{path}.{each.name}"
+        if each.name.startswith("_"):
+            raise BadConfiguration(f"{at}: a private field is not stored; drop the underscore")
+        shape = _shape(each.type, at, is_stored, (*outer, info.cls))
+        default = each.default
+        if each.default_factory is not msgspec.NODEFAULT:
+            default = constant(each.default_factory, at)
+        fields[each.encode_name] = field_of(shape, default, at)
+    return Shape("record", fields=fields)
+
+
+def _is_frozen(kind: Any) -> bool:
+    options = getattr(kind, "__struct_config__", None) or getattr(
+        kind, "__dataclass_params__", None
+    )
+    return bool(options.frozen) if options else "frozen" in kind.__setattr__.__name__
+
+
+def constant(factory: Any, path: str) -> Any:
+    """Return the value of a default's factory; raise `BadConfiguration` if it varies."""
+    first = factory()
+    is_clock = getattr(factory, "__name__", "") in ("now", "utcnow", "today", "time")
+    if is_clock or first != factory():
+        raise BadConfiguration(
+            f"{path}: its default differs from node to node; pass the value in, or take it from "
+            "self.context"
+        )
+    return first
+
+
+def field_of(shape: Shape, default: object, path: str) -> Field:
+    """Return a field; `default` is `msgspec.NODEFAULT` if it has none."""
+    if default is msgspec.NODEFAULT:
+        return Field(shape)
+    try:
+        from_plain(to_plain(default), strict_type(shape))
+        return Field(shape, _as_json(default))
+    except PLAIN_ERRORS as error:
+        raise BadConfiguration(f"{path}: the default {default!r} is no {shape}") from error
+
+
+def _as_json(value: object) -> Any:
+    return msgspec.json.decode(msgspec.json.encode(value))
+
+
+def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
+    """Yield what keeps code with the shape `own` from behaving as `stored` says."""
+    is_alike = (stored.kind, stored.limits, len(stored.items)) == (
+        own.kind,
+        own.limits,
+        len(own.items),
+    )
+    if not is_alike:
+        yield f"{path} was {stored}, and is {own}"
+        return
+    for value in stored.values:
+        if value not in own.values:
+            yield f"{path} has lost the value {value!r}"
+    for before, now in zip(stored.items, own.items, strict=True):
+        yield from differences(before, now, path)
+    for name, field in stored.fields.items():
+        if name in own.fields:
+            yield from field_differences(field, own.fields[name], f"{path}.{name}")
+        else:
+            yield f"{path}.{name} is gone"
+    for name, field in own.fields.items():
+        if name not in stored.fields and field.default is UNSET:
+            yield f"{path}.{name} is new and has no default"
+
+
+def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
+    """Do as `differences` does, and compare the defaults too."""
+    found = list(differences(stored.shape, own.shape, path))
+    yield from found
+    if not found and stored.default is not UNSET:
+        default = own.default if own.default is UNSET else projected(own.default, stored.shape)
+        if default != stored.default:
+            now = "none" if default is UNSET else repr(default)
+            yield f"{path} had the default {stored.default!r}, and has {now}"
+
+
+def projected(value: Any, shape: Shape, drops_defaults: bool = False) -> Any:
+    """Return a plain value without the fields that `shape` lacks, or that have their default."""
+
+    def inner(each: Any, of: Shape) -> Any:
+        return projected(each, of, drops_defaults)
+
+    is_map, is_array = isinstance(value, dict), isinstance(value, list | tuple)
+    match shape.kind:
+        case "record" if is_map:
+            return {
+                name: inner(value[name], field.shape)
+                for name, field in shape.fields.items()
+                if name in value and not (drops_defaults and _is_default(value[name], field))
+            }
+        case "dict" if is_map:
+            return {key: inner(each, shape.items[1]) for key, each in value.items()}
+        case "list" if is_array:
+            return [inner(each, shape.items[0]) for each in value]
+        case "table" if is_array:
+            return [[key, inner(row, shape.items[1])] for key, row in value]
+        case "tuple" if is_array and len(value) == len(shape.items):
+            return [inner(each, of) for each, of in zip(value, shape.items, strict=True)]
+        case "union" if is_map or is_array:
+            kinds = ("record", "dict") if is_map else ("list", "tuple")
+            return next((inner(value, of) for of in shape.items if of.kind in kinds), value)
+    return value
+
+
+def _is_default(value: object, field: Field) -> bool:
+    encode = partial(msgspec.json.encode, order="sorted")
+    # JSON has one spelling for None and for the floats that are no numbers.
+    if field.default is UNSET or (field.default is None and value is not None):
+        return False
+    try:
+        return encode(value) == encode(field.default)
+    except TypeError:
+        return False
+
+
+def strict_type(shape: Shape) -> Any:
+    """Return a type by which msgspec accepts exactly the plain values of `shape`."""
+    items: Any = tuple(map(strict_type, shape.items))
+    generic: Mapping[str, Any] = {"list": list, "tuple": tuple, "dict": dict, "union": Union}
+    made: Any
+    if shape.kind == "record":
+        fields: list[Any] = [
+            (f"f{at}", strict_type(field.shape), _option(name, field))
+            for at, (name, field) in enumerate(shape.fields.items())
+        ]
+        made = msgspec.defstruct("Record", fields, kw_only=True, forbid_unknown_fields=True)
+    elif shape.kind == "table":
+        made = generic["list"][generic["tuple"][items]]
+    elif shape.kind == "enum":
+        made = Literal[shape.values]
+    else:
+        made = generic[shape.kind][items] if shape.kind in generic else _SCALARS[shape.kind][1]
+    return Annotated[made, msgspec.Meta(**shape.limits)] if shape.limits else made
+
+
+def _option(name: str, field: Field) -> Any:
+    if field.default is UNSET:
+        return msgspec.field(name=name)
+    return msgspec.field(name=name, default=None)

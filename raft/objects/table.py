@@ -1,0 +1,278 @@
+"""`Table`: the sorted mapping in which a replicated class keeps its rows.
+
+Rows stay encoded, so a snapshot only copies bytes. They stand in small leaves. A leaf is a pair of
+tuples, which a snapshot can keep and the garbage collector does not walk. Only the leaves that were
+changed last are lists.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import ItemsView, Iterable, Iterator, Mapping, MutableMapping, ValuesView
+from typing import Any, Final, TypeVar, overload
+
+K = TypeVar("K")
+V = TypeVar("V")
+T = TypeVar("T")
+
+LEAF_ROWS: Final = 200
+OPEN_LEAVES: Final = 500
+"""The most leaves that are lists."""
+
+MISSING: Final[Any] = object()
+
+
+class Leaf:
+    """Consecutive rows."""
+
+    __slots__ = ("keys", "rows")
+
+    def __init__(self, keys: Any, rows: Any) -> None:
+        self.keys, self.rows = keys, rows
+
+    def freeze(self) -> None:
+        """Let it be tuples."""
+        self.keys, self.rows = tuple(self.keys), tuple(self.rows)
+
+
+class SortedRows:
+    """Rows by key, in order. Nothing that can be observed depends on where leaves end.
+
+    Attributes:
+        count: of the rows.
+        changes: the number of keys that were ever added or removed.
+    """
+
+    def __init__(self) -> None:
+        self.count = self.changes = 0
+        self._leaves = [Leaf((), ())]
+        self._bounds: list[Any] = []
+        """For each leaf but the first, a key that is above all earlier leaves and not above it."""
+        self._open: deque[Leaf] = deque()
+
+    def get(self, key: Any) -> Any:
+        """Return a row, or `MISSING`."""
+        leaf = self._leaves[bisect_right(self._bounds, key)]
+        keys = leaf.keys
+        at = bisect_left(keys, key)
+        return leaf.rows[at] if at < len(keys) and keys[at] == key else MISSING
+
+    def exchange(self, key: Any, row: Any) -> tuple[Any, Any]:
+        """Store a row, or remove it for `MISSING`; return the key and the row that were there."""
+        number = bisect_right(self._bounds, key)
+        leaf = self._leaves[number]
+        if type(leaf.keys) is tuple:
+            self._thaw(leaf)
+        keys, rows = leaf.keys, leaf.rows
+        at = bisect_left(keys, key)
+        if at < len(keys) and keys[at] == key:
+            before = keys[at], rows[at]
+            if row is not MISSING:
+                rows[at] = row
+                return before
+            del keys[at], rows[at]
+            self.count -= 1
+            self.changes += 1
+            if not keys and self._bounds:
+                del self._leaves[number], self._bounds[max(0, number - 1)]
+            return before
+        if row is not MISSING:
+            keys.insert(at, key)
+            rows.insert(at, row)
+            self.count += 1
+            self.changes += 1
+            if len(keys) > LEAF_ROWS:
+                self._split(number)
+        return key, MISSING
+
+    def _thaw(self, leaf: Leaf) -> None:
+        leaf.keys, leaf.rows = list(leaf.keys), list(leaf.rows)
+        self._open.append(leaf)
+        if len(self._open) > OPEN_LEAVES:
+            self._open.popleft().freeze()
+
+    def _split(self, number: int) -> None:
+        leaf, half = self._leaves[number], LEAF_ROWS // 2
+        self._leaves.insert(number + 1, Leaf(tuple(leaf.keys[half:]), tuple(leaf.rows[half:])))
+        self._bounds.insert(number, leaf.keys[half])
+        del leaf.keys[half:], leaf.rows[half:]
+
+    def forwards(self, start: Any) -> Iterator[tuple[Any, Any]]:
+        """Yield the rows from `start` on, or all for `MISSING`. The rows may change meanwhile."""
+        number, at = (0, 0) if start is MISSING else self._place(start, bisect_left)
+        while number < len(self._leaves):
+            leaf, changes = self._leaves[number], self.changes
+            if at >= len(leaf.keys):
+                number, at = number + 1, 0
+                continue
+            key = leaf.keys[at]
+            yield key, leaf.rows[at]
+            number, at = (number, at + 1) if changes == self.changes else self._place(key)
+
+    def backwards(self, end: Any) -> Iterator[tuple[Any, Any]]:
+        """Yield the rows below `end`, or all for `MISSING`, the greatest first."""
+        number, at = (len(self._leaves), 0) if end is MISSING else self._place(end, bisect_left)
+        while number or at:
+            if not at:
+                number -= 1
+                at = len(self._leaves[number].keys)
+                continue
+            leaf, changes, at = self._leaves[number], self.changes, at - 1
+            key = leaf.keys[at]
+            yield key, leaf.rows[at]
+            if changes != self.changes:
+                number, at = self._place(key, bisect_left)
+
+    def _place(self, key: Any, search: Any = bisect_right) -> tuple[int, int]:
+        number = bisect_right(self._bounds, key)
+        return number, search(self._leaves[number].keys, key)
+
+    def frozen(self) -> tuple[list[Any], list[Any]]:
+        """Return the keys and the rows of each leaf as they are now, the last leaf first."""
+        while self._open:
+            self._open.pop().freeze()
+        leaves = self._leaves[::-1]
+        return [leaf.keys for leaf in leaves], [leaf.rows for leaf in leaves]
+
+    def extend(self, keys: tuple[Any, ...], rows: tuple[Any, ...]) -> None:
+        """Add a leaf of rows whose keys are above all others."""
+        if self.count:
+            self._bounds.append(keys[0])
+            self._leaves.append(Leaf(keys, rows))
+        else:
+            self._leaves = [Leaf(keys, rows)]
+        self.count += len(keys)
+        self.changes += 1
+
+    def drop_leaf(self) -> None:
+        """Remove the last rows. Freeing a million at once would stop the node."""
+        leaf = self._leaves.pop()
+        self.count -= len(leaf.keys)
+        leaf.keys = leaf.rows = ()
+        self.changes += 1
+        del self._bounds[-1:]
+        if not self._leaves:
+            self._leaves.append(Leaf((), ()))
+
+
+class Storage:
+    """How a table keeps its rows: as they are, until a node serves it."""
+
+    def __init__(self) -> None:
+        self.rows = SortedRows()
+
+    def decode(self, row: Any) -> Any:
+        """Return the value of a stored row."""
+        return row
+
+    def put(self, key: Any, value: Any) -> None:
+        """Store a value, or remove the row for `MISSING`."""
+        self.rows.exchange(key, value)
+
+
+class Table(MutableMapping[K, V]):
+    """A mapping with sorted keys, for a field of a `Replicated` class.
+
+    Keys are strings, bytes, numbers, dates, UUIDs, or tuples of them. Values are immutable, and
+    each read returns a new copy. Only a command may change a table, and may do so while it
+    iterates. A read or a change takes logarithmic time.
+    """
+
+    def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] = ()) -> None:
+        """Begin with `rows`."""
+        self._storage = Storage()
+        self.update(rows)
+
+    def __repr__(self) -> str:
+        return f"<Table of {len(self)} rows>"
+
+    def __len__(self) -> int:
+        return self._storage.rows.count
+
+    def __contains__(self, key: object) -> bool:
+        return self._storage.rows.get(key) is not MISSING
+
+    def __getitem__(self, key: K) -> V:
+        storage = self._storage
+        if (row := storage.rows.get(key)) is MISSING:
+            raise KeyError(key)
+        value: V = storage.decode(row)
+        return value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._storage.put(key, value)
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self._storage.put(key, MISSING)
+
+    def __iter__(self) -> Iterator[K]:
+        return (key for key, _ in self._storage.rows.forwards(MISSING))
+
+    def __reversed__(self) -> Iterator[K]:
+        return (key for key, _ in self._storage.rows.backwards(MISSING))
+
+    @overload
+    def get(self, key: K, /) -> V | None: ...
+
+    @overload
+    def get(self, key: K, /, default: V | T) -> V | T: ...
+
+    def get(self, key: K, /, default: object = None) -> object:
+        """Return the value of `key`, or `default`."""
+        storage = self._storage
+        return default if (row := storage.rows.get(key)) is MISSING else storage.decode(row)
+
+    def items(self) -> ItemsView[K, V]:
+        """Return a view of the keys with their values, in order."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        """Return a view of the values, in the order of their keys."""
+        return _Values(self)
+
+    def clear(self) -> None:
+        """Remove all rows."""
+        for key in self:
+            self._storage.put(key, MISSING)
+
+    def range(
+        self, start: K | None = None, end: K | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """Yield the keys from `start` up to but not including `end`, with their values.
+
+        None leaves that side open. Use `itertools.islice` to take a page.
+        """
+        storage, low, high = self._storage, _bound(start), _bound(end)
+        for key, row in storage.rows.backwards(high) if reverse else storage.rows.forwards(low):
+            if (start is not None and key < low) if reverse else (end is not None and key >= high):
+                return
+            yield key, storage.decode(row)
+
+    def starting_with(self, prefix: str | bytes | tuple[object, ...]) -> Iterator[tuple[K, V]]:
+        """Yield the keys that begin with a string, bytes or a shorter tuple, with their values."""
+        storage = self._storage
+        for key, row in storage.rows.forwards(prefix):
+            if key[: len(prefix)] != prefix:
+                return
+            yield key, storage.decode(row)
+
+
+def _bound(key: object) -> Any:
+    return MISSING if key is None else key
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: Table[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping.range()
+
+
+class _Values(ValuesView[V]):
+    _mapping: Table[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping.range())

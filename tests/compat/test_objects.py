@@ -1,0 +1,101 @@
+"""A log and a snapshot of a replicated class, in their first format, give the same state.
+
+`objects-1.bin` was written by `python tests/compat/test_objects.py`. Never change it or `Stored`.
+"""
+
+from __future__ import annotations
+
+import enum
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Literal
+from uuid import UUID
+
+import msgspec
+import pytest
+from attrs import Factory, define, frozen
+
+from raft.codec import PLAIN
+from raft.core.configuration import Configuration
+from raft.formats import records
+from raft.interfaces import IStateMachine, SnapshotMeta
+from raft.objects import Refusal, Replicated, Table, command
+from raft.replica import Replica, schemas
+
+FILE = Path(__file__).with_name("objects-1.bin")
+ROW = {
+    "price": "12.50",
+    "at": "2030-01-02T03:04:05.000006+01:00",
+    "rest": ["2030-01-02", "03:04:05", "P1DT2.5S", b"\xff", 0.1, True, "a", 2],
+}
+
+
+class Tier(enum.Enum):
+    BOX = 1
+    ROOF = 2
+
+
+@frozen
+class Row:
+    price: Decimal
+    at: datetime
+    rest: tuple[date, time, timedelta, bytes, float, bool, Literal["a", "b"], Tier]
+    note: str | None = None
+
+
+@define
+class Taken(Refusal):
+    key: tuple[str, int]
+    price: Decimal
+
+
+@define
+class Stored(Replicated, version=3):
+    rows: Table[tuple[str, int], Row] = Factory(Table)
+    last: UUID | None = None
+
+    @command
+    def put(self, name: str, number: Annotated[int, msgspec.Meta(ge=0)], row: Row) -> Row:
+        if (name, number) in self.rows:
+            raise Taken((name, number), row.price / 3)
+        self.rows[name, number], self.last = row, self.context.uuid()
+        return row
+
+
+def applied(replica, record):
+    index = replica.last_applied + 1
+    return replica.apply(record, 0, index, index + 1).results[0]
+
+
+def make():
+    replica = Replica(IStateMachine(Stored()))
+    commands = [["put", {"name": "é", "number": n, "row": ROW}] for n in (2, 1, 2, -1, 3, 1)]
+    payloads = [(records.Kind.SCHEMA, schemas.switch_payload(replica.machine))]
+    payloads += [(records.Kind.COMMAND, PLAIN.encode(each)) for each in [*commands, ["gone"]]]
+    made = {"entries": []}
+    for index, payload in enumerate(payloads, 1):
+        record = records.encode(index, 1, 0, *payload)
+        made["entries"].append([record, applied(replica, record)])
+        if index == 4:
+            made["snapshot"] = b"".join(replica.snapshot()[1])
+    made |= {"digest": replica.digest, "state": b"".join(replica.machine.snapshot())}
+    FILE.write_bytes(msgspec.msgpack.encode(made))
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_it_replays_to_the_same_outcomes_and_state(from_snapshot):
+    made, instance = msgspec.msgpack.decode(FILE.read_bytes()), Stored()
+    replica = Replica(IStateMachine(instance))
+    if from_snapshot:
+        replica.restore(SnapshotMeta(4, 1, Configuration(), 0, 0, "objects", 1), [made["snapshot"]])
+    for record, outcome in made["entries"][replica.last_applied :]:
+        assert applied(replica, record) == tuple(outcome)
+    assert replica.digest == made["digest"]
+    assert b"".join(replica.machine.snapshot()) == made["state"]
+    assert replica.machine.active_schema == replica.machine.schema
+    assert dict(instance.rows) == {("é", n): msgspec.convert(ROW, Row) for n in (1, 2, 3)}
+
+
+if __name__ == "__main__":
+    make()

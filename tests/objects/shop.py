@@ -1,0 +1,170 @@
+"""A replicated class with every kind of value, and helpers that run classes without a node."""
+
+from __future__ import annotations
+
+import enum
+import random
+import uuid
+from dataclasses import dataclass
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from itertools import count, islice
+from typing import Any, Literal
+from uuid import UUID
+
+from attrs import Factory, define, frozen
+
+from raft.codec import PLAIN
+from raft.interfaces import IStateMachine
+from raft.objects import (
+    AsyncProxy,
+    BlockingProxy,
+    DeferredProxy,
+    Refusal,
+    Replicated,
+    Table,
+    command,
+    query,
+)
+
+
+class Tier(enum.Enum):
+    BOX = "box"
+    STALLS = "stalls"
+
+
+@dataclass(frozen=True)
+class Line:
+    amount: Decimal
+    tier: Tier = Tier.STALLS
+
+
+@frozen
+class Order:
+    id: UUID
+    at: datetime
+    day: date
+    lasts: timedelta
+    lines: tuple[Line, ...]
+    blob: bytes
+    note: str | None = None
+    way: Literal["post", "mail"] = "mail"
+
+
+@define
+class OutOfStock(Refusal):
+    item: str
+    missing: Decimal
+    tier: Tier = Tier.BOX
+
+
+class Closed(Refusal):
+    pass
+
+
+@define
+class Shop(Replicated):
+    stock: Table[str, int] = Factory(Table)
+    orders: Table[tuple[str, int], Order] = Factory(Table)
+    total: int = 0
+    ratio: Decimal = Decimal(1)
+
+    @command
+    def add(self, item: str, amount: int = 1) -> int:
+        self.total += amount
+        self.stock[item] = self.stock.get(item, 0) + amount
+        return self.stock[item]
+
+    @command
+    def take(self, items: list[str]) -> int:
+        for item in items:
+            if self.add(item, -1) < 0:
+                raise OutOfStock(item, Decimal("1.0"))
+            if not self.stock[item]:
+                del self.stock[item]
+        return self.total
+
+    @command
+    def place(self, customer: str, number: int, order: Order) -> Order:
+        self.orders[customer, number] = order
+        return self.orders[customer, number]
+
+    @command
+    def restore(self, mistake: str) -> int:
+        """Change everything, and then go wrong."""
+        self.stock.clear()
+        self.add("spoilt", 7)
+        match mistake:
+            case "refuse":
+                raise Closed("on Sundays", 7)
+            case "row":
+                self.stock["bad"] = "seven"
+            case "large":
+                self.stock["bad"] = 1 << 70
+            case "key":
+                self.orders["a", "b"] = None
+            case "field":
+                self.total = 0.5
+            case "table":
+                self.stock = Table()
+            case "result":
+                return "seven"
+            case _:
+                return 1 // 0
+        return 0
+
+    @command
+    def divide(self, by: int) -> Decimal:
+        self.ratio /= by
+        return self.ratio
+
+    @query
+    def page(self, start: str | None = None, size: int = 1000) -> dict[str, int]:
+        return dict(islice(self.stock.range(start), size))
+
+    @query
+    def of(self, customer: str) -> list[tuple[int, Order]]:
+        return [(key[1], order) for key, order in self.orders.starting_with((customer,))]
+
+    @query
+    def sneak(self, into_table: bool) -> None:
+        if into_table:
+            self.stock["sneaked"] = 1
+        self.total = 99
+
+
+class DeferredShop(DeferredProxy, Shop): ...
+
+
+class AsyncShop(AsyncProxy, Shop): ...
+
+
+class BlockingShop(BlockingProxy, Shop): ...
+
+
+class Direct:
+    """Runs one object as a node would, for a `BlockingProxy`."""
+
+    def __init__(self, instance: Any, schema: bytes | None = None) -> None:
+        self.instance, self.machine = instance, IStateMachine(instance)
+        self.machine.check_schema(schema or self.machine.schema)
+        self.machine.switch_schema(schema or self.machine.schema)
+        self.index, self._indexes = 0, count(1)
+        self.random = random.Random(0)
+
+    def uuid(self) -> UUID:
+        return uuid.UUID(int=self.index)
+
+    def write(self, command: Any, timeout: float = 0) -> Any:
+        self.index = next(self._indexes)
+        return _travelled(self.machine.apply(_travelled(command), self))
+
+    def read(self, query: Any, timeout: float = 0) -> Any:
+        return _travelled(self.machine.query(_travelled(query)))
+
+    def snapshot(self) -> bytes:
+        return b"".join(self.machine.snapshot())
+
+
+def _travelled(value: Any) -> Any:
+    return PLAIN.decode(PLAIN.encode(value))

@@ -1,0 +1,62 @@
+"""Mistakes with replicated classes; see check.py."""
+
+from decimal import Decimal
+
+from attrs import Factory, define
+from twisted.internet.defer import Deferred
+
+from raft import RaftClient, RaftService
+from raft.aio import AsyncClient
+from raft.blocking import BlockingClient
+from raft.objects import AsyncProxy, BlockingProxy, DeferredProxy, Replicated, Table, command, query
+
+
+@define
+class Hall(Replicated, version=2, retired=["old"]):
+    seats: Table[str, Decimal] = Factory(Table[str, Decimal])
+
+    @command
+    def book(self, seat: str, price: Decimal = Decimal(1)) -> int:
+        self.seats[seat] = price
+        self.seats[7] = price  # rejected
+        return self.context.index if self.find(seat) else 0
+
+    @query
+    def find(self, seat: str) -> Decimal | None:
+        return self.seats.get(seat)
+
+
+class DeferredHall(DeferredProxy, Hall): ...
+
+
+class AsyncHall(AsyncProxy, Hall): ...
+
+
+class BlockingHall(BlockingProxy, Hall): ...
+
+
+def with_twisted(node: RaftService, client: RaftClient, other: BlockingClient) -> Deferred[int]:
+    DeferredHall(other)  # rejected
+    DeferredHall(node).book("A1", 1.5)  # rejected
+    print(DeferredHall(node).book("A1") + 1)  # rejected
+    return DeferredHall(client).using(timeout=3).book("A1")
+
+
+async def with_asyncio(client: AsyncClient, other: RaftClient) -> int:
+    AsyncHall(other)  # rejected
+    hall = AsyncHall(client)
+    await hall.boook("A1")  # rejected
+    await hall.book()  # rejected
+    await hall.book("A1", prize=Decimal(2))  # rejected
+    hall.book("A1")  # rejected
+    (await hall.find("A1")).sqrt()  # rejected
+    async for change in hall.changes():
+        print(change.revision)
+    return await hall.book("A1")
+
+
+async def with_threads(client: BlockingClient, other: AsyncClient) -> int:
+    BlockingHall(other)  # rejected
+    hall = BlockingHall(client)
+    await hall.book("A1")  # rejected
+    return hall.book(seat="A1")
