@@ -77,7 +77,7 @@ class IStateMachine(Interface):
         """Apply a committed command and return its result.
 
         Called once for each command, in log order, the same on every server: it must
-        be deterministic. It must not block; raise `raft.errors.CommandError` to refuse a
+        be deterministic. Other requests wait for it; raise `raft.errors.CommandError` to refuse a
         command (a result like any other). Any other exception is recorded as
         `CommandFailed`, and the state must then be unchanged. MemoryError,
         RecursionError, OSError and everything that is no `Exception` stop this node.
@@ -137,7 +137,8 @@ class ITimedStateMachine(IStateMachine):
     """A machine in which things fall due: the leader appends commands for it, called ticks.
 
     Both methods are called on the leader alone, and must change no replicated state. One tick is
-    under way at a time. None is appended in the first second after an election or a stall.
+    under way at a time. None is appended in the first second after an election, a stall or a slow
+    call; if these follow each other without a break, one is appended every 30 seconds.
     """
 
     def wants_tick(time: float, date: float) -> bool:

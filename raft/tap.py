@@ -224,6 +224,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
             max_uncommitted_bytes=limits.uncommitted_bytes,
             clock_drift_bound=timings.clock_drift,
             disk_timeout_seconds=timings.disk_timeout,
+            busy_timeout_seconds=timings.busy_timeout,
         ),
         bounds=Bounds(
             queued_bytes=limits.uncommitted_bytes,

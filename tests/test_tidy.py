@@ -49,7 +49,8 @@ ops                 core errors interfaces release transport security
 storage             codec core errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
-node.context        core errors interfaces node.settings replica transport
+node.watchdog       replica
+node.context        core errors interfaces node.settings node.watchdog replica transport
 node.requests       codec core errors formats interfaces node.bounds node.context replica
 node.requests       transport
 node.log            codec core errors formats interfaces node.context replica
@@ -62,9 +63,10 @@ node.parked_queries errors interfaces node.context node.requests node.turn
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
 node.rescue         node.snapshots replica
 node.callers        codec core errors formats interfaces node.context node.requests numbering
-node.callers        node.parked_queries transport security
+node.callers        node.parked_queries node.watchdog transport security
 node.members        core errors formats node.context node.requests replica storage transport
 node.health         codec core errors formats interfaces node.context ops storage transport
+node.health         node.watchdog
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
 node.self_check     core node.health node.turn transport
@@ -74,9 +76,10 @@ node.status         node.turn replica transport
 node.assembly       codec core errors interfaces node.callers node.client_service node.context
 node.assembly       node.health node.members node.parked_queries node.requests node.rescue
 node.assembly       node.self_check node.settings node.status node.ticks node.turn
-node.assembly       node.log replica storage transport
+node.assembly       node.log node.watchdog replica storage transport
 node.service        clock codec core errors interfaces node.assembly node.context node.health
 node.service        node.log node.requests node.settings node.status ops replica storage transport
+node.service        node.watchdog
 service             node.service
 config              codec core errors interfaces transport security
 tap                 clock codec config core errors formats node.bounds node.service
@@ -96,7 +99,7 @@ testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
 testing             node.turn numbering replica storage transport security
-chaos               client codec config errors interfaces testing transport
+chaos               client codec config errors interfaces replica testing transport
 bench               client codec config errors node.service ops storage tap testing transport
 bench               security
 cli                 blocking codec coordination core node.log release security

@@ -52,6 +52,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} gave up the lead: {{ $labels.reason }}."
+      - alert: RaftSlowCalls
+        expr: increase(raft_slow_calls_total[15m]) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: "The state machine of {{ $labels.instance }} is often slow. Its log names the calls."
       - alert: RaftSlowDisk
         expr: histogram_quantile(0.99, rate(raft_disk_sync_seconds_bucket[5m])) > 0.25
         for: 10m

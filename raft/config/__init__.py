@@ -204,6 +204,10 @@ class TimingsTable:
     """The same if its process stood still for longer than this."""
     disk_timeout: float = field(default=2.0, metadata=read_by(as_seconds(0.01, 3600)))
     """A leader whose disk saves nothing for this long steps down at once."""
+    busy_timeout: float = field(default=10.0, metadata=read_by(as_seconds(0, 3600)))
+    """During one call into its state machine, a node sends keepalives for at most this long. They
+    prevent elections, so a leader that is stuck in a call is replaced only after this time. 0 turns
+    keepalives off."""
 
 
 @frozen

@@ -70,6 +70,8 @@ ${advertised}clients = "$clients"
 # election timeout; the keys slow_disk and slow_reactor set other times.
 # A leader whose disk saves nothing for this long steps down.
 # disk_timeout = 2.0
+# A leader that is in one call of its state machine for this long is replaced.
+# busy_timeout = 10.0
 
 [limits]
 # In bytes: the largest command, and how much may wait to be committed.

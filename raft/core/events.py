@@ -155,6 +155,13 @@ class Unreachable:
 
 
 @value
+class Resumed:
+    """A slow call into a state machine has returned; it began at `began_at` [RULES E11]."""
+
+    began_at: float
+
+
+@value
 class SnapshotSaved:
     """This server has saved a snapshot of its own, up to `index`; older log may go.
 
@@ -189,6 +196,7 @@ Event = (
     | PinIncarnations
     | Unfit
     | Unreachable
+    | Resumed
     | SnapshotSaved
     | SnapshotSent
 )

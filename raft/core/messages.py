@@ -1,4 +1,4 @@
-"""Figure 2's RPCs and their results, PreVote, TimeoutNow and ReadIndex, as values.
+"""Figure 2's RPCs and their results, PreVote, TimeoutNow, KeepAlive and ReadIndex, as values.
 
 All are one way: a result is a message of its own, tied to its request by the term and, if a
 leader asked, by the leader's `sequence`. A message does not name its sender: the transport
@@ -171,6 +171,14 @@ class TimeoutNow:
 
 
 @value
+class KeepAlive:
+    """The sender is alive in `term`, as its leader if it `leads`; nothing more [RULES E10]."""
+
+    term: int
+    leads: bool
+
+
+@value
 class ReadIndex:
     """A follower asks its leader how far it must have applied to serve a read [D 6.4]."""
 
@@ -197,6 +205,7 @@ Message = (
     | InstallSnapshot
     | InstallSnapshotResult
     | TimeoutNow
+    | KeepAlive
     | ReadIndex
     | ReadIndexResult
 )

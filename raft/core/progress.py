@@ -47,6 +47,8 @@ class Progress:
     promise_seconds: float = 0.0
     answered_since: float = -math.inf
     """It answered a message that was sent at this time or later: a lease counts from here."""
+    keepalive_at: float = -math.inf
+    """When its last keepalive arrived. Unlike `heard_at`, it only postpones a step-down."""
     snapshot_index: int = 0
     _inflight: deque[tuple[int, int]] = Factory(deque)
     inflight_bytes: int = 0
@@ -60,6 +62,11 @@ class Progress:
     def has_answered(self) -> bool:
         """Whether it has answered in this term: `heard_at` begins with the benefit of doubt."""
         return self.acked_sequence > 0
+
+    @property
+    def alive_at(self) -> float:
+        """When its last answer or keepalive arrived."""
+        return max(self.heard_at, self.keepalive_at)
 
     def heard(self, now: float, sequence: int) -> None:
         """Note an answer of the current term, a refusal included."""

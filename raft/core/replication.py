@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from raft.core import elections, membership, reads, snapshots
+from raft.core import elections, keepalives, membership, reads, snapshots
 from raft.core.events import Propose
 from raft.core.messages import AppendEntries, AppendEntriesResult, Entries
 from raft.core.outputs import (
@@ -359,12 +359,13 @@ def has_quorum(server: Server, leader: Leader) -> bool:
     """Tell whether a quorum has answered within an election timeout [RULES E7].
 
     The first answers have longer, by the time that the votes took. Otherwise there would be no
-    leader if messages take longer than the timeout. No lease rests on this [RULES R9].
+    leader if messages take longer than the timeout. Keepalives count too [RULES E10]. No lease
+    rests on this [RULES R9].
     """
     contact, patience = quorum_contact(server, leader), server.options.election_timeout_seconds
     if contact <= leader.elected_at:
         patience += leader.elected_at - leader.asked_at
-    return server.now - contact < patience
+    return server.now - contact < patience or keepalives.postpones_step_down(server, leader)
 
 
 def judge_deadlines(server: Server) -> None:

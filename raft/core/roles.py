@@ -117,6 +117,8 @@ class Leader:
     elected_at: float = -math.inf
     asked_at: float = -math.inf
     """When it asked for the votes that elected it: its first answers may take as long."""
+    grace_until: float = -math.inf
+    """Until when it reads the answers that arrived during its slow call [RULES E11]."""
     sequence: int = 0
     """The number of the last message sent; grows with each within the term."""
     waiting_reads: list[ReadOrigin] = Factory(list)

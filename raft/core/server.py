@@ -20,6 +20,7 @@ from attrs import Factory, define, field, frozen
 from raft.core import (
     elections,
     founding,
+    keepalives,
     membership,
     ordinary,
     reads,
@@ -59,6 +60,8 @@ class Options:
     clock_drift_bound: float = 0.0
     pre_vote: bool = True
     check_quorum: bool = True
+    busy_timeout_seconds: float = 10.0
+    """How long a server sends keepalives during one call of a state machine; 0 for not at all."""
 
 
 @define
@@ -404,6 +407,8 @@ class Server:
                 membership.unfit(self, event)
             case ev.Unreachable():
                 replication.unreachable(self, event.peer)
+            case ev.Resumed():
+                keepalives.resume(self, event.began_at)
             case ev.SnapshotSaved():
                 snapshots.saved(self, event)
             case ev.SnapshotSent():
@@ -444,6 +449,8 @@ class Server:
                 snapshots.receive_result(self, sender, message)
             case ms.TimeoutNow():
                 transfer.timeout_now(self, sender, message)
+            case ms.KeepAlive():
+                keepalives.receive(self, sender, message)
             case ms.ReadIndex():
                 reads.answer_read_index(self, sender, message)
             case ms.ReadIndexResult():

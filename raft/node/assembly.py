@@ -29,6 +29,7 @@ from raft.node.context import NodeContext, TurnQueue
 from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
+from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import tell_start
 from raft.node.log.entries import stored_records
@@ -51,6 +52,7 @@ from raft.node.settings import NodeSettings, client_limits, peer_limits
 from raft.node.status import Parts
 from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
+from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica, digest, schemas
 from raft.storage.directory import DataDirectory
 from raft.storage.repair_plan import recover
@@ -70,6 +72,7 @@ class Assembly(RequestCalls, NodeCalls):
     reactor: Any
     codec: Codec
     replica: Replica
+    machine_calls: MachineCalls
     date: Callable[[], float]
     turns: TurnQueue
     waiters: Waiters
@@ -110,6 +113,7 @@ class Assembly(RequestCalls, NodeCalls):
             *(self.settings, self.reactor, self.clock, recovered, chance),
             *(self.storage, self.replica, self.network, self.turns),
         )
+        self.context.calls = self.machine_calls
         self.turn = Turn.recovered(
             self.context, recovered, self._changed, self._turned, self._failed
         )
@@ -120,6 +124,7 @@ class Assembly(RequestCalls, NodeCalls):
         self.network.take_lone_messages(partial(self.turn.receive, is_alone=True))
         self._listen()
         started_at = self.clock()
+        self.slow_calls.start()
         self.turn.begin()
         if (found := directory.divergence()) is not None:
             self.turn.fail(Diverged(found.index, found.is_exact))
@@ -185,7 +190,8 @@ class Assembly(RequestCalls, NodeCalls):
         self.changes = Changes(context, self.pending.core, self.waiters, self.members.found)
         self.full_disk = FullDisk(context, self._hand_over)
         self.slowness = SlownessWatch(context, self.serving, self.turn.log.saves.waiting)
-        self.self_check = SelfCheck(self.turn, network, self.slowness, self._hand_over)
+        self.slow_calls = SlowCalls(context, network, self.slowness)
+        self.self_check = SelfCheck(self.turn, network, self.slow_calls, self._hand_over)
 
     def _serve_callers(self) -> None:
         """Make the parts that take what callers ask."""
@@ -233,11 +239,14 @@ class Assembly(RequestCalls, NodeCalls):
         self.storage = self._make_storage(self.settings, incarnation)
         recovered, repair = recover(self.storage, directory, self.settings.repair)
         self.log_repair = LogRepair(self.reactor, directory, repair)
-        self.replica.open()
+        run = self.machine_calls.run
+        run("open", self.replica.open)
         if recovered.snapshot is not None and recovered.snapshot.index > self.replica.last_applied:
-            self.replica.restore(*self.storage.open_snapshot(recovered.snapshot.index))
+            meta, chunks = self.storage.open_snapshot(recovered.snapshot.index)
+            run("restore", self.replica.restore, meta, chunks)
         if self.replica.schemas is not None and not self.settings.hold:
-            schemas.check_log(self.replica.schemas, stored_records(self.storage, recovered))
+            records = stored_records(self.storage, recovered)
+            run("check_schema", schemas.check_log, self.replica.schemas, records)
         return recovered
 
     def _identity(self, directory: DataDirectory) -> Identity:

@@ -76,7 +76,7 @@ class ClientService:
     def on_behalf_of(self, name: Principal, tls: NodeTls) -> ClientService:
         """Return the same service for a client with a proven name."""
         requests = self.requests
-        caller = NamedCaller(name, tls, requests.codec, requests.context.replica.machine)
+        caller = NamedCaller(name, tls, requests.codec, requests.context.calls)
         return NamedService(**asdict(self, recurse=False), caller=caller)
 
     def write_batch(

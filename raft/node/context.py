@@ -20,6 +20,7 @@ from raft.core.server import Server
 from raft.errors import BadCommand, NodeStopped, RaftError
 from raft.interfaces import IStorage, Recovered
 from raft.node.settings import NodeSettings
+from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
 from raft.transport.greeting import Identity
 from raft.transport.rate_limited_log import RateLimitedLog
@@ -200,6 +201,7 @@ class NodeContext:
 
     Attributes:
         server: the core.
+        calls: makes every call into the state machine.
         complaints: says once in a while what is wrong with what others send.
     """
 
@@ -213,6 +215,9 @@ class NodeContext:
     turns: TurnQueue
     complaints: RateLimitedLog = Factory(
         lambda self: RateLimitedLog(_log, self.clock), takes_self=True
+    )
+    calls: MachineCalls = Factory(
+        lambda self: MachineCalls(self.replica, self.clock), takes_self=True
     )
     id: str = field(init=False, default=Factory(lambda self: self.settings.id, takes_self=True))
     """The server's id."""

@@ -90,7 +90,8 @@ class ParkedQueries:
         replica = self.context.replica
         if replica.last_applied == self._applied or self.turn.snapshots.installing.is_active:
             return
-        self._applied, changed = replica.last_applied, self.machine.changed()
+        self._applied = replica.last_applied
+        changed = self.context.calls.run("changed", self.machine.changed)
         before, self._replaced = self._replaced, (replica.copied_index, replica.revived_index)
         if not self._topics:
             return
@@ -180,17 +181,21 @@ class ParkedQueries:
             self._finish(batch, [known[payload]])
         elif not is_due and (topics := awaited(payload)):
             self._park(batch, topics)
-        elif (outcomes := self.context.replica.answers([payload])) is None:
+        elif (outcomes := self._answers(payload)) is None:
             self._woken.append(batch)
         else:
             if not is_due:
                 known[payload] = outcomes[0]
             self._finish(batch, outcomes)
 
+    def _answers(self, payload: bytes) -> list[Outcome] | None:
+        return self.context.calls.run("query", self.context.replica.answers, [payload])
+
     def _awaited(self, payload: bytes) -> Topics:
         try:
             query = self.context.replica.codec.decode(payload)
-            return tuple(dict.fromkeys(self.machine.awaits(query)))
+            topics = self.context.calls.run("awaits", self.machine.awaits, query)
+            return tuple(dict.fromkeys(topics))
         except Exception:
             # The query itself will report the error.
             return ()

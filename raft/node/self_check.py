@@ -17,8 +17,8 @@ from twisted.internet.defer import Deferred
 from raft.core.outputs import Role, RoleChanged
 from raft.node.health.figures import Figures, usual
 from raft.node.health.reports import Condition, NodeReport, Reports
+from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
-from raft.node.health.slowness import SlownessWatch
 from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
 from raft.transport.peers import PeerNetwork
@@ -44,16 +44,17 @@ class SelfCheck:
         self,
         turn: Turn,
         network: PeerNetwork,
-        slowness: SlownessWatch,
+        slow_calls: SlowCalls,
         hand_over: Callable[[str, float], Deferred[str]],
     ) -> None:
         """Take the reports of `network`; start nothing."""
-        self._turn, self._slowness = turn, slowness
+        self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
         self._context = context = turn.context
         # An application's own storage may measure nothing.
         syncs: Callable[[], Any] = partial(getattr, context.storage, "sync_seconds", deque())
         self.figures = Figures(turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes)
         self.reports = Reports(context, network)
+        slow_calls.own_report = lambda: self.reports.newest.get(context.id)
         self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
         self.election_count = 0
         self.due = math.inf
@@ -116,7 +117,9 @@ class SelfCheck:
         context, reports, alarm = self._context, self.reports, self._turn.alarm
         server, seconds = context.server, now - self._checked_at
         stalled = max(alarm.most_late, self._slowness.recent_stall)
-        alarm.most_late = self._slowness.recent_stall = 0.0
+        # The alarm reports a longer delay as a stall, which may be that of a slow call.
+        lag = max(min(alarm.most_late, LATE_SECONDS), self._slowness.recent_lag)
+        alarm.most_late = self._slowness.recent_stall = self._slowness.recent_lag = 0.0
         self._plan(now)
         reports.tick()
         unsaved = self._slowness.save_seconds(now)
@@ -124,10 +127,11 @@ class SelfCheck:
             *(server.current_term, server.leader_id, server.commit_index, server.snapshot_index),
             *(context.storage.full, self._turn.snapshots.last_error, reports.asked_count),
             *(reports.network.counters.connected, reports.away()),
+            self.slow_calls.last and self.slow_calls.recent,
         )
         is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
         if is_new or reports.ticks >= self._reports_at:
-            is_settled = self._report(now, seconds, stalled, unsaved) and not is_new
+            is_settled = self._report(now, seconds, stalled, lag, unsaved) and not is_new
             self._seen, self._reports_at = seen, reports.ticks + (IDLE_CHECKS if is_settled else 1)
         else:
             self.figures.rest(stalled)
@@ -135,13 +139,15 @@ class SelfCheck:
             reports.is_news = False
             self.has_news()
 
-    def _report(self, now: float, seconds: float, stalled: float, unsaved: float) -> bool:
+    def _report(
+        self, now: float, seconds: float, stalled: float, lag: float, unsaved: float
+    ) -> bool:
         """Send a report; return whether it stays true while nothing happens."""
         server = self._context.server
         uncommitted_bytes = server.log.size_bytes(
             server.commit_index + 1, server.log.last_index + 1
         )
-        load = self.figures.take(seconds, stalled, unsaved, uncommitted_bytes)
+        load = self.figures.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
         is_fit = not self.slow_leader.slowness(times=2) and not self.unready()
         report = NodeReport(server.role.value, is_fit, self._condition(now), not server.leader_id)
         if server.role is Role.LEADER:
@@ -166,4 +172,5 @@ class SelfCheck:
             snapshot_error=snapshots.last_error[:ERROR_CHARACTERS]
             .encode(errors="replace")
             .decode(),
+            slow_call=self.slow_calls.recent,
         )

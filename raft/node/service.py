@@ -18,7 +18,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
@@ -40,6 +40,7 @@ from raft.node.log.entries import entry_at
 from raft.node.requests.waiters import Waiters, following
 from raft.node.settings import NodeSettings, check_settings
 from raft.node.status import status_of, stopped_status
+from raft.node.watchdog.calls import MachineCalls, Watchdog
 from raft.ops.histogram import Histogram
 from raft.replica import Replica
 from raft.storage.directory import DataDirectory
@@ -48,7 +49,7 @@ from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
 from raft.storage.wal import WriteAheadLog
 from raft.transport.ports import address_of, at_once
-from raft.transport.steady_reactor import steady
+from raft.transport.steady_reactor import SteadyReactor, steady
 from raft.transport.tls.node_side import NodeTls
 
 if TYPE_CHECKING:
@@ -72,6 +73,12 @@ def _write_ahead_log(settings: NodeSettings, incarnation: str) -> IStorage:
         segment_size_bytes=settings.segment_size_bytes,
         incarnation=incarnation,
     )
+
+
+@cache
+def _watchdog_of(_reactor: SteadyReactor) -> Watchdog:
+    """Return the one watchdog that all nodes of a reactor share."""
+    return Watchdog()
 
 
 class RaftService(Service, Assembly):
@@ -124,6 +131,9 @@ class RaftService(Service, Assembly):
         self.codec = codec or Codec()
         self.reactor: Any = steady(reactor)
         self.replica = Replica(machine, self.codec, clock=clock)
+        self.machine_calls = MachineCalls(self.replica, clock)
+        if isinstance(self.reactor, SteadyReactor):
+            self.machine_calls.watchdog = _watchdog_of(self.reactor)
         self.usage: Callable[[], Mapping[str, object]] = dict
         self.date: Callable[[], float] = time.time
         self.ended: Deferred[BaseException | None] = Deferred()
@@ -198,12 +208,12 @@ class RaftService(Service, Assembly):
 
     def _abandon(self) -> None:
         """Undo a start that failed."""
-        for name in ("log_repair", "founding", "turn", "network", "listener", "tls"):
+        for name in ("slow_calls", "log_repair", "founding", "turn", "network", "listener", "tls"):
             part = getattr(self, name, None)
             if part is not None:
                 part.stop()
         self._close_ops()
-        self.replica.close()
+        self.machine_calls.run("close", self.replica.close)
         storage = getattr(self, "storage", None)
         if storage is not None:
             storage.stop()
@@ -256,6 +266,7 @@ class RaftService(Service, Assembly):
         return following(self._closing)
 
     async def _close_all(self) -> None:
+        self.slow_calls.stop()
         self.founding.stop()
         self.log_repair.stop()
         self.turn.stop()
@@ -275,7 +286,7 @@ class RaftService(Service, Assembly):
         for closed, failure in results:
             if not closed:
                 _log.failure("{id} did not close all it had open", failure, id=self.id)
-        self.replica.close()
+        self.machine_calls.run("close", self.replica.close)
         # If a thread may still write, the lock stays until the process ends.
         if self._directory is not None and all(closed for closed, _ in results[: len(files)]):
             self._directory.release()

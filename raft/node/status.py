@@ -20,6 +20,7 @@ from raft.node.health.divergence import DivergenceWatch
 from raft.node.health.figures import Load
 from raft.node.health.leaderless import leaderless_reason
 from raft.node.health.log_repair import LogRepair
+from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.members.founding import FoundingWatch
 from raft.node.members.known_members import KnownMembers
@@ -78,7 +79,7 @@ KEYS: Final[Mapping[str, str]] = {
     "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
     "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
-    "`machine_held`.",
+    "`machine_held`, `slow_call` (one that is running, or that ended in the last minute).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "machine_version": "The version of the state machine in force.",
@@ -110,6 +111,9 @@ KEYS: Final[Mapping[str, str]] = {
     "copies_joined_count": "Repeated boxes of a session that were answered with the first one.",
     "stall_count": "How often the process stood still for half an election timeout or more.",
     "stall_longest_seconds": "The longest of these.",
+    "slow_call_count": "Calls into the state machine that took more than half an election timeout.",
+    "slow_call_longest_seconds": "The longest of these.",
+    "slow_call": "The last of these, or null: `method`, `index`, `seconds`, `is_running`.",
     "slow_save_count": "Saves that took half an election timeout or more.",
     "slow_save_longest_seconds": "The longest of these.",
     "silence_count": "How often a connected member did not answer this leader for that long.",
@@ -266,6 +270,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         "sync_count": context.storage.sync_count,
         **_client_counts(parts),
         **_of_slowness(parts.slowness),
+        **_of_slow_calls(parts.self_check.slow_calls),
         **_of_bytes(parts),
         **_of_disk(parts),
         "tls": parts.forwarder.tls.status() if parts.forwarder.tls else None,
@@ -354,6 +359,14 @@ def _of_slowness(slowness: SlownessWatch) -> dict[str, object]:
         "silence_longest_seconds": round(slowness.silences.longest_seconds, 3),
         "slow_answer_count": slowness.trips.count,
         "slow_answer_longest_seconds": round(slowness.trips.longest_seconds, 3),
+    }
+
+
+def _of_slow_calls(slow_calls: SlowCalls) -> dict[str, object]:
+    return {
+        "slow_call_count": slow_calls.count,
+        "slow_call_longest_seconds": round(slow_calls.longest_seconds, 3),
+        "slow_call": asdict(slow_calls.last) if slow_calls.last else None,
     }
 
 

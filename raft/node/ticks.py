@@ -8,7 +8,8 @@ from typing import Final
 
 from attrs import define
 
-from raft.core.outputs import Role
+from raft.core.replication import quorum_contact
+from raft.core.roles import Leader
 from raft.errors import RaftError
 from raft.interfaces import ITimedStateMachine
 from raft.node.context import NodeContext
@@ -19,8 +20,12 @@ from raft.node.turn.turn import Turn
 PATIENCE_SECONDS: Final = 1.0
 """The time without a tick after an election, a stall or a failed tick.
 
-Clients could not reach the log before it. They come first, so that an election costs no lease.
+Clients could not reach the log before it. They come first, so that an election or a slow call
+costs no lease.
 """
+
+LONGEST_DELAY_SECONDS: Final = 30.0
+"""If stalls follow each other without a break, the machine gets one tick in this time."""
 
 
 @define(eq=False)
@@ -38,7 +43,10 @@ class Ticks:
     _term: int = 0
     _looked_at: float = -math.inf
     _not_before: float = 0.0
+    _delayed_seconds: float = 0.0
     _is_under_way: bool = False
+    _kept: bytes | None = None
+    """A tick that the machine was slow to make. It waits for the clients that it has stalled."""
 
     @classmethod
     def of(cls, turn: Turn, date: Callable[[], float]) -> Ticks | None:
@@ -51,33 +59,60 @@ class Ticks:
     def follow(self) -> None:
         """Append a tick if it is time. Call it after each apply and each heartbeat."""
         context = self.context
-        server = context.server
-        if server.role is not Role.LEADER:
+        server, leader = context.server, context.server.state
+        if not isinstance(leader, Leader):
             return
-        now, stall_seconds = context.clock(), server.options.election_timeout_seconds
-        is_new = server.current_term != self._term
-        has_stalled = now - self._looked_at > stall_seconds + server.options.heartbeat_seconds
+        now = context.clock()
+        is_new, has_stalled = server.current_term != self._term, self._has_stalled(leader, now)
+        if is_new:
+            self._delayed_seconds, self._kept = 0.0, None
+        elif self._looked_at < self._not_before:
+            # One or two stalls never reach the limit, however long they are.
+            self._delayed_seconds += min(now - self._looked_at, LONGEST_DELAY_SECONDS / 3)
         self._term, self._looked_at = server.current_term, now
         if is_new or has_stalled:
             self._not_before = now + PATIENCE_SECONDS
-        is_current = context.replica.last_applied_term == self._term
-        if is_current and now >= self._not_before and not self._is_under_way:
-            # An entry gets its time when it is appended. The deadline drops a tick that a stall
-            # has kept from the log.
-            self._ask(now + stall_seconds)
+        is_due = now >= self._not_before or self._delayed_seconds >= LONGEST_DELAY_SECONDS
+        if is_due and context.replica.last_applied_term == self._term and not self._is_under_way:
+            self._delayed_seconds = 0.0
+            self._ask(now)
 
-    def _ask(self, deadline: float) -> None:
-        context, date = self.context, self.date()
+    def _has_stalled(self, leader: Leader, now: float) -> bool:
+        """Tell whether writes were held up since the last look, here or by a busy quorum."""
+        server = self.context.server
+        timeout = server.options.election_timeout_seconds
+        if now - self._looked_at > timeout + server.options.heartbeat_seconds:
+            return True
+        if leader.grace_until > self._looked_at:
+            return True
+        # A keepalive never takes the fast path.
+        return not self.turn.is_ordinary and now - quorum_contact(server, leader) > timeout
+
+    def _ask(self, now: float) -> None:
+        context = self.context
+        payload, self._kept = self._kept or self._new_tick(), None
+        if payload is None:
+            return
+        timeout = context.server.options.election_timeout_seconds
+        if context.clock() - now > timeout / 2:
+            self._kept = payload
+            return
+        self._is_under_way = True
+        # An entry gets its time when it is appended. The deadline drops a tick that a stall has
+        # kept from the log.
+        self.turn.pending.write(Batch([payload], now + timeout, self._answered))
+
+    def _new_tick(self) -> bytes | None:
+        context, machine, date = self.context, self.machine, self.date()
+        time = self.turn.log.encoding.now_us() / 1_000_000
         try:
-            if not self.machine.wants_tick(self.turn.log.encoding.now_us() / 1_000_000, date):
-                return
-            payload = context.replica.codec.encode(self.machine.tick(date))
+            if not context.calls.poll("wants_tick", machine.wants_tick, time, date):
+                return None
+            return context.replica.codec.encode(context.calls.run("tick", machine.tick, date))
         except Exception as error:
             context.complaints.warn("The state machine made no tick: {error!r}", error=error)
             self._not_before = context.clock() + PATIENCE_SECONDS
-            return
-        self._is_under_way = True
-        self.turn.pending.write(Batch([payload], deadline, self._answered))
+            return None
 
     def _answered(self, result: list[Outcome] | RaftError) -> None:
         self._is_under_way = False

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from raft.ops.problems import Facts, problems, summary
+from raft.ops.problems import Facts, describe_call, problems, summary
 
 EVENT_SECONDS: Final = 3600.0
 MOST_EVENTS: Final = 500
@@ -28,6 +28,7 @@ TEXTS: Final = {
     "set-aside": ("critical", "{id} set aside: its state has diverged"),
     "slow-disk": ("warning", "{id} disk slow"),
     "slow-reactor": ("warning", "{id} process slow"),
+    "slow-call": ("note", "{id} state machine slow"),
     "joined": ("note", "{id} joined the cluster"),
     "removed": ("note", "{id} removed from the cluster"),
 }
@@ -56,6 +57,7 @@ class Chronicle:
     _numbers: Iterator[int] = Factory(count)
     _members: list[Told] = Factory(list)
     _ids: set[str] = Factory(set)
+    _slow_calls: dict[str, Told | None] = Factory(dict)
     _has_begun: bool = False
 
     def history(self) -> Told:
@@ -82,6 +84,7 @@ class Chronicle:
             self._lose_leader(lead, now - status.get("leaderless_seconds", 0)) if is_told else []
         )
         changed += self._follow(matters, now)
+        changed += self._follow_slow_calls(now)
         if not status.get("unready") or role == "removed":
             changed += self._follow_members(now)
         self.state = self._state(status, now) | {"role": role, "leader": leader}
@@ -129,6 +132,15 @@ class Chronicle:
         return [
             self._add(("removed" if id in before else "joined", id, 0), now, now) for id in changed
         ]
+
+    def _follow_slow_calls(self, now: float) -> list[Told]:
+        before, events = self._slow_calls, []
+        self._slow_calls = {each["id"]: each.get("slow_call") for each in self._members}
+        for id, call in self._slow_calls.items():
+            if call and call != before.get(id) and not call["is_running"]:
+                events.append(self._add(("slow-call", id, 0), now, now))
+                events[-1]["text"] += f": {describe_call(call)}"
+        return events
 
     def _add(self, matter: Matter, at: float, until: float | None = None) -> Told:
         kind, id, term = matter

@@ -50,6 +50,7 @@ GAUGES = (
     ("sessions", "session_count", "How many sessions of clients there are."),
     ("client_connections", "client_count", "How many clients are connected."),
     ("stall_longest_seconds", "stall_longest_seconds", "The longest time it stood still."),
+    ("slow_call_longest_seconds", "slow_call_longest_seconds", "The longest slow call."),
     ("slow_save_longest_seconds", "slow_save_longest_seconds", "The longest slow save, at least."),
     ("silence_longest_seconds", "silence_longest_seconds", "The longest silence of a member."),
     ("slow_answer_longest_seconds", "slow_answer_longest_seconds", "The longest way to a member."),
@@ -75,6 +76,7 @@ COUNTERS = (
     ("sessions_refused", "session_refused_count", "Sessions that could not be opened."),
     ("copies_joined", "copies_joined_count", "Boxes of a session that joined an earlier copy."),
     ("stalls", "stall_count", "Times that the process stood still for half a timeout."),
+    ("slow_calls", "slow_call_count", "Calls into the state machine that took half a timeout."),
     ("slow_saves", "slow_save_count", "Looks at a save that took half an election timeout."),
     ("silences", "silence_count", "Looks at a connected member that did not answer its leader."),
     ("slow_answers", "slow_answer_count", "Answers of members after half an election timeout."),
@@ -107,6 +109,10 @@ def _by_member(key: str, own_too: bool = True) -> Reading:
 
 def _of_tls(key: str) -> Reading:
     return lambda status: (status["tls"] or {})[key]
+
+
+def _of_slow_call(key: str) -> Reading:
+    return lambda status: {call["method"]: call[key]} if (call := status["slow_call"]) else {}
 
 
 DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
@@ -169,6 +175,13 @@ DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
         ),
     ),
     ("handovers_total", "reason", "Times that it was too slow to lead.", itemgetter("handovers")),
+    (
+        "last_slow_call_seconds",
+        "method",
+        "The duration of the last slow call into the state machine.",
+        _of_slow_call("seconds"),
+    ),
+    ("last_slow_call_index", "method", "The log index of that call.", _of_slow_call("index")),
     (
         "tls_expires_seconds",
         "",

@@ -16,6 +16,8 @@ Facts = Mapping[str, Any]
 Problem = dict[str, Any]
 
 BEHIND_SECONDS: Final = 2.0
+SLOW_CALL_SECONDS: Final = 1.0
+"""A shorter slow call is an event on the page, and no problem."""
 NEW_NODE: Final = "a new node (raft init --join) to take its place:"
 GONE: Final = ("unreachable", "set-aside")
 
@@ -33,6 +35,7 @@ KINDS: Final = {
     "election": ("warning", "No leader: the nodes elect one"),
     "unreachable": ("warning", "{id} is unreachable"),
     "slow-disk": ("warning", "The disk of {id} is slow"),
+    "slow-call": ("warning", "The state machine of {id} is slow"),
     "slow-reactor": ("warning", "The process of {id} is slow"),
     "behind": ("warning", "{id} is behind"),
     "snapshot": ("warning", "{id} cannot take a snapshot"),
@@ -61,6 +64,12 @@ def summary(status: Facts) -> str:
         return "There is only one voter: if it stops, writes and reads stop."
     nodes = "one node" if spare == 1 else f"{spare} nodes"
     return f"Any {nodes} may fail, and writes and reads go on."
+
+
+def describe_call(call: Facts) -> str:
+    """Name a slow call into a state machine, with its duration and index."""
+    verb = "has run for" if call["is_running"] else "took"
+    return f"{call['method']}() {verb} {call['seconds']:.2f} s at index {call['index']:,}"
 
 
 def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:
@@ -185,6 +194,14 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
     if own["machine_held"]:
         start = "When `raft skip` is done, start it as usual:", _started(id)
         yield _problem("held", id, "It answers no client until it runs without.", start)
+    # Nodes of earlier releases have no such key.
+    if (call := member.get("slow_call")) and call["seconds"] >= SLOW_CALL_SECONDS:
+        yield _problem(
+            "slow-call",
+            id,
+            f"{describe_call(call)}. The node answers no request during such a call.",
+            ("If this recurs, divide the work into smaller commands or queries.", ""),
+        )
     if own["snapshot_error"]:
         yield _problem(
             *("snapshot", id, f"Its log grows until the disk is full: {own['snapshot_error']}"),
@@ -202,7 +219,7 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _problem(
             *("slow-reactor", id, f"{took} {_waiting(status, member)}"),
             ("See whether its machine lacks processor or memory:", "vmstat 1"),
-            ("If not, look for a command or a query that takes that long.", ""),
+            ("If not, look in its log for slow calls, and for code that blocks the reactor.", ""),
         )
     elif (member["behind_seconds"] or 0) > BEHIND_SECONDS:
         lacks = f"{member['behind_entries']:,} entries, {member['behind_seconds']:.0f} s of writes"

@@ -75,6 +75,16 @@ class ApplyingReplica(RestorableReplica):
     _slice_ends = False
     """Whether that call ends after the entry just applied."""
 
+    @property
+    def applying_index(self) -> int:
+        """The entry that `apply` is at. Another thread may ask while it runs."""
+        # The hot paths advance `last_applied` only at the end of a run of commands.
+        return max(self._context.index, self.last_applied, self._slice_first)
+
+    def end_slice(self) -> None:
+        """Let `apply` return after the entry that it is at. Another thread may call this."""
+        self._slice_ends = True
+
     def apply(
         self,
         records: bytes,
@@ -162,6 +172,8 @@ class ApplyingReplica(RestorableReplica):
                     return self._apply_other(records, offset, results)
                 else:
                     offset = self._apply_other(records, offset, results)
+                if self._slice_ends:
+                    break
         except (struct.error, IndexError) as error:
             following = self.last_applied + 1
             raise InvariantViolated(f"truncated record where {following} must follow") from error
@@ -223,6 +235,8 @@ class ApplyingReplica(RestorableReplica):
                         if results is not None:
                             results.append(outcome)
                 offset, following, applied_term = after, index + 1, term
+                if self._slice_ends:
+                    break
         finally:
             self._advance(following, applied_term, last_time_us)
         return offset
@@ -235,7 +249,6 @@ class ApplyingReplica(RestorableReplica):
         A hot path too, made for many commands of one session, with one time, after each other.
         """
         outcomes, limits = self._outcomes, self.sessions.limits
-        most_results, most_bytes = limits.results, limits.results_bytes
         last_time_us, end, source = self.last_time_us, len(records), self._source(records, offset)
         following, applied_term = self.last_applied + 1, self.last_applied_term
         execute: _Execute = self._refuse_skipped if following == self.skips.next else self._execute
@@ -273,11 +286,12 @@ class ApplyingReplica(RestorableReplica):
                         outcome = execute(index, term, last_time_us, time_us, source[start:after])
                         kept[sequence] = outcome
                         size_bytes = session.size_bytes = session.size_bytes + len(outcome[1])
-                        if size_bytes > most_bytes or len(kept) > most_results:
+                        if size_bytes > limits.results_bytes or len(kept) > limits.results:
                             session.keep_within(limits)
                 if results is not None:
                     results.append(outcome)
                 offset, following, applied_term = after, index + 1, term
+                stop = following if self._slice_ends else stop
         finally:
             self._advance(following, applied_term, last_time_us)
         return offset

@@ -334,6 +334,9 @@ class AppendFragment(OneWay):
     Records above 1 MiB and 2 KiB are cut into pieces of 256 KiB, and other messages may pass
     between them. Pieces come in order, without gaps; `offset_bytes` is where this one begins. A
     piece at offset 0 begins again, and drops what came before. Each counts as a sign of the leader.
+
+    With `keepalive`, the piece is empty, and the box is a busy leader's
+    `raft.core.messages.KeepAlive`. It continues the records that are partly sent, if there are any.
     """
 
     arguments: ClassVar = [
@@ -341,11 +344,16 @@ class AppendFragment(OneWay):
         (b"sequence", _INTEGER),
         (b"offset_bytes", _INTEGER),
         (b"piece", _LARGE_BYTES),
+        (b"keepalive", _OPTIONAL_BOOLEAN),
     ]
 
 
 class AppendEntriesResult(OneWay):
-    """See `raft.core.messages.AppendEntriesResult`."""
+    """See `raft.core.messages.AppendEntriesResult`.
+
+    With `keepalive`, the box is a follower's `raft.core.messages.KeepAlive`: `success` is False,
+    and all numbers but `term` are 0.
+    """
 
     arguments: ClassVar = [
         (b"term", _INTEGER),
@@ -357,6 +365,7 @@ class AppendEntriesResult(OneWay):
         (b"hint_term", _OPTIONAL_INTEGER),
         (b"promise_seconds", _OPTIONAL_FLOAT),
         (b"repairing", _OPTIONAL_BOOLEAN),
+        (b"keepalive", _OPTIONAL_BOOLEAN),
     ]
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from raft.core.messages import Message
+from raft.core.messages import KeepAlive, Message
 from raft.transport import wire
 from raft.transport.boxes import (
     BOX_BYTES,
@@ -110,6 +110,7 @@ class Incoming(BoxConnection):
     Attributes:
         speaker: the peer's id once it has greeted, else empty.
         greeting: the peer's, once it was let in.
+        keepalive_received: called with the peer's id at each of its keepalives.
     """
 
     def __init__(
@@ -118,6 +119,7 @@ class Incoming(BoxConnection):
         """Wait for the greeting."""
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.greeting: Greeting | None = None
+        self.keepalive_received: Callable[[str], object] = lambda _sender: None
         self._hooks = hooks
         self._receive = hooks.receive
         self._receive_alone = hooks.receive_alone or hooks.receive
@@ -142,7 +144,7 @@ class Incoming(BoxConnection):
         if b"_ask" in box:
             raise wire.BadMessage("a question where only messages are taken")
         command = box.get(b"_command")
-        if command == b"AppendFragment":
+        if command == b"AppendFragment" and b"keepalive" not in box:
             fragment = wire.decode_fragment(box)
             self._assembly.add(fragment, self._hooks.message_bytes)
             self._hooks.contact(self.speaker, fragment.term)
@@ -155,6 +157,8 @@ class Incoming(BoxConnection):
             return
         before = self._assembly.take(box) if b"fragment_bytes" in box else b""
         message, records, chunk = wire.decode(box, before)
+        if type(message) is KeepAlive:
+            self.keepalive_received(self.speaker)
         self._receive(self.speaker, message, records, chunk)
 
     def _greet(self, box: Box) -> None:

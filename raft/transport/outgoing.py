@@ -15,12 +15,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from attrs import define, evolve
-from twisted.internet import defer
+from OpenSSL import SSL
+from twisted.internet import defer, tcp
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 
-from raft.core.messages import AppendEntries, AppendEntriesResult, Message
+from raft.core.messages import AppendEntries, AppendEntriesResult, KeepAlive, Message
 from raft.errors import BadConfiguration
 from raft.transport import wire
 from raft.transport.boxes import (
@@ -42,6 +43,7 @@ from raft.transport.greeting import (
 )
 from raft.transport.rate_limited_log import RateLimitedLog
 from raft.transport.tls.node_side import NodeTls
+from raft.transport.twisted_internals import can_send_buffered, send_buffered
 
 FRAGMENT_BYTES: Final = 256 << 10
 """The size of a fragment of large records: a heartbeat may have to wait for one."""
@@ -155,9 +157,17 @@ class Outgoing(BoxConnection):
             self.post_pieces(wire.cut_append(message, records))
         elif type(message) is AppendEntriesResult:
             self.post(wire.encode_append_result(message))
+        elif type(message) is KeepAlive:
+            self.post(self._encode_keepalive(message))
         else:
             self.post(wire.encode(message, records, chunk))
         return True
+
+    def _encode_keepalive(self, keepalive: KeepAlive) -> bytes:
+        first = self._ordered[0] if self._ordered else None
+        if first is None or not first.offset:
+            return wire.encode_keepalive(keepalive)
+        return wire.encode_keepalive(keepalive, first.message.sequence, first.offset)
 
     def send_report(self, content: bytes) -> bool:
         """Queue a `Report`. One without room is dropped and counts as sent: another follows."""
@@ -198,6 +208,41 @@ class Outgoing(BoxConnection):
         super().flush()
         while (self._ordered or self._chunks) and not self.is_paused and self.is_open:
             self.transport.write(self._next_fragment() if self._ordered else self._next_chunk())
+
+    @property
+    def can_flush_while_stalled(self) -> bool:
+        """Whether it is a socket of the reactor's, with no TLS or with the node's own."""
+        transport = self.transport
+        if not (isinstance(transport, tcp.Connection) and can_send_buffered(transport)):
+            return False
+        is_open = self.is_open and transport.connected and not transport.disconnecting
+        return bool(is_open and (self._short_way is not None or not transport.TLS))
+
+    def flush_while_stalled(self) -> bool:
+        """Write the transport's buffer and the queue from another thread; tell if all has left.
+
+        The reactor's thread must be blocked until this returns, and must call `resume_writing`
+        later. Both may end in the middle of a box, so nothing can overtake them. The bulk waits.
+        """
+        is_drained = send_buffered(self.transport)
+        while is_drained and self._queue:
+            size_bytes, pieces = self._portion()
+            self.queued_bytes -= size_bytes
+            self.written_bytes += size_bytes
+            octets = b"".join(pieces)
+            try:
+                octets = octets if self._short_way is None else self._short_way.encrypt(octets)
+            except SSL.Error:
+                # The next write of the reactor's thread fails too, and ends the connection.
+                return True
+            is_drained = send_buffered(self.transport, octets)
+        return is_drained
+
+    def resume_writing(self) -> None:
+        """Let the reactor send what `flush_while_stalled` has left."""
+        if self.is_open:
+            self.transport.startWriting()
+            self.flush()
 
     def _next_chunk(self) -> bytes:
         box = self._chunks.popleft()

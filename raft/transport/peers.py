@@ -24,6 +24,7 @@ from raft.transport.endpoints import parse_dial, server_endpoint
 from raft.transport.greeting import Greeting, Identity, objection
 from raft.transport.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks, Receive
 from raft.transport.outgoing import Outgoing, PeerLink, RedialPauses
+from raft.transport.stalled_writes import StalledWrites
 from raft.transport.strangers import pace_accepts, surplus_stranger
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.wire import SnapshotChunk, StateDigest
@@ -76,6 +77,7 @@ class PeerNetwork:
     Attributes:
         identity: this server's identity; replace it when the cluster id becomes known.
         counters: the events so far.
+        stalled: lets another thread send while the reactor's thread is blocked.
     """
 
     _tls: NodeTls | None = None
@@ -138,8 +140,7 @@ class PeerNetwork:
         self.counters = Counters()
         self.limits = limits or PeerLimits()
         self._reactor = reactor
-        self._connected = connected
-        self._disconnected = disconnected
+        self._connected, self._disconnected = connected, disconnected
         self._accept = accept
         self._is_member = is_member
         self._term = term
@@ -149,6 +150,7 @@ class PeerNetwork:
         self._chance = chance or random.Random()
         self._links: dict[str, PeerLink] = {}
         self._dirty: dict[str, Outgoing] = {}
+        self.stalled = StalledWrites(self._links)
         self._flush_call: Any = None
         self.gathers = False
         """Whether `flush` follows at once: more is being sent."""
@@ -377,6 +379,8 @@ class PeerNetwork:
             return None
         connection = Incoming(self._hooks, self.counters, self._tls)
         self._incoming[connection] = host
+        # The connection to a busy peer may time out. The next must wait when its call returns.
+        connection.keepalive_received = self._hurry
         self.counters.accepted += 1
         connection.closed.addCallback(self._incoming_lost, connection)
         connection.sweep = self._sweep
@@ -409,9 +413,12 @@ class PeerNetwork:
                 other.finish("the same server has dialled again")
                 other._abort()
         # A server that dials is up: a cluster that starts need not sit out its pauses.
-        link = self._links.get(connection.speaker)
-        if link is not None:
-            link.hurry()
+        self._hurry(connection.speaker)
+
+    def _hurry(self, peer: str) -> None:
+        """Dial `peer` at once if the next dial waits, because it is known to be up."""
+        if peer in self._links:
+            self._links[peer].hurry()
 
     def _incoming_lost(self, text: str, connection: Incoming) -> str:
         self._incoming.pop(connection, None)

@@ -7,6 +7,7 @@ missing name therefore disables a fast path or an optimization, and never breaks
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ Every write calls it, so it is not a Python function.
 EMPTY_BUFFERS: Final = (b"", 0)
 
 _SOCKET_NAMES: Final = ("dataBuffer", "_tempDataLen", "socket", "TLS")
+_BUFFER_NAMES: Final = ("offset", "_tempDataBuffer")
 _TLS_NAMES: Final = ("_flushReceiveBIO", "_tlsShutdownFinished")
 
 
@@ -36,6 +38,33 @@ def can_bypass(transport: object) -> bool:
 def can_bypass_tls(transport: Any) -> bool:
     """Tell whether a fast path may also use `end_tls` with the TLS layer of `transport`."""
     return can_bypass(transport) and all(hasattr(transport.protocol, name) for name in _TLS_NAMES)
+
+
+def can_send_buffered(transport: object) -> bool:
+    """Tell whether `send_buffered` works with `transport`."""
+    return can_bypass(transport) and all(hasattr(transport, name) for name in _BUFFER_NAMES)
+
+
+def send_buffered(transport: Any, octets: bytes = b"") -> bool:
+    """Send what `transport` has buffered, then `octets`; return whether the socket took it all.
+
+    Unlike `doWrite`, this does not call the reactor, so another thread may use it while the
+    reactor's thread leaves the transport alone. The rest stays in the buffer, and is sent once the
+    reactor's thread has called `startWriting`.
+    """
+    if octets or transport._tempDataLen:
+        unsent = memoryview(transport.dataBuffer)[transport.offset :]
+        transport.dataBuffer = b"".join([unsent, *transport._tempDataBuffer, octets])
+        transport.offset, transport._tempDataBuffer, transport._tempDataLen = 0, [], 0
+    if transport.dataBuffer:
+        # If the socket is broken and not just full, the reactor will report that.
+        with suppress(OSError):
+            unsent = memoryview(transport.dataBuffer)[transport.offset :]
+            transport.offset += transport.socket.send(unsent)
+    if transport.offset < len(transport.dataBuffer):
+        return False
+    transport.dataBuffer, transport.offset = b"", 0
+    return True
 
 
 def end_tls(layer: Any, failure: Failure) -> None:

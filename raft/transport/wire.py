@@ -22,6 +22,7 @@ from raft.core.messages import (
     Entries,
     InstallSnapshot,
     InstallSnapshotResult,
+    KeepAlive,
     Message,
     PreVote,
     PreVoteResult,
@@ -128,6 +129,8 @@ def encode(message: Message, records: bytes = b"", chunk: SnapshotChunk | None =
         return encode_append(message, records)  # type: ignore[arg-type]
     if kind is AppendEntriesResult:
         return encode_append_result(message)  # type: ignore[arg-type]
+    if kind is KeepAlive:
+        return encode_keepalive(message)  # type: ignore[arg-type]
     if kind is InstallSnapshot:
         if chunk is None:
             raise ValueError("an InstallSnapshot needs its chunk")
@@ -166,6 +169,21 @@ def encode_fragment(message: AppendEntries, offset_bytes: int, piece: Piece) -> 
 
 
 _FRAGMENT: Final = pair(b"_command", b"AppendFragment")
+_KEEPALIVE: Final = pair(b"keepalive", b"True")
+
+
+def encode_keepalive(message: KeepAlive, sequence: int = 0, offset_bytes: int = 0) -> bytes:
+    """Return the box of a keepalive: one that earlier releases take as a mere sign of life.
+
+    A leader's is an empty fragment. If records are partly sent, `sequence` and `offset_bytes` must
+    continue them. A follower's is a refusal with the sequence 0.
+    """
+    if message.leads:
+        carrier = AppendEntries(message.term, 0, 0, Entries(1), 0, sequence)
+        box = encode_fragment(carrier, offset_bytes, b"")
+    else:
+        box = encode_append_result(AppendEntriesResult(message.term, False, 0, 0, 0))
+    return box[:-2] + _KEEPALIVE + box[-2:]
 
 
 def _format(*keys: bytes) -> bytes:
@@ -272,7 +290,7 @@ def decode(box: Box, before: bytes = b"") -> Parsed:
         BadMessage: it is none; the text names the key.
     """
     command = box.get(b"_command", b"")
-    decoder = _DECODERS.get(command)
+    decoder = (_KEEPALIVES if b"keepalive" in box else _DECODERS).get(command)
     if decoder is None:
         raise BadMessage(f"no message is called {command[:40]!r}")
     try:
@@ -430,6 +448,11 @@ def decode_digest(box: Box) -> StateDigest:
 def _simple(build: Callable[[Box], Message]) -> Callable[[Box, bytes], Parsed]:
     return lambda box, _before: (build(box), b"", None)
 
+
+_KEEPALIVES: Final[dict[bytes, Callable[[Box, bytes], Parsed]]] = {
+    b"AppendFragment": _simple(lambda box: KeepAlive(_number(box, b"term"), leads=True)),
+    b"AppendEntriesResult": _simple(lambda box: KeepAlive(_number(box, b"term"), leads=False)),
+}
 
 _DECODERS: Final[dict[bytes, Callable[[Box, bytes], Parsed]]] = {
     b"AppendEntries": _append,

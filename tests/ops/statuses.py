@@ -28,6 +28,10 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "election": ({"leader": "", "leaderless_reason": "it waits"}, {}),
     "unreachable": ({"voters_up": 2}, {"state": "unreachable"}),
     "slow-disk": ({}, {"slow": "slow-disk", "sync_seconds": 0.4}),
+    "slow-call": (
+        {},
+        {"slow_call": {"method": "apply", "index": 7, "seconds": 2.5, "is_running": False}},
+    ),
     "slow-reactor": ({}, {"slow": "slow-reactor", "stall_seconds": 0.2}),
     "behind": ({}, {"behind_entries": 9000, "behind_seconds": 8.0}),
     "snapshot": ({}, {"snapshot_error": "no room"}),

@@ -80,6 +80,8 @@ BOXES = {
         wire.SnapshotChunk.of(105, b"", 105, b"meta", bytes(range(32))),
     ),
     "InstallSnapshotResult": wire.encode(m.InstallSnapshotResult(4, 9, 42, True, 105)),
+    "KeepAliveOfLeader": wire.encode_keepalive(m.KeepAlive(4, leads=True), 41, 262144),
+    "KeepAliveOfFollower": wire.encode(m.KeepAlive(4, leads=False)),
     "Report": wire.encode_report(b"\x80"),
     "StateDigest": wire.encode_digest(wire.StateDigest(300, 0x1122334455667788, 7, True)),
     "StateDigestOfDiverged": wire.encode_digest(wire.StateDigest(301, 1 << 63, diverged=True)),

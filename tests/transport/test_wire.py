@@ -164,7 +164,8 @@ def test_there_is_a_command_for_each_message_and_no_other() -> None:
     declared = {command.__name__ for command in commands.MESSAGES}
     union = {kind.__name__ for kind in m.Message.__args__}  # type: ignore[attr-defined]
     assert declared - union == {"AppendFragment", "StateDigest", "Report"}
-    assert union <= declared
+    # A keepalive travels as a fragment or as a result, which earlier releases understand.
+    assert union - declared == {"KeepAlive"}
 
 
 GOOD = {

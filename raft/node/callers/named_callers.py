@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final, NoReturn
 
 from raft.codec import Codec
 from raft.errors import CommandError, Unauthorized
 from raft.formats.records import NONCE_BYTES
 from raft.node.requests.answers import as_received
+from raft.node.watchdog.calls import MachineCalls
 from raft.security.names import RANKS, Principal
 from raft.transport.tls.node_side import NodeTls
 
@@ -29,14 +31,16 @@ class NamedCaller:
         last_session: the last one that was found to be its own.
     """
 
-    def __init__(self, name: Principal, tls: NodeTls, codec: Codec, machine: object) -> None:
+    def __init__(self, name: Principal, tls: NodeTls, codec: Codec, calls: MachineCalls) -> None:
         self.name = name
         self.last_session = b""
         self._tls = tls
         self._codec = codec
         self.check: Callable[[bytes], None] = codec.check
+        machine = calls.replica.machine
         if name.role != "admin" and hasattr(machine, "role_of"):
-            self._role_of, self.check = machine.role_of, self._check_role
+            self._role_of: Callable[[object], str] = partial(calls.run, "role_of", machine.role_of)
+            self.check = self._check_role
 
     def _check_role(self, payload: bytes) -> None:
         try:

@@ -31,7 +31,7 @@ class Figures:
 
     Attributes:
         disk: for each recent second the median sync, or the wait for one that has not ended.
-        reactor: for each recent second the longest time in which the process did nothing else.
+        reactor: for each recent second the longest stall that is a reason to hand over.
     """
 
     commits: deque[float]
@@ -55,15 +55,20 @@ class Figures:
         self.disk.append(None)
         self.reactor.append(stalled)
 
-    def take(self, seconds: float, stalled: float, unsaved: float, uncommitted_bytes: int) -> Load:
-        """End a span of `seconds`; a save has been under way for the last `unsaved` of them."""
+    def take(
+        self, seconds: float, stalled: float, lag: float, unsaved: float, uncommitted_bytes: int
+    ) -> Load:
+        """End a span of `seconds`; a save has been under way for the last `unsaved` of them.
+
+        `stalled` is its longest stall, and `lag` the longest that is a reason to hand over.
+        """
         commits = self.histograms["commit_seconds"].drain(self.commits)
         syncs = self.histograms["disk_sync_seconds"].drain(self.syncs())
         entries = sum(self.histograms["batch_entries"].drain(self.batches))
         self._delays.append(stalled)
         self.histograms["reactor_delay_seconds"].drain(self._delays)
         self.disk.append(quantile(syncs, 0.5) if syncs else unsaved or None)
-        self.reactor.append(stalled)
+        self.reactor.append(lag)
         return Load(
             round(entries / seconds, 1),
             *(quantile(commits, 0.5), quantile(commits, 0.99), quantile(syncs, 0.99)),

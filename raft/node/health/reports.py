@@ -30,6 +30,15 @@ START_TICKS: Final = 2
 MARKS: Final = 3600
 
 
+class SlowCall(msgspec.Struct, frozen=True):
+    """A slow call into a state machine; see `raft.node.watchdog.calls.Call`."""
+
+    method: str = ""
+    index: int = 0
+    seconds: float = 0.0
+    is_running: bool = False
+
+
 class Condition(msgspec.Struct, frozen=True):
     """What only a node itself knows. Each field is a key of a member in the status."""
 
@@ -43,6 +52,7 @@ class Condition(msgspec.Struct, frozen=True):
     storage_full: bool = False
     machine_held: bool = False
     snapshot_error: str = ""
+    slow_call: SlowCall | None = None
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -126,7 +136,7 @@ class Reports:
             return True
         if isinstance(server.state, Leader) and id in server.state.progress:
             seconds = max(MISSED, server.options.election_timeout_seconds)
-            return server.now - server.state.progress[id].heard_at < seconds
+            return server.now - server.state.progress[id].alive_at < seconds
         return id not in self._told or self.ticks - self._led_tick <= MISSED
 
     def away(self) -> tuple[str, ...]:
@@ -168,7 +178,7 @@ class Reports:
             "diverged_index": diverged,
             "behind_entries": entries,
             "behind_seconds": seconds,
-            **msgspec.structs.asdict(report.condition),
+            **msgspec.to_builtins(report.condition),
             "uptime_seconds": uptime,
         }
 

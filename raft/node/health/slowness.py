@@ -1,7 +1,7 @@
 """What takes longer than an election timeout allows is told, with what was measured.
 
 The node's timer says when it came late, and a turn when it took long: the reactor stood still, for
-a command, a query or the whole process. Several times in an election timeout, at the end of a turn,
+other code or with the whole process. Several times in an election timeout, at the end of a turn,
 a look finds how long the disk has been at a save, how long a leader has had no answer from each
 member that it is connected to, and how long the answers take. The watch has no timer of its own:
 what is told is a lower bound, as fine as the heartbeats are.
@@ -29,8 +29,8 @@ QUIET_SECONDS: Final = 60.0
 """How long nothing more is said of a matter after it was told."""
 
 REMEDIES: Final = {
-    "stall": "the node's process did nothing for {seconds:.2f} s: a command or a query of the "
-    "machine, or the machine as a whole, takes so long",
+    "stall": "the node's process did nothing for {seconds:.2f} s: other code blocks its reactor, "
+    "or its host lacks processor time or memory",
     "save": "the disk has been at one save for {seconds:.2f} s and more",
     "silence": "the leader had no answer for {seconds:.2f} s from {peer}, to which it is connected",
     "trip": "a message to {peer} and its answer take {seconds:.2f} s and more",
@@ -50,10 +50,14 @@ class Slowness:
     longest_seconds: float = 0.0
     _quiet_until: float = 0.0
 
-    def took(self, seconds: float, now: float) -> bool:
-        """Count it; return whether to tell of it."""
+    def add(self, seconds: float) -> None:
+        """Count it."""
         self.count += 1
         self.longest_seconds = max(self.longest_seconds, seconds)
+
+    def took(self, seconds: float, now: float) -> bool:
+        """Count it; return whether to tell of it."""
+        self.add(seconds)
         if now < self._quiet_until:
             return False
         self._quiet_until = now + QUIET_SECONDS
@@ -80,6 +84,11 @@ class SlownessWatch:
     due: float = 0.0
     recent_stall: float = 0.0
     """The longest stall since its reader set it to 0."""
+    recent_lag: float = 0.0
+    """The same without slow calls that only this node makes, such as queries.
+
+    Another leader would have to make them too, so they are no reason to hand over.
+    """
     _stalled_at: float = -math.inf
     _awaited: tuple[int, float] = (0, 0.0)
     """(storage's ticket, since when it is waited for at least)."""
@@ -100,12 +109,24 @@ class SlownessWatch:
         # A long turn also makes the timer late: that is one stall.
         seconds = min(seconds, now - self._stalled_at)
         self.recent_stall = max(self.recent_stall, seconds)
+        self.recent_lag = max(self.recent_lag, seconds)
         if seconds > SLOW * self.timeout_seconds and self.serving.is_on:
             self._tell("stall", self.stalls, seconds, now)
-            # What waited meanwhile waited for this process, and not for its disk or a peer.
-            self._stalled_at, self._awaited = now, (0, now)
-            self._asked.clear()
-            self._connected.clear()
+            self._begin_anew(now)
+
+    def call_stalled(self, seconds: float, is_replicated: bool) -> None:
+        """Count a slow call that has just ended as a stall; `SlowCalls` logs it."""
+        self.recent_stall = max(self.recent_stall, seconds)
+        if is_replicated:
+            self.recent_lag = max(self.recent_lag, seconds)
+        self.stalls.add(seconds)
+        self._begin_anew(self.context.clock())
+
+    def _begin_anew(self, now: float) -> None:
+        # What waited meanwhile waited for this process, and not for its disk or a peer.
+        self._stalled_at, self._awaited = now, (0, now)
+        self._asked.clear()
+        self._connected.clear()
 
     def look(self, turn_seconds: float = 0.0) -> None:
         """Look at disk and members, after a turn that took `turn_seconds`."""
@@ -164,7 +185,7 @@ class SlownessWatch:
                 continue
             since = self._connected.setdefault(peer, now)
             if progress.has_answered:
-                yield peer, max(0.0, heard_by - max(progress.heard_at, since))
+                yield peer, max(0.0, heard_by - max(progress.alive_at, since))
 
     def _answered(self, now: float) -> Iterator[tuple[str, float]]:
         """Yield each member that has answered a message sent after a noted moment, and in how long.
@@ -180,7 +201,10 @@ class SlownessWatch:
         spare = 2 * self.context.settings.options.heartbeat_seconds + self.timeout_seconds / BEATS
         for peer, progress in self._leader.progress.items():
             since, sequence = self._asked.setdefault(peer, (now, self._leader.sequence))
-            if progress.acked_sequence > sequence:
+            if progress.keepalive_at > since:
+                # The member is busy, so the time of its answer says nothing about the network.
+                self._asked[peer] = (now, self._leader.sequence)
+            elif progress.acked_sequence > sequence:
                 self._asked[peer] = (now, self._leader.sequence)
                 yield peer, now - since - spare
 

@@ -173,11 +173,11 @@ class Snapshots:
             if not context.server.snapshot_index:
                 raise NotFound("nothing is applied yet")
             return context.server.snapshot_index
-        meta, chunks = context.replica.snapshot()
+        meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
         writer, size_bytes = None, 0
         try:
             writer = context.storage.create_snapshot(meta)
-            for chunk in chunks:
+            while (chunk := self._next_chunk(chunks)) is not None:
                 if chunk:
                     await self.threads.call(writer.write, chunk)
                     size_bytes += len(chunk)
@@ -198,20 +198,24 @@ class Snapshots:
             self.taken_count += 1
         return max(meta.index, context.server.snapshot_index)
 
+    def _next_chunk(self, chunks: Iterator[bytes]) -> bytes | None:
+        return self.context.calls.run("snapshot", lambda: next(chunks, None))
+
     async def _give_up(self, chunks: Iterator[bytes]) -> None:
         """Let the machine go on without its view, which it may have to tidy up step by step."""
+        run = self.context.calls.run
         try:
             if isinstance(chunks, Generator) and self.context.turns.is_open:
-                chunks.throw(GivenUp())
+                run("snapshot", chunks.throw, GivenUp())
                 while self.context.turns.is_open:
                     await self._breath()
-                    next(chunks)
+                    run("snapshot", chunks.__next__)
         except (GivenUp, StopIteration):
             pass
         finally:
             close = getattr(chunks, "close", None)
             if close is not None:
-                close()
+                run("snapshot", close)
 
     async def _mark(self, index: int, term: int) -> None:
         context, sent = self.context, self.sending.indexes

@@ -64,7 +64,7 @@ class Applying:
         ):
             return
         deadline = context.clock() + APPLY_SECONDS
-        if installing.is_active and not installing.advance(deadline):
+        if installing.is_active and not context.calls.run("restore", installing.advance, deadline):
             if not installing.is_held:
                 context.turns.schedule()
             return
@@ -131,7 +131,9 @@ class Applying:
                 reached, records = self.log.cache.slice(following, end, APPLY_BYTES)
                 offset = 0
             want_from, want_end = writes.wanted if writes.appended else (0, 0)
-            applied = replica.apply(records, offset, want_from, want_end, deadline)
+            applied = context.calls.run(
+                "apply", replica.apply, records, offset, want_from, want_end, deadline
+            )
             if applied.results:
                 writes.applied(applied.first_result, applied.results, context.clock())
             if replica.last_applied + 1 < reached:
@@ -151,7 +153,8 @@ class Applying:
             if is_late:
                 reads.postpone(batch, is_slow=False)
                 continue
-            results = context.replica.answers(batch.queries, not is_working)
+            answers = context.replica.answers
+            results = context.calls.run("query", answers, batch.queries, not is_working)
             if results is None:
                 is_working = True
                 reads.postpone(batch)

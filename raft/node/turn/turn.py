@@ -313,7 +313,7 @@ class Turn:
         writes = self.pending.writes
         writes.swallowed(restore.index)
         meta, chunks = self.context.storage.open_snapshot(restore.index)
-        self.snapshots.installing.begin(meta, chunks)
+        self.context.calls.run("restore", self.snapshots.installing.begin, meta, chunks)
         self.snapshots.installed(restore.index)
         if not restore.keep_log:
             self.log.cache.restart_after(restore.index)

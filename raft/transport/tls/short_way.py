@@ -70,7 +70,7 @@ class ShortWay:
                 tls.sendall(plain)
                 octets = tls.bio_read(_ROOM_BYTES)
             else:
-                octets = self._encrypt_much(plain)
+                octets = self.encrypt(plain)
         except SSL.Error:
             end_tls(layer, Failure())
             return
@@ -83,7 +83,8 @@ class ShortWay:
         if octets:
             layer.transport.write(octets)
 
-    def _encrypt_much(self, plain: bytes) -> bytes:
+    def encrypt(self, plain: bytes) -> bytes:
+        """Return the records of `plain`, which must be the next bytes that the socket gets."""
         records = []
         for at in range(0, len(plain), PORTION_BYTES):
             self._tls.sendall(plain[at : at + PORTION_BYTES])

@@ -1,0 +1,143 @@
+"""Slow calls into state machines: keepalives while one lasts, and its record afterwards."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+from attrs import Factory, define, field
+from twisted.logger import Logger
+
+from raft.core import keepalives
+from raft.core.events import Resumed
+from raft.node.context import NodeContext
+from raft.node.health.reports import NodeReport, SlowCall
+from raft.node.health.slowness import SLOW, SlownessWatch
+from raft.node.watchdog.calls import Call
+from raft.transport.peers import PeerNetwork
+from raft.transport.rate_limited_log import RateLimitedLog
+
+_log = Logger()
+
+KEEPALIVES: Final = 10
+"""The number of keepalives in an election timeout."""
+REPORT_SECONDS: Final = 1.0
+"""The interval at which a busy node tells the other members of its call."""
+RECENT_SECONDS: Final = 60.0
+"""How long its reports name the call afterwards."""
+
+
+@define(eq=False)
+class SlowCalls:
+    """The `Watcher` of one node.
+
+    A call is slow if it takes more than half an election timeout. The node sends keepalives during
+    the calls of every machine on its reactor, and records those of its own machine.
+
+    Attributes:
+        own_report: returns the node's newest report, if it has sent one.
+        count: the number of slow calls.
+        longest_seconds: the duration of the longest.
+        last: the newest slow call, or None.
+    """
+
+    context: NodeContext
+    network: PeerNetwork
+    slowness: SlownessWatch
+    own_report: Callable[[], NodeReport | None] = lambda: None
+    count: int = 0
+    longest_seconds: float = 0.0
+    last: SlowCall | None = None
+    interval_seconds: float = field(init=False)
+    _lines: RateLimitedLog = Factory(
+        lambda self: RateLimitedLog(_log, self.context.clock), takes_self=True
+    )
+    _ended_at: float = -math.inf
+    _sent_at: float = -math.inf
+    _report_after: float = REPORT_SECONDS
+    _is_overdue: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        """Take the interval from the settings."""
+        self.interval_seconds = self.context.settings.options.election_timeout_seconds / KEEPALIVES
+
+    @property
+    def recent(self) -> SlowCall | None:
+        """The newest slow call, if it ended in the last minute."""
+        return self.last if self.context.clock() - self._ended_at < RECENT_SECONDS else None
+
+    def start(self) -> None:
+        """Begin to watch."""
+        self.context.calls.watchdog.add(self)
+
+    def stop(self) -> None:
+        """Watch no more. The connections belong to the reactor's thread alone after this."""
+        self.context.calls.watchdog.remove(self)
+        self.network.stalled.end()
+
+    # In the watchdog's thread.
+
+    def call_lasts(self, call: Call) -> bool:
+        """Send keepalives if the node has missed its turns; return whether bytes still wait."""
+        context, now = self.context, self.context.clock()
+        # The timer is not exact, and a look that comes a little early must not skip a keepalive.
+        if now - max(context.server.now, self._sent_at) >= 0.8 * self.interval_seconds:
+            self._sent_at = now
+            for send in keepalives.due(context.server, call.seconds):
+                self.network.stalled.send(send.receiver, send.message)
+            if call.replica is context.replica:
+                self._tell_running(call)
+        return self.network.stalled.flush()
+
+    def _tell_running(self, call: Call) -> None:
+        limit_seconds = self.context.settings.options.busy_timeout_seconds
+        if call.seconds < limit_seconds:
+            if call.seconds >= self._report_after and (report := self.own_report()) is not None:
+                self._report_after = call.seconds + REPORT_SECONDS
+                running = SlowCall(call.method, call.index, round(call.seconds, 3), True)
+                condition = msgspec.structs.replace(report.condition, slow_call=running)
+                report = msgspec.structs.replace(report, condition=condition)
+                self.network.stalled.report(msgspec.msgpack.encode(report))
+        elif limit_seconds and not self._is_overdue:
+            # The call may never return, so this line cannot wait for the reactor's thread.
+            self._is_overdue = True
+            _log.error(
+                "{id}: {method}() of the state machine has run for {seconds:.1f} s at index "
+                "{index}, which is longer than timings.busy_timeout. The node sends no more "
+                "keepalives, and the others go on without it if they can.",
+                id=self.context.id,
+                method=call.method,
+                seconds=call.seconds,
+                index=call.index,
+            )
+
+    # In the reactor's thread.
+
+    def call_ended(self, call: Call) -> None:
+        """Give the connections back to the reactor, and record the call if it was slow."""
+        context = self.context
+        self.network.stalled.end()
+        self._report_after, self._is_overdue = REPORT_SECONDS, False
+        if call.seconds <= SLOW * context.settings.options.election_timeout_seconds:
+            return
+        context.turns.post(Resumed(context.clock() - call.seconds))
+        self.slowness.call_stalled(call.seconds, is_replicated=call.method == "apply")
+        if call.replica is context.replica:
+            self._record(call)
+
+    def _record(self, call: Call) -> None:
+        self.count += 1
+        self.longest_seconds = max(self.longest_seconds, call.seconds)
+        self.last = SlowCall(call.method, call.index, round(call.seconds, 3))
+        self._ended_at = self.context.clock()
+        self._lines.warn(
+            "{id}: {method}() of the state machine took {seconds:.2f} s at index {index}; "
+            "all other requests to this node waited for it",
+            call.method,
+            id=self.context.id,
+            method=call.method,
+            seconds=call.seconds,
+            index=call.index,
+        )

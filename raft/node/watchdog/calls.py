@@ -1,0 +1,194 @@
+"""Calls into state machines, and the thread that watches them.
+
+A node makes each call through `MachineCalls.run`, which marks it for the `Watchdog` of the reactor.
+All nodes of a reactor share one watchdog, because a call of one node blocks them all.
+
+While a call is marked, the reactor's thread takes no turn and serves no socket. So the watchdog's
+thread may read the cores and write to the peer connections. It does so under a lock that the
+reactor's thread takes to remove the mark. It never touches the reactor, which the machine may use.
+
+The thread sleeps on a timer that only a call starts, so it does not wake up in an idle node.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable
+from typing import Final, Protocol, TypeVar, TypeVarTuple
+
+from attrs import Factory, define, frozen
+from twisted.logger import Logger
+
+from raft.node.watchdog.timers import Timer, new_timer
+from raft.replica import Replica
+
+_log = Logger()
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+RETRIES: Final = 10
+"""How many times as often the thread looks while bytes wait for a full socket."""
+
+
+@frozen
+class Call:
+    """A call into a state machine, as far as it has come.
+
+    Attributes:
+        replica: the owner of the machine.
+        method: the name of the machine's method. `apply` also stands for the calls around it
+            (`begin`, `commit`, `switch`, `revived`), and `query` for `prepare`.
+        index: the entry that is applied, or else the last one that the state has applied.
+        seconds: the duration.
+    """
+
+    replica: Replica
+    method: str
+    index: int
+    seconds: float
+
+
+class Watcher(Protocol):
+    """A node's part in the calls of all machines on its reactor.
+
+    Attributes:
+        interval_seconds: the longest time between two looks at a call.
+    """
+
+    interval_seconds: float
+
+    def call_lasts(self, call: Call) -> bool:
+        """Act in the watchdog's thread; return whether bytes still wait for a socket."""
+
+    def call_ended(self, call: Call) -> None:
+        """Act in the reactor's thread, after each call that was long or that the watchdog saw."""
+
+
+class Watchdog:
+    """Watches the calls in one reactor's thread. Its own thread runs while it has watchers.
+
+    Attributes:
+        mark: the caller, the method and the start time of the call in progress, or None.
+        lock: held by the watchdog's thread while it acts, and to remove the mark.
+        is_armed: whether the thread will look within the interval, or need not.
+        has_seen: whether the thread has seen the marked call.
+        interval_seconds: the shortest interval of the watchers.
+    """
+
+    def __init__(self, has_thread: bool = True) -> None:
+        """Start no thread yet, and none at all for a simulated reactor."""
+        self.mark: tuple[MachineCalls, str, float] | None = None
+        self.lock = threading.RLock()
+        self.is_armed = True
+        self.has_seen = False
+        self.interval_seconds = math.inf
+        self._has_thread = has_thread
+        self._watchers: list[Watcher] = []
+        self._timer: Timer | None = None
+
+    def add(self, watcher: Watcher) -> None:
+        """Call `watcher` from here on."""
+        with self.lock:
+            self._watchers.append(watcher)
+            self.interval_seconds = min(self.interval_seconds, watcher.interval_seconds)
+            if self._has_thread and self._timer is None:
+                self._timer, self.is_armed = new_timer(), False
+                threading.Thread(
+                    target=self._watch, args=(self._timer,), name="raft watchdog", daemon=True
+                ).start()
+
+    def remove(self, watcher: Watcher) -> None:
+        """Call `watcher` no more. A machine may stop its node, so a call may be in progress."""
+        with self.lock:
+            self._watchers = [each for each in self._watchers if each is not watcher]
+            intervals = (each.interval_seconds for each in self._watchers)
+            self.interval_seconds = min(intervals, default=math.inf)
+            if not self._watchers and self._timer is not None:
+                timer, self._timer, self.is_armed = self._timer, None, True
+                timer.start(0)
+
+    def arm(self) -> None:
+        """Let the thread look after the interval."""
+        if self._timer is not None:
+            self.is_armed = True
+            self._timer.start(self.interval_seconds)
+
+    def disarm(self) -> None:
+        """Let the thread sleep on. No call may be marked."""
+        if self._timer is not None:
+            self.is_armed = False
+            self._timer.cancel()
+
+    def ended(self, call: Call) -> None:
+        """Report the end of a call to the watchers."""
+        self.has_seen = False
+        for watcher in self._watchers:
+            watcher.call_ended(call)
+
+    def _watch(self, timer: Timer) -> None:
+        while True:
+            timer.wait()
+            with self.lock:
+                if timer is not self._timer:
+                    break
+                # In this order, a call that begins meanwhile is either seen or arms the timer.
+                self.is_armed = False
+                if (mark := self.mark) is not None:
+                    self.is_armed = True
+                    timer.start(self.interval_seconds)
+                    if self._look(*mark):
+                        timer.start(self.interval_seconds / RETRIES)
+        timer.close()
+
+    def _look(self, caller: MachineCalls, method: str, began_at: float) -> bool:
+        """Let the watchers act; return whether bytes of theirs still wait."""
+        self.has_seen, replica = True, caller.replica
+        # More slow commands may follow in the same slice, and the node needs a turn between them.
+        replica.end_slice()
+        index = replica.applying_index if method == "apply" else replica.last_applied
+        call, is_waiting = Call(replica, method, index, caller.clock() - began_at), False
+        for watcher in self._watchers:
+            try:
+                is_waiting |= watcher.call_lasts(call)
+            except Exception:
+                _log.failure("No keepalive was sent: this is a bug")
+        return is_waiting
+
+
+@define(eq=False)
+class MachineCalls:
+    """Makes the calls of one node into its state machine."""
+
+    replica: Replica
+    clock: Callable[[], float]
+    watchdog: Watchdog = Factory(lambda: Watchdog(has_thread=False))
+
+    def run(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Return what `function` returns; it calls `method` of the machine, and takes no turn."""
+        watchdog = self.watchdog
+        if watchdog.mark is not None:
+            # A machine has called its node, for example to take a snapshot.
+            return function(*arguments)
+        began_at = self.clock()
+        watchdog.mark = (self, method, began_at)
+        if not watchdog.is_armed:
+            watchdog.arm()
+        try:
+            return function(*arguments)
+        finally:
+            with watchdog.lock:
+                watchdog.mark = None
+            seconds = self.clock() - began_at
+            if watchdog.has_seen or seconds >= watchdog.interval_seconds:
+                watchdog.ended(Call(self.replica, method, self.replica.last_applied, seconds))
+
+    def poll(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Do as `run`, for a call that an idle node makes too: a quick one wakes no thread."""
+        was_armed = self.watchdog.is_armed
+        try:
+            return self.run(method, function, *arguments)
+        finally:
+            if not was_armed:
+                self.watchdog.disarm()
