@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 import tests.simulation.planted_answers
+import tests.simulation.planted_keepalives
 import tests.simulation.planted_leases
 import tests.simulation.planted_pauses
 import tests.simulation.planted_releases

@@ -39,7 +39,7 @@ _CONSTANTS = ("true", "false", "null", "NaN", "Infinity")
 VERBS = frozenset(
     """starts crashes loses pauses resumes drifts hears misses turns rings syncs continues
     writes reads pins changes hands-over registers sends repeats keeps-alive closes cancels
-    heals""".split()
+    sends-keepalives heals""".split()
 )
 
 

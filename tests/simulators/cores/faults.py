@@ -81,6 +81,8 @@ class Faults:
         for node in self.nodes.values():
             if node not in lame or self.swarm.minority != "down":
                 node.heal()
+            elif node.up and self.swarm.slow_calls:
+                node.hang()
             elif node.up:
                 node.crash()
         for node in lame:
@@ -88,6 +90,15 @@ class Faults:
             if self.swarm.minority != "down":
                 self.network.cut.update(cut_links(self.swarm.minority, ids))
         return [node for node in self.nodes.values() if node not in lame]
+
+    def slow_down(self, nodes: list[ModelNode], seconds: float) -> None:
+        """Let some of `nodes` make slow calls for `seconds`; none may cost the leader [E10]."""
+        longest = min(seconds, 0.7 * self.swarm.options.busy_timeout_seconds)
+        lasting = self._rng.uniform(min(longest, 1.2 * TIMEOUT_SECONDS), longest)
+        for node in self._rng.sample(nodes, self._rng.randint(1, len(nodes))):
+            node.pause(lasting)
+        if (left := seconds - lasting - TICK_SECONDS) > TIMEOUT_SECONDS:
+            self.timeline.after(lasting + TICK_SECONDS, self.slow_down, nodes, left)
 
     def _lame(self) -> list[ModelNode]:
         """Choose as many voters as a cluster can do without."""

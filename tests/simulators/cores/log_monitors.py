@@ -16,6 +16,7 @@ from raft.core.messages import (
     AppendEntriesResult,
     InstallSnapshot,
     InstallSnapshotResult,
+    KeepAlive,
     Message,
     RequestVote,
     RequestVoteResult,
@@ -185,7 +186,7 @@ class LogMonitors(Ghost):
         elif isinstance(message, AppendEntries):
             if message.entries.runs:
                 self._bounded(node, receiver)
-        elif not isinstance(message, InstallSnapshot):
+        elif not isinstance(message, InstallSnapshot | KeepAlive):
             return
         if node.disk.hard_state.current_term < message.term:
             self.violated("I2", f"{node.id} shows {message}, its disk {node.disk.hard_state}")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from attrs import Factory, define, field
 
+from raft.core import keepalives
 from raft.core.configuration import Configuration
 from raft.core.events import (
     Bootstrap,
@@ -20,6 +21,7 @@ from raft.core.events import (
     Propose,
     Read,
     Received,
+    Resumed,
     Saved,
     SnapshotSaved,
     Unreachable,
@@ -55,7 +57,7 @@ from tests.simulators.cores.disk import (
 )
 from tests.simulators.cores.machines import DigestMachine, Machine, SessionMachine
 from tests.simulators.cores.snapshots import Snapshots
-from tests.simulators.cores.swarm import Swarm
+from tests.simulators.cores.swarm import TICK_SECONDS, Swarm
 from tests.simulators.cores.timeline import Timeline
 from tests.simulators.cores.transfers import Transfers
 
@@ -122,6 +124,8 @@ class ModelNode:
     _spread: float = 1.0
     _idle_rings: int = 0
     _paused: bool = False
+    _paused_at: float = 0.0
+    _is_stuck: bool = False
     _turn_due: bool = False
     _held: deque[Send] = Factory(deque)
     _next_arrival: int = 0
@@ -264,12 +268,32 @@ class ModelNode:
 
     def pause(self, seconds: float) -> None:
         """Stand still, as a stopped process does: what arrives waits."""
+        if self.swarm.slow_calls and not self._paused:
+            self._paused_at = self.clock.now()
+            self.timeline.after(TICK_SECONDS, self._watch, self.epoch, self._paused_at)
         self._paused = True
         self.timeline.after(seconds, self._resume, self.epoch)
 
+    def hang(self) -> None:
+        """Be in a call into the machine that never returns."""
+        self._is_stuck = True
+        self.pause(0.0)
+
+    def _watch(self, epoch: int, paused_at: float) -> None:
+        if epoch == self.epoch and self._paused and paused_at == self._paused_at:
+            self.send_keepalives()
+            self.timeline.after(TICK_SECONDS, self._watch, epoch, paused_at)
+
+    def send_keepalives(self) -> None:
+        """Do what the watchdog's thread does during a slow call."""
+        for send in keepalives.due(self.server, self.clock.now() - self._paused_at):
+            self._leave(send)
+
     def _resume(self, epoch: int) -> None:
-        if epoch == self.epoch and self._paused:
+        if epoch == self.epoch and self._paused and not self._is_stuck:
             self._paused = False
+            if self.swarm.slow_calls:
+                self.inbox.insert(0, Resumed(self._paused_at))
             self._turn(epoch)
 
     # What arrives

@@ -42,7 +42,8 @@ R9      No lease outlives its leader's time. Planted: a lease counts from the an
 L1      A leader within 12 T after healing. Planted: a refused pre-vote hides the newer term.
 L2      Service within 4 T more. Planted: a lost message is never sent again.
 L3      All logs converge. Planted: a lost message is never sent again.
-L4      Nobody replaces a leader that serves. Planted: a leader resigns after a while.
+L4      Nobody replaces a leader that serves, not during slow calls either. Planted: a leader
+        resigns after a while; a busy follower counts as dead.
 L5      A lame minority changes none of this; nobody well is quarantined. Planted: a follower
         always truncates.
 L6      A change ends. Planted: a newcomer is waited for without an end.

@@ -300,6 +300,11 @@ class Player(Simulation):
         node.pause(0.0)
         return True
 
+    def _sends_keepalives(self, node: ModelNode, _: Act) -> bool:
+        if node.is_paused:
+            node.send_keepalives()
+        return node.is_paused
+
     def _resumes(self, node: ModelNode, _: Act) -> bool:
         if node.is_paused:
             node._resume(node.epoch)
@@ -428,7 +433,7 @@ _BEFALLS: dict[str, Callable[[Player, ModelNode, Act], bool]] = {
     verb: getattr(Player, f"_{verb.replace('-', '_')}")
     for verb in (
         *("crashes", "pauses", "resumes", "drifts", "hears", "misses", "turns", "rings"),
-        *("syncs", "writes", "reads", "pins", "changes", "hands-over"),
+        *("syncs", "writes", "reads", "pins", "changes", "hands-over", "sends-keepalives"),
     )
 }
 

@@ -177,6 +177,11 @@ class RecordedNode(ModelNode):
         with self.recorder.act(self.id, "pauses"):
             super().pause(seconds)
 
+    def send_keepalives(self) -> None:
+        """Send them during a slow call."""
+        with self.recorder.act(self.id, "sends-keepalives"):
+            super().send_keepalives()
+
     def _resume(self, epoch: int) -> None:
         if epoch == self.epoch and self.is_paused:
             with self.recorder.act(self.id, "resumes"):

@@ -271,6 +271,8 @@ class Simulation:
         healed = self.timeline.now
         late = self.swarm.delay_seconds[1] + self.swarm.save_seconds[1]
         limit = LEADER_TIMEOUTS * TIMEOUT_SECONDS * (1 + self.swarm.clock_skew) + late
+        if self.swarm.slow_calls and self.swarm.minority == "down":
+            limit += self.swarm.options.busy_timeout_seconds / (1 - self.swarm.clock_skew)
         while (leader := self._agreed_leader()) is None:
             if self.timeline.now - healed > limit:
                 self.monitors.violated(
@@ -357,6 +359,8 @@ class Simulation:
             self.monitors.violated("L4", f"{leader.id} did not stay: {self._view()}")
         term = settled.term
         self.workload.steady()
+        if self.swarm.slow_calls:
+            self.faults.slow_down(self._members(settled), self.swarm.steady_seconds)
         self._run_for(self.swarm.steady_seconds)
         self.workload.stop()
         if self._agreed_leader() is not settled or settled.term != term:

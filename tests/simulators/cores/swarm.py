@@ -75,6 +75,9 @@ class Swarm:
     """Whether servers may lose their directories."""
     lease_share: float = 0.0
     """The share of reads that are asked for by lease."""
+    slow_calls: bool = False
+    """Whether each pause is a slow call, with keepalives. A minority that is down is then stuck
+    in a call for ever, and calls within the bound go on in the steady phase."""
 
     chaos_seconds: float = 30 * TIMEOUT_SECONDS
     steady_seconds: float = 20 * TIMEOUT_SECONDS
@@ -179,7 +182,8 @@ class Swarm:
             minority=_minority(rng, options),
             timeout_spread=rng.choice((1.0, 1.0, 1.0, 0.1)),
         )
-        return _with_moods(_with_sessions(_with_wipes(_with_leases(_with_changes(world)))))
+        world = _with_moods(_with_sessions(_with_wipes(_with_leases(_with_changes(world)))))
+        return _with_slow_calls(world)
 
 
 def _options(rng: random.Random) -> Options:
@@ -284,6 +288,20 @@ def _with_moods(world: Swarm) -> Swarm:
         faults=world.faults + LINK_FAULTS * rng.randint(1, 3),
         triggers=world.triggers + (CHANGE_TRIGGERS if world.change_seconds else ()),
         options=evolve(world.options, max_inflight_messages=rng.randint(1, 8)),
+    )
+
+
+def _with_slow_calls(world: Swarm) -> Swarm:
+    """Let calls into the machine be slow in a quarter of the worlds."""
+    rng = random.Random(f"{world.seed}/slow machines")
+    if rng.random() >= 0.25:
+        return world
+    bound = rng.choice((2, 4, 8)) * TIMEOUT_SECONDS
+    return evolve(
+        world,
+        slow_calls=True,
+        faults=world.faults + ("pause",) * rng.randint(1, 3),
+        options=evolve(world.options, busy_timeout_seconds=bound),
     )
 
 

@@ -21,6 +21,7 @@ from raft.storage.repair import DONE
 from tests.simulators.cores.disk import Disk as SavedDisk
 from tests.simulators.disk import ImaginedDisk
 from tests.simulators.whole.process import Died, Mount, Process
+from tests.simulators.whole.slow_calls import SimulatedWatchdog
 from tests.simulators.whole.view import (
     View,
     WatchedReads,
@@ -161,6 +162,8 @@ class Host:
         log.saves = WatchedSaving(log.saves, self.view)  # type: ignore[assignment]
         self.view.began(context.server, service.replica, process)
         self._watch(service, process)
+        if world.swarm.slow_calls:
+            SimulatedWatchdog(service, process).watch()
 
     def _refuse(self, process: Process, error: RaftError) -> None:
         if process.is_alive:

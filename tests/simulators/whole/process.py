@@ -98,6 +98,7 @@ class Process:
         broke: called with an exception that nothing in the process has caught.
         wrote: called with False before bytes go to a socket, and with True after.
         died: called once, when it is dead.
+        paused, resuming: called when a pause has begun, and before anything else at its end.
     """
 
     def __init__(
@@ -116,6 +117,8 @@ class Process:
         self.broke, self.entropy = broke, entropy
         self.wrote: Callable[[bool], None] = lambda _: None
         self.died: Callable[[], None] = lambda: None
+        self.paused: Callable[[], None] = lambda: None
+        self.resuming: Callable[[], None] = lambda: None
         self.is_alive, self.is_paused = True, False
         self.sockets: dict[Socket, None] = {}
         self.pool = Pool(self)
@@ -203,12 +206,14 @@ class Process:
     def pause(self) -> None:
         """Stand still."""
         self.is_paused = True
+        self.paused()
 
     def resume(self) -> None:
         """Go on: with what has arrived and with what is due, in either order."""
         if not (self.is_paused and self.is_alive):
             return
         self.is_paused = False
+        self.resuming()
         late, self._late = self._late, []
         reads_first = self.chance.random() < 0.5
         if reads_first:

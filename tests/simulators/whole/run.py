@@ -203,6 +203,8 @@ class Run:
         world, healed = self.world, self.world.timeline.now
         skew = 1 + self.world.swarm.clock_skew
         limit = LEADER_SECONDS * skew + TRANSPORT_SECONDS
+        if world.swarm.slow_calls:
+            limit += world.swarm.options.busy_timeout_seconds * skew
         while world.agreed_leader(self.healthy) is None:
             if world.timeline.now - healed > limit:
                 self._violated("L1", f"no leader {limit:.1f} s after healing")

@@ -75,6 +75,8 @@ class Swarm:
     """Whether each clock runs at one end of that range, and at the worse one in some scenes."""
     lease_share: float = 0.0
     """The share of reads that are asked for by lease."""
+    slow_calls: bool = False
+    """Whether each pause of a node is a slow call into its machine, with keepalives."""
     repair: bool = False
     """Whether a log that has rotted is to be repaired by the others."""
     minority: str = ""
@@ -137,7 +139,7 @@ class Swarm:
         # What was added later draws from chance of its own, so that older worlds stay as they are.
         for and_so_on in (_with_changes, _with_leases, _with_minority, _with_repair, _with_copies):
             world = and_so_on(world)
-        return _with_releases(world)
+        return _with_slow_calls(_with_releases(world))
 
     @property
     def is_throttled(self) -> bool:
@@ -231,6 +233,16 @@ def _with_releases(world: Swarm) -> Swarm:
     if rng.random() >= 1 / 4:
         return world
     return evolve(world, releases=rng.choice(RELEASES), release_seconds=rng.choice((0.2, 0.6, 2.0)))
+
+
+def _with_slow_calls(world: Swarm) -> Swarm:
+    """Let pauses be slow calls in a third of the worlds; some outlast the bound."""
+    rng = random.Random(f"{world.seed}/whole slow calls")
+    if rng.random() >= 1 / 3:
+        return world
+    bound = rng.choice((2, 4, 8)) * TIMEOUT_SECONDS
+    options = evolve(world.options, busy_timeout_seconds=bound)
+    return evolve(world, slow_calls=True, options=options)
 
 
 def _options(rng: random.Random) -> Options:
