@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from raft.chaos import wall_clock
+from raft.chaos import slow_calls, wall_clock
 from raft.chaos.mesh import Mesh
 from raft.client import RaftClient
 from raft.config import NodeConfig, read_config
@@ -139,8 +139,9 @@ class ChaosCluster(ProcessCluster):
 
     def _equip(self, node: NodeProcess) -> None:
         self.set_clock(node.id, 0.0)
+        self.block_calls(node.id, 0.0)
         script = [sys.executable, "-P", str(Path(wall_clock.__file__))]
-        node.program = [*script, str(self._clock(node.id))]
+        node.program = [*script, str(self._clock(node.id)), str(self._calls(node.id))]
         if self._small_disks and mounted(node.data_directory, DISK_BYTES):
             self.disks.append(node.id)
 
@@ -150,6 +151,13 @@ class ChaosCluster(ProcessCluster):
     def set_clock(self, id: str, ahead_seconds: float) -> None:
         """Set a node's wall clock, whether its process runs or not."""
         wall_clock.set_ahead(self._clock(id), ahead_seconds)
+
+    def _calls(self, id: str) -> Path:
+        return self.directory / f"{id}.calls"
+
+    def block_calls(self, id: str, seconds: float) -> None:
+        """Let a node's calls into its state machine block until `seconds` from now."""
+        slow_calls.block_for(self._calls(id), seconds)
 
     # -- Members that come and go --------------------------------------------------------------
 

@@ -65,6 +65,22 @@ async def pause(stage: Stage, chance: random.Random) -> None:
             stage.cluster.resume(id)
 
 
+async def slow_call(stage: Stage, chance: random.Random) -> None:
+    """Let a command or query take 0.5 to 50 T, on one node or on all at once."""
+    units, strikes_all = stage.units(chance, 0.5, 50.0), chance.random() < 0.3
+    with stage.taken(chance) as id:
+        ids = [id, *stage.free] if strikes_all else [id]
+        stage.tell("slow call", f"a slow call in {', '.join(ids)} for {units:.1f} T")
+        for each in ids:
+            stage.cluster.block_calls(each, units * stage.unit_seconds)
+        with stage.held(*ids):
+            try:
+                await stage.sleep_units(units)
+            finally:
+                for each in ids:
+                    stage.cluster.block_calls(each, 0.0)
+
+
 async def roll(stage: Stage, _chance: random.Random) -> None:
     """End and start every node in good order, one after another."""
     stage.tell("rolling restart", "rolling restart")

@@ -26,6 +26,7 @@ FAULTS: Final[Mapping[str, tuple[Fault, float]]] = {
     "kill": (processes.kill, 5.0),
     "kill-all": (processes.kill_all, 1.0),
     "pause": (processes.pause, 3.0),
+    "slow-call": (processes.slow_call, 3.0),
     "roll": (processes.roll, 0.3),
     "eio": (processes.disk_error, 1.0),
     "enospc": (processes.disk_full_call, 0.5),

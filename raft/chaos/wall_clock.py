@@ -1,11 +1,11 @@
 """Run twistd with a wall clock that somebody else may set at any time.
 
-    python -P wall_clock.py FILE ARGUMENTS...
+    python -P wall_clock.py FILE CALLS ARGUMENTS...
 
 FILE holds one double, in the machine's own order: how many seconds this process's wall clock is
 ahead of the true one. It is read anew whenever the time is asked for. Time that is monotonic stays
 as it is, as it does if an operator sets a clock. Nothing but this script's own process is
-changed; it imports nothing of this project.
+changed. CALLS is the file of `raft.chaos.slow_calls`.
 """
 
 from __future__ import annotations
@@ -43,4 +43,7 @@ if __name__ == "__main__":
     # A module that imports `time.time` by name must get the one above.
     from twisted.scripts.twistd import run
 
+    from raft.chaos import slow_calls
+
+    slow_calls.follow(sys.argv.pop(1))
     run()

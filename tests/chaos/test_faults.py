@@ -21,7 +21,7 @@ LINKS = (
 )
 PROCESSES = (
     *("kill", "pause", "kill-all", "eio", "enospc", "full", "descriptors", "clock"),
-    *("strangers", "transfer"),
+    *("strangers", "transfer", "slow-call"),
 )
 SLOW = ("wipe", "replace", "learner", "roll")
 
