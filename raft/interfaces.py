@@ -133,6 +133,42 @@ class IPreparingStateMachine(IStateMachine):
         """
 
 
+class LongQuery(Exception):
+    """Raised by `ILongQueryStateMachine.quick_query`: a read view must answer this query."""
+
+
+class IReadView(Interface):
+    """The state of one moment, which stays as it is while commands and restores go on."""
+
+    def query(query: Value, timeout_seconds: float) -> Value:
+        """Answer as `IStateMachine.query` does, or raise once the timeout has passed.
+
+        Called in another thread, one call at a time for each view.
+        """
+
+    def interrupt() -> None:
+        """Let the call of `query` that is running, and any later one, raise soon."""
+
+    def close() -> None:
+        """Release the view: once, when no `query` runs. The machine may be closed by then."""
+
+
+class ILongQueryStateMachine(IStateMachine):
+    """A machine whose long queries run in other threads, while it goes on applying commands."""
+
+    def quick_query(query: Value) -> Value:
+        """Answer as `query` does, or raise `LongQuery` after about a millisecond at most.
+
+        A node calls it in the place of `query`, but for queries that wait for a change.
+        """
+
+    def read_view() -> IReadView | None:
+        """Return a view of the present state, at once.
+
+        While other views are open it may return None, and is asked again when they are closed.
+        """
+
+
 class ITimedStateMachine(IStateMachine):
     """A machine in which things fall due: the leader appends commands for it, called ticks.
 
@@ -580,7 +616,10 @@ class IClientService(Interface):
     def read_batch(
         queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
     ) -> None:
-        """Answer encoded `queries` from a state as `terms` say; the answer may be `Stated`."""
+        """Answer encoded `queries` from a state as `terms` say; the answer may be `Stated`.
+
+        `answer` may have the attribute `connection`: nobody waits unless that `is_open`.
+        """
 
     def status() -> object:
         """Return the node's status as a plain dict, or a Deferred of it."""

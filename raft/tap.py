@@ -233,6 +233,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
             snapshot_entries=limits.snapshot_entries,
             trailing_bytes=limits.trailing_bytes,
             snapshot_bytes_per_second=limits.snapshot_bytes_per_second,
+            long_queries=limits.long_queries,
         ),
         session_limits=session_limits_of(limits),
         client_limits=ClientLimits(timeout_seconds=timings.request_timeout),

@@ -244,6 +244,8 @@ class LimitsTable:
     """And how many bytes of them."""
     segment_bytes: int = field(default=16 << 20, metadata=read_by(as_whole(1 << 16, 1 << 30)))
     """The size of the log's files, about."""
+    long_queries: int = field(default=4, metadata=read_by(as_whole(1, 8)))
+    """How many long queries, such as SQL reports, run at once; at most 8. Further ones wait."""
 
 
 @frozen

@@ -94,6 +94,8 @@ ${advertised}clients = "$clients"
 # session_result_bytes = 1_048_576
 # The size of the log's files, about.
 # segment_bytes = 16_777_216
+# How many long queries, such as SQL reports, run at once.
+# long_queries = 4
 
 """)
 

@@ -23,6 +23,7 @@ class Bounds:
         session_batches: boxes of one session without an answer.
         opening_sessions: sessions that are being opened.
         waiting_queries: queries that wait for a change, such as watches.
+        long_queries: batches of queries that run in other threads at once; further ones wait.
         backups: backups that are being read.
         cache_bytes: entries kept in memory after they are applied and saved.
         snapshot_factor: a snapshot is taken if the log since the last one is this many times as
@@ -50,3 +51,4 @@ class Bounds:
     opening_sessions: int = 256
     backups: int = 4
     waiting_queries: int = 65_536
+    long_queries: int = 4

@@ -7,7 +7,13 @@ from functools import cached_property
 from typing import Final
 
 from raft.errors import CommandError, CommandFailed, Overloaded, Refused
-from raft.interfaces import IPreparingStateMachine, Value
+from raft.interfaces import (
+    ILongQueryStateMachine,
+    IPreparingStateMachine,
+    IReadView,
+    LongQuery,
+    Value,
+)
 from raft.replica.error_facts import class_name, encoded_error
 from raft.replica.outcomes import NOTHING, Result
 from raft.replica.state import ReplicaState
@@ -16,7 +22,9 @@ ANSWERS_BYTES: Final = 16 << 20
 """After this number of bytes of answers, the queries that were asked together get no more."""
 ANSWERS_SECONDS: Final = 0.05
 """Nor do they after this time: the node does nothing else meanwhile."""
-_LATER: Final = encoded_error(Overloaded("the answers before this one were too much; ask again"))
+LATER: Final = encoded_error(Overloaded("the answers before this one were too much; ask again"))
+LONG: Final[Result] = ("LONG", b"")
+"""Stands in the place of an answer that must come from a read view; it is never sent."""
 
 
 class AnsweringReplica(ReplicaState):
@@ -26,6 +34,15 @@ class AnsweringReplica(ReplicaState):
     def _prepare(self) -> Callable[[Value, bool], bool] | None:
         is_preparing = IPreparingStateMachine.providedBy(self.machine)
         return IPreparingStateMachine(self.machine).prepare if is_preparing else None
+
+    @cached_property
+    def _quick_query(self) -> Callable[[Value], Value] | None:
+        has_views = ILongQueryStateMachine.providedBy(self.machine)
+        return ILongQueryStateMachine(self.machine).quick_query if has_views else None
+
+    def read_view(self) -> IReadView | None:
+        """Return a view of the current state, for the queries that `answers` called LONG."""
+        return ILongQueryStateMachine(self.machine).read_view()
 
     def query(self, payload: bytes) -> Result:
         """Answer a query from the current state.
@@ -37,23 +54,25 @@ class AnsweringReplica(ReplicaState):
             raise self._failure
         return self._answer(payload) or NOTHING
 
-    def answers(self, payloads: Sequence[bytes], may_work: bool = True) -> list[Result] | None:
+    def answers(
+        self, payloads: Sequence[bytes], may_work: bool = True, only_quick: bool = False
+    ) -> list[Result] | None:
         """Answer queries as `query` does, from one state; None if the machine needs another turn.
 
         Without `may_work` it prepares nothing for that: this turn had enough to do.
         After `ANSWERS_BYTES` of answers, or `ANSWERS_SECONDS`, the other queries are
-        refused, to be asked again.
+        refused, to be asked again. With `only_quick`, an answer may be `LONG`.
         """
         if self._failure is not None:
             raise self._failure
-        prepare = self._prepare
+        prepare, ask = self._prepare, self._quick_query if only_quick else None
         found: list[Result] = []
         size_bytes, deadline = 0, self._clock() + ANSWERS_SECONDS
         for payload in payloads:
             if size_bytes >= ANSWERS_BYTES or self._clock() >= deadline:
-                found.append(_LATER)
+                found.append(LATER)
                 continue
-            answer = self._answer(payload, prepare, may_work)
+            answer = self._answer(payload, prepare, may_work, ask)
             if answer is None:
                 return None
             size_bytes += len(answer[1])
@@ -65,6 +84,7 @@ class AnsweringReplica(ReplicaState):
         payload: bytes,
         prepare: Callable[[Value, bool], bool] | None = None,
         may_work: bool = True,
+        ask: Callable[[Value], Value] | None = None,
     ) -> Result | None:
         """Return the outcome of a query; None if `prepare` needs another turn for it."""
         try:
@@ -74,10 +94,21 @@ class AnsweringReplica(ReplicaState):
                 return encoded_error(error)
             if prepare is not None and not _is_ready(prepare, query, may_work):
                 return None
-            try:
-                answer = self.machine.query(query)
-            except CommandError as error:
-                return encoded_error(error)
+            answer = self.machine.query(query) if ask is None else ask(query)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            is_long = ask is not None and isinstance(error, LongQuery)
+            return LONG if is_long else self.query_outcome(error)
+        return self.query_outcome(answer)
+
+    def query_outcome(self, answer: Value | BaseException) -> Result:
+        """Return the outcome of a query from what the machine returned or raised."""
+        try:
+            if isinstance(answer, CommandError):
+                return encoded_error(answer)
+            if isinstance(answer, BaseException):
+                raise answer
             if answer is None:
                 return NOTHING
             code, content = self._outcomes.encoded(answer)

@@ -22,6 +22,7 @@ from raft.errors import BadConfiguration
 from raft.formats.records import NO_OP_PAYLOAD
 from raft.interfaces import (
     IGradualStateMachine,
+    ILongQueryStateMachine,
     IOnDiskStateMachine,
     IPreparingStateMachine,
     IRevivedStateMachine,
@@ -35,6 +36,7 @@ from raft.interfaces import (
 _KINDS: Final = (
     IGradualStateMachine,
     IPreparingStateMachine,
+    ILongQueryStateMachine,
     IOnDiskStateMachine,
     IVersionedStateMachine,
     IRevivedStateMachine,

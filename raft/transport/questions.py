@@ -162,6 +162,7 @@ class ClientServer(PatientConnection):
         try:
             if terms is not None:
                 self._open_reads += 1
+                answer.connection = self  # type: ignore[attr-defined]
                 self._service.read_batch(items, timeout_seconds, terms, answer)
             elif session is not None:
                 with_index = box.get(b"with_index") == b"True"

@@ -20,4 +20,4 @@ def node(tmp_path: Path) -> Iterator[Node]:
 @pytest.fixture
 def patient_queries(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let no query end for lack of time: a busy computer must not hide the other bounds."""
-    monkeypatch.setattr("raft.machines.sqlite.queries.QUERY_SECONDS", 60.0)
+    monkeypatch.setattr("raft.machines.sqlite.machine.QUERY_SECONDS", 60.0)

@@ -33,6 +33,11 @@ def test_another_program_may_read_the_database_beside_the_node(tmp_path: Path) -
     other = Node(tmp_path / "other")
     other.replica.restore(*node.replica.snapshot())
     for each in (node, other):
+        # A connection of the application keeps its locks while the machine is started anew.
+        with closing(sqlite3.connect(each.machine.path)) as beside:
+            beside.execute("SELECT * FROM t").fetchall()
+            assert b"".join(each.machine.snapshot())
+            each.restart()
         for number in range(5):
             each.execute("INSERT INTO t (x) VALUES (?)", f"{number:500}")
             arguments = [sys.executable, "-c", READ, str(each.machine.path)]
@@ -53,7 +58,7 @@ def test_every_file_is_private_whatever_the_umask(tmp_path: Path) -> None:
         meta, chunks = node.replica.snapshot()
         taken = [next(chunks), next(chunks)]
         modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in node.directory.iterdir()}
-        assert any(name.startswith("backup-") for name in modes)
+        assert any(name.endswith("-wal") for name in modes)
         assert set(modes.values()) == {0o600}
         node.replica.restore(meta, [*taken, *chunks])
         assert {stat.S_IMODE(path.stat().st_mode) for path in node.directory.iterdir()} == {0o600}

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import random
 import sqlite3
-from collections.abc import Callable
+import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from raft.errors import StateMachineFailed
-from raft.machines.sqlite.snapshots import DatabaseCopy
+from raft.machines.sqlite import snapshots
 from tests.machines.sqlite_node import TABLE, Node
 
 
@@ -35,7 +38,6 @@ def test_a_snapshot_is_of_one_moment_while_commands_go_on(node: Node, tmp_path: 
     node.execute("CREATE TABLE later (a)")
     node.send(session, 1, ["execute", "INSERT INTO later VALUES (1)"])
     taken += chunks
-    assert not list(node.directory.glob("backup-*"))
     other = Node(tmp_path / "other")
     other.execute(TABLE)
     other.replica.restore(meta, taken)
@@ -54,59 +56,101 @@ def test_a_snapshot_is_of_one_moment_while_commands_go_on(node: Node, tmp_path: 
     other.replica.close()
 
 
-def test_a_snapshots_moment_is_that_of_the_call(
-    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def content_of(path: Path) -> list[object]:
+    with closing(sqlite3.connect(path)) as database:
+        assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        return database.execute("SELECT id, x FROM t").fetchall()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_snapshot_has_the_pages_of_its_moment_wherever_they_are(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """N2: however late the thread that copies gets its turn."""
-
-    class LateThread:
-        def __init__(
-            self, target: Callable[..., None], args: tuple[object, ...], **_: object
-        ) -> None:
-            self.run = lambda: target(*args)
-
-        def start(self) -> None:
-            return None
-
-        def join(self, seconds: float | None = None) -> None:
-            if seconds is not None:
-                self.run()
-
-        def is_alive(self) -> bool:
-            return False
-
-    monkeypatch.setattr("raft.machines.sqlite.snapshots.Thread", LateThread)
+    """N2: older views keep pages in the `-wal` file, and checkpoints go on between the chunks."""
+    monkeypatch.setattr(snapshots, "CHUNK_BYTES", 1 << 16)
+    monkeypatch.setattr(snapshots, "_FRAMES_AT_ONCE", 200)
     fill(node, 100)
-    meta, chunks = node.replica.snapshot()
-    node.execute("DELETE FROM t")
+    chance, views = random.Random(seed), []
+
+    def change() -> None:
+        node.execute("UPDATE t SET x = raft_uuid() || zeroblob(3000) WHERE raft_random() % 4 = 0")
+        node.execute("DELETE FROM t WHERE raft_random() % 20 = 0")
+        node.execute("INSERT INTO t (x) SELECT raft_uuid() || zeroblob(9000) FROM t LIMIT 2")
+        if chance.random() < 0.5:
+            node.machine._checkpoint()
+        if chance.random() < 0.3:
+            views.append(node.machine.read_view())
+        elif views and chance.random() < 0.3:
+            views.pop(0).close()
+
+    for number in range(3):
+        views.append(node.machine.read_view())
+        for _ in range(chance.randrange(4)):
+            change()
+        wanted, copy = content_of(node.machine.path), tmp_path / f"copy{number}"
+        with copy.open("wb") as file:
+            chunks = node.machine.snapshot()
+            change()
+            for chunk in chunks:
+                file.write(chunk)
+                change()
+        assert content_of(copy) == wanted
+    for view in views:
+        view.close()
+
+
+def test_a_snapshot_makes_no_file(node: Node) -> None:
+    fill(node)
+    names = sorted(node.directory.iterdir())
+    for _ in node.machine.snapshot():
+        assert sorted(node.directory.iterdir()) == names
+
+
+def test_a_snapshot_outlives_a_restore(node: Node, tmp_path: Path) -> None:
+    fill(node)
     other = Node(tmp_path / "other")
-    other.replica.restore(meta, list(chunks))
-    assert other.rows("SELECT count(*) FROM t") == [[100]]
+    other.execute(TABLE)
+    wanted, chunks = content_of(node.machine.path), node.machine.snapshot()
+    node.machine.begin()
+    node.machine.restore(other.machine.snapshot())
+    node.machine.commit(9, {b"0": b""})
     other.replica.close()
+    (tmp_path / "copy").write_bytes(b"".join(chunks))
+    assert content_of(tmp_path / "copy") == wanted
 
 
+def open_files(directory: Path) -> list[str]:
+    found = (os.path.realpath(each) for each in Path("/proc/self/fd").iterdir())
+    return [each for each in found if each.startswith(str(directory))]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize("pieces", [0, 1, 3])
-def test_a_snapshot_that_is_given_up_leaves_no_file(node: Node, pieces: int) -> None:
+def test_a_snapshot_that_is_given_up_holds_nothing(node: Node, pieces: int) -> None:
     fill(node, 100)
     _, chunks = node.replica.snapshot()
     for _ in range(pieces):
         next(chunks)
     chunks.close()  # type: ignore[attr-defined]
-    del chunks
-    assert not list(node.directory.glob("backup-*"))
     node.execute("DELETE FROM t")
-    _, chunks = node.replica.snapshot()
-    assert sum(map(len, chunks)) > 0
+    done, frame_count = node.machine._checkpoint()
+    assert done == frame_count
+    node.replica.restore(*node.replica.snapshot())
+    assert not any("database-0000000001" in each for each in open_files(node.directory))
+    assert sum(map(len, node.replica.snapshot()[1])) > 0
+    node.replica.close()
+    assert open_files(node.directory) == []
 
 
-def test_a_backup_that_fails_says_so(tmp_path: Path) -> None:
+def test_a_snapshot_whose_frames_are_gone_says_so(node: Node) -> None:
     """sc-S13: the snapshot has failed, the node has not."""
-    source = sqlite3.connect(tmp_path / "db", isolation_level=None, check_same_thread=False)
-    source.execute("CREATE TABLE t (a)")
-    backup = DatabaseCopy(source, tmp_path / "missing" / "backup")
-    with pytest.raises(OSError, match="No such file"):
-        list(backup)
-    assert list(backup) == []
+    view = node.machine.read_view()
+    fill(node, 100)
+    chunks = node.machine.snapshot()
+    os.truncate(f"{node.machine.path}-wal", 5000)
+    with pytest.raises(OSError, match="was changed at byte"):
+        list(chunks)
+    view.close()
 
 
 @pytest.mark.parametrize("content", [b"", b"no database" * 1000])

@@ -1,9 +1,9 @@
-"""Files that SQLite opens: private to the user, and opened by SQLite alone in this process.
+"""The database's files: private to the user, and closed by SQLite alone while it has them open.
 
 POSIX drops every lock that a process has on a file as soon as the process closes any descriptor of
-that file (sqlite.org/howtocorrupt.html, 2.2). So only SQLite may open the files of a database that
-it has open in this process, its `-wal` and its `-shm` included. Otherwise another program that
-reads the database would take it for abandoned, and remove the `-wal` file.
+that file (sqlite.org/howtocorrupt.html, 2.2). So only SQLite may close a database that it has
+open in this process, or its `-shm`. Otherwise another program that reads the database would take it
+for abandoned, and remove the `-wal` file.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import re
 import sqlite3
+import weakref
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -101,6 +102,44 @@ def _place_temporary_files(opened: sqlite3.Connection, directory: Path) -> None:
         if not opened.execute(ask).fetchall():
             # The name is no Unicode, or SQLite was built without this deprecated setting.
             opened.execute("PRAGMA temp_store = MEMORY")
+
+
+def wal_of(path: Path) -> Path:
+    """Return the write-ahead log of the database at `path`."""
+    return path.with_name(f"{path.name}-wal")
+
+
+class Descriptor:
+    """A descriptor of a database file for reading; it is closed with its last reference."""
+
+    def __init__(self, path: Path) -> None:
+        """Open `path`."""
+        self.number = os.open(path, os.O_RDONLY)
+        self._wal = wal_of(path.absolute())
+        weakref.finalize(self, os.close, self.number).atexit = False
+
+    @property
+    def holds_locks(self) -> bool:
+        """Whether closing it may drop locks that matter; the last connection removes `-wal`."""
+        return os.fstat(self.number).st_nlink > 0 and os.path.exists(self._wal)
+
+
+_descriptors: Final[dict[tuple[int, int], Descriptor]] = {}
+"""By device and inode. Locks belong to the process, so these outlive a machine if they must."""
+
+
+def descriptor_of(path: Path) -> Descriptor:
+    """Return a descriptor of a database that SQLite has open."""
+    status = path.stat()
+    key = status.st_dev, status.st_ino
+    return _descriptors.get(key) or _descriptors.setdefault(key, Descriptor(path))
+
+
+def close_unused_descriptors() -> None:
+    """Forget the descriptors of databases that are closed or removed."""
+    for key, descriptor in list(_descriptors.items()):
+        if not descriptor.holds_locks:
+            _descriptors.pop(key, None)
 
 
 def forget_statements(connection: sqlite3.Connection) -> None:

@@ -30,15 +30,24 @@ import os
 import secrets
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
+from threading import Timer
 from typing import Final, TypeVar, cast
 
 from attrs import frozen
 from zope.interface import implementer
 
 from raft.errors import CommandError, StateMachineFailed
-from raft.interfaces import Context, IOnDiskStateMachine, IVersionedStateMachine, Value
+from raft.interfaces import (
+    Context,
+    ILongQueryStateMachine,
+    IOnDiskStateMachine,
+    IReadView,
+    IVersionedStateMachine,
+    LongQuery,
+    Value,
+)
 from raft.machines.sqlite.commands import (
     COMMAND_STEPS,
     RESULT_BYTES,
@@ -52,9 +61,11 @@ from raft.machines.sqlite.commands import (
 from raft.machines.sqlite.files import (
     KEPT_STATEMENTS,
     LONG_TEXT,
+    close_unused_descriptors,
     is_foreign,
     newest_generation,
     remove_leftovers,
+    wal_of,
 )
 from raft.machines.sqlite.files import connection as _connection
 from raft.machines.sqlite.files import sync as _sync
@@ -69,11 +80,16 @@ from raft.machines.sqlite.rules import (
     refuse_other_functions,
     refuse_words,
 )
-from raft.machines.sqlite.snapshots import DatabaseCopy
-from raft.machines.sqlite.statements import Parameters, Room, Statement, run
+from raft.machines.sqlite.snapshots import snapshot_of
+from raft.machines.sqlite.statements import Parameters, Room, Statement, parameters_of, run
 
 QUERY_STEPS: Final = 1_000_000
-"""The most steps of SQLite's machine for a query: some tens of milliseconds."""
+QUERY_SECONDS: Final = 1.0
+"""The bounds of a query that has no timeout of its own, and holds up the caller's thread."""
+
+WAL_BYTES: Final = 256 << 20
+"""The size of the `-wal` file from which on long queries let SQLite start it again."""
+_KEPT_WAL_BYTES: Final = 64 << 20
 
 # What statements do depends on these, and a build of SQLite may have other defaults
 # (sqlite.org/compile.html, sqlite.org/pragma.html).
@@ -102,7 +118,7 @@ class _Done:
     version: int
 
 
-@implementer(IOnDiskStateMachine, IVersionedStateMachine)
+@implementer(IOnDiskStateMachine, IVersionedStateMachine, ILongQueryStateMachine)
 class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
 
@@ -111,8 +127,11 @@ class SQLiteDatabase:
     active_version = 2
     """A replica sets it to 1 before a log begins; without a replica no server must agree."""
 
-    def __init__(self, directory: str | Path, query_steps: int = QUERY_STEPS) -> None:
-        """Name the directory, which is made when it is opened and belongs to this machine."""
+    def __init__(self, directory: str | Path, query_steps: int | None = None) -> None:
+        """Name the directory, which is made when it is opened and belongs to this machine.
+
+        `query_steps` limits the steps of SQLite for each query, besides the caller's timeout.
+        """
         self._directory = Path(directory)
         self._query_steps = query_steps
         self._generation = 0
@@ -166,6 +185,7 @@ class SQLiteDatabase:
         database = self._database = _connection(self.path)
         database.execute("PRAGMA journal_mode = WAL")
         database.execute("PRAGMA synchronous = NORMAL")
+        database.execute(f"PRAGMA journal_size_limit = {_KEPT_WAL_BYTES}")
         for setting in _SETTINGS:
             database.execute(f"PRAGMA {setting}")
         database.execute(_MAKE_NOTES)
@@ -175,7 +195,7 @@ class SQLiteDatabase:
         add_log_functions(database, self._log.context, self._log.remembered)
         database.set_authorizer(self._authorize)
         database.set_progress_handler(self._is_too_long, STEPS_BETWEEN)
-        self._queries = Queries(self.path, self._query_steps)
+        self._queries = Queries(self.path)
 
     def _authorize(self, action: int, first: str | None, second: str | None, *_: object) -> int:
         if self._is_own:
@@ -205,6 +225,7 @@ class SQLiteDatabase:
             if each is not None:
                 each.close()
         self._queries = self._database = self._calculator = None
+        close_unused_descriptors()
 
     def switch(self, version: int) -> None:
         """Change to `version`: the rows stay as they are."""
@@ -235,7 +256,7 @@ class SQLiteDatabase:
         """Run a command's statements; see the module."""
         match command:
             case ["execute", str(sql), *rest] if len(rest) < 2:
-                statements = [(sql, _parameters(rest))]
+                statements = [(sql, parameters_of(rest))]
             case ["many", list(items)]:
                 statements = [_statement(item) for item in items]
             case _:
@@ -344,20 +365,50 @@ class SQLiteDatabase:
 
     # Queries.
 
+    def quick_query(self, query: Value) -> Value:
+        """Answer a small query from the committed rows; raise `LongQuery` for any other."""
+        if type(self).query is not SQLiteDatabase.query:
+            # A view would bypass what a subclass does with queries and answers.
+            return self.query(query)
+        return _open(self._queries).quick(query)
+
+    def read_view(self) -> IReadView | None:
+        """Return the committed rows of this moment, for long queries.
+
+        SQLite cannot start its `-wal` file again while a view needs it. If views kept overlapping
+        it would grow for ever, so from `WAL_BYTES` on the next one waits for the others to end.
+        """
+        queries = _open(self._queries)
+        if wal_of(self.path).stat().st_size > WAL_BYTES:
+            done, frame_count = self._checkpoint()
+            if done < frame_count and queries.view_count:
+                return None
+        return queries.view(self._query_steps)
+
+    def _checkpoint(self) -> tuple[int, int]:
+        ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        return done, frame_count
+
     def query(self, query: Value) -> Value:
-        """Answer a query from the committed rows; see the module."""
-        match query:
-            case ["query", str(sql), *rest] if len(rest) < 2:
-                rows, columns = _open(self._queries).ask(sql, _parameters(rest))
-                return {"columns": columns, "rows": rows}
-        raise CommandError("bad-command", 'expected ["query", sql, parameters]')
+        """Answer a query in the caller's thread, within `QUERY_STEPS` and `QUERY_SECONDS`."""
+        queries = _open(self._queries)
+        with suppress(LongQuery):
+            return queries.quick(query)
+        steps = QUERY_STEPS if self._query_steps is None else self._query_steps
+        with closing(queries.view(steps)) as view:
+            timer = Timer(QUERY_SECONDS, view.interrupt)
+            timer.start()
+            try:
+                return view.query(query, QUERY_SECONDS)
+            finally:
+                timer.cancel()
+                timer.join()
 
     # Snapshots.
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the committed database of this moment, copied by SQLite in another thread."""
-        name = f"backup-{secrets.token_hex(8)}.tmp"
-        return DatabaseCopy(_connection(self.path, any_thread=True), self._directory / name)
+        """Return the database file as it is committed at this moment."""
+        return snapshot_of(self.path, self._checkpoint)
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Take a snapshot's database; it replaces the present one when it is committed."""
@@ -390,6 +441,7 @@ class SQLiteDatabase:
         self._connect()
         for suffix in ("", "-wal", "-shm", "-journal"):
             old.with_name(old.name + suffix).unlink(missing_ok=True)
+        close_unused_descriptors()
 
 
 def _open(opened: Opened | None) -> Opened:
@@ -401,14 +453,5 @@ def _open(opened: Opened | None) -> Opened:
 def _statement(item: Value) -> Statement:
     match item:
         case [str(sql), *rest] if len(rest) < 2:
-            return sql, _parameters(rest)
+            return sql, parameters_of(rest)
     raise CommandError("bad-command", "each of many must be [sql, parameters]")
-
-
-def _parameters(rest: list[Value]) -> Parameters:
-    given = rest[0] if rest else []
-    if isinstance(given, (list, dict)):
-        values = given.values() if isinstance(given, dict) else given
-        if all(each is None or isinstance(each, (int, float, str, bytes)) for each in values):
-            return cast("Parameters", given)
-    raise CommandError("bad-command", "parameters must be a list or dict of plain scalars")

@@ -1,38 +1,28 @@
-"""Queries, each bounded in time: the reactor waits for a thread, and not for long.
+"""Queries: small ones in the reactor's thread, all others on a read view in another thread.
 
 SQLite can be interrupted between two steps of its machine only (sqlite.org/c3ref/interrupt.html),
-and one step may take seconds: LIKE with a long pattern, or hex of a large value. Python gives its
-lock away meanwhile. So a query that does not end in time is given up with its thread, and the next
-query gets another thread.
-
-To ask a thread costs more than a small query does. So each query is tried in the reactor's thread
-first, and given up there as soon as it meets a long value or takes many steps.
+and one step may take seconds: LIKE with a long pattern, or hex of a large value. So a query is
+given up in the reactor's thread as soon as it meets such a function or a long value, or takes many
+steps. A read view is a read transaction, which in WAL mode holds up no write.
 """
 
 from __future__ import annotations
 
 import math
+import secrets
 import sqlite3
 import time
 from contextlib import suppress
 from pathlib import Path
-from queue import Empty, SimpleQueue
-from threading import Thread
 from typing import Final
 
-from raft.errors import CommandError
-from raft.interfaces import Value
+from zope.interface import implementer
+
+from raft.errors import CommandError, StateMachineFailed
+from raft.interfaces import IReadView, LongQuery, Value
 from raft.machines.sqlite.files import connection
 from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, may_query
-from raft.machines.sqlite.statements import Parameters, Room, run
-
-QUERY_SECONDS: Final = 0.05
-"""The longest wait of the reactor for a query; longer if its thread has had no time to work."""
-
-_PATIENCE: Final = 3
-_ENDING_SECONDS: Final = 0.005
-_MOST_GIVEN_UP: Final = 4
-_STEPS_BETWEEN: Final = 10_000
+from raft.machines.sqlite.statements import Room, Statement, parameters_of, run
 
 # The reactor's thread tries only queries of few steps, none of which takes longer than to copy a
 # value. This text bounds the steps between which SQLite cannot be interrupted.
@@ -43,139 +33,168 @@ _SMALL_FUNCTIONS: Final = frozenset(
     "abs avg coalesce count ifnull iif length max min nullif round sum total typeof".split()
 )
 
-Found = tuple[list[Value], list[Value]]
+_COUNTED_STEPS: Final = 10_000
+"""The steps between two checks of a query with a limit on its steps."""
+_UNCOUNTED_STEPS: Final = 1_000_000
+"""The same without a limit. Each check waits for Python's lock, which the reactor may hold."""
 
 
-class QueryThread:
-    """A connection that only reads, in a thread of its own."""
+def _statement(query: Value) -> Statement:
+    match query:
+        case ["query", str(sql), *rest] if len(rest) < 2:
+            return sql, parameters_of(rest)
+    raise CommandError("bad-command", 'expected ["query", sql, parameters]')
 
-    def __init__(self, path: Path, most_steps: int) -> None:
-        """Open the database at `path`, for queries of at most `most_steps` each."""
-        self._most_steps = most_steps
-        self._steps = 0
-        self._questions: SimpleQueue[tuple[str, Parameters] | None] = SimpleQueue()
-        self._answers: SimpleQueue[Found | BaseException] = SimpleQueue()
-        self._connection = _reading_connection(path)
-        self._connection.set_progress_handler(self._is_too_long, _STEPS_BETWEEN)
-        self.thread = Thread(target=self._answer, name="sqlite-reader", daemon=True)
-        self.thread.start()
 
-    def ask(self, sql: str, parameters: Parameters, seconds: float) -> Found | None:
-        """Return the rows and names of columns; None if it did not end in `seconds`.
+class _Reader:
+    """A connection that lets clients only read."""
 
-        Raises what `run` raises. Once it returned None, nothing more may be asked.
-        """
-        began = self._worked_seconds()
-        self._questions.put((sql, parameters))
-        found = self._wait(seconds)
-        if found is None and self._worked_seconds() - began < seconds / 4:
-            # The computer, or its disk, is busy.
-            found = self._wait(_PATIENCE * seconds)
-        if found is None:
-            self._connection.interrupt()
-            found = self._wait(_ENDING_SECONDS)
-        if found is None:
-            self._questions.put(None)
-        if isinstance(found, BaseException):
-            raise found
-        return found
+    def __init__(self, path: Path, is_small: bool = False) -> None:
+        self.connection = connection(path, any_thread=True)
+        self._is_small = is_small
+        self._is_own = False
+        # SQLite does not ask the authorizer about a statement that is prepared already.
+        self._mark = f" -- {secrets.token_hex(16)}"
+        # Virtual tables are made at their first use, which the rules below refuse. These
+        # two are harmless (sqlite.org/json1.html); SQLite may have been built without them.
+        with suppress(sqlite3.OperationalError):
+            self.own("SELECT 1 FROM json_each('[]'), json_tree('[]')")
+        self.own("PRAGMA query_only = ON")
+        self.own("PRAGMA trusted_schema = OFF")
+        self.connection.set_authorizer(self._authorize)
 
-    def _wait(self, seconds: float) -> Found | BaseException | None:
-        with suppress(Empty):
-            return self._answers.get(timeout=seconds)
-        return None
+    def _authorize(self, action: int, first: str | None, second: str | None, *_: object) -> int:
+        is_long = action == sqlite3.SQLITE_FUNCTION and second not in _SMALL_FUNCTIONS
+        is_allowed = may_query(action, first, second) and not (self._is_small and is_long)
+        return sqlite3.SQLITE_OK if is_allowed or self._is_own else sqlite3.SQLITE_DENY
 
-    def _worked_seconds(self) -> float:
-        """Return the thread's processor time, if the system tells it."""
-        clock_of = getattr(time, "pthread_getcpuclockid", None)
-        return time.clock_gettime(clock_of(self.thread.ident)) if clock_of else math.inf
+    def own(self, sql: str) -> None:
+        self._is_own = True
+        try:
+            self.connection.execute(sql + self._mark).fetchall()
+        finally:
+            self._is_own = False
 
-    def close(self) -> None:
-        """Close the connection."""
-        self._questions.put(None)
-        self.thread.join()
+    def ask(self, statement: Statement) -> Value:
+        rows, columns = run(self.connection, *statement, Room())
+        return {"columns": columns, "rows": rows}
 
-    def _answer(self) -> None:
-        while (question := self._questions.get()) is not None:
-            self._steps = self._most_steps
-            try:
-                self._answers.put(run(self._connection, *question, Room()))
-            except BaseException as error:
-                self._answers.put(error)
-        self._connection.close()
+
+@implementer(IReadView)
+class ReadView:
+    """The committed rows of the moment at which it was made."""
+
+    def __init__(self, queries: Queries, reader: _Reader, most_steps: int | None) -> None:
+        """Begin a read transaction; `reader` goes back to `queries` in the end."""
+        self._queries, self._reader = queries, reader
+        self._most_steps = math.inf if most_steps is None else most_steps
+        self._steps_between = _UNCOUNTED_STEPS if most_steps is None else _COUNTED_STEPS
+        self._steps = self._deadline = math.inf
+        self._is_interrupted = False
+        reader.own("BEGIN")
+        # A transaction's moment is that of its first read.
+        reader.own("SELECT 1 FROM sqlite_schema LIMIT 1")
+        reader.connection.set_progress_handler(self._is_too_long, self._steps_between)
+
+    def query(self, query: Value, timeout_seconds: float) -> Value:
+        """Answer a query; raise `CommandError`, also once the timeout has passed."""
+        if not self._reader.connection.in_transaction:
+            raise StateMachineFailed("SQLite has ended the read transaction after an error")
+        self._steps, self._deadline = self._most_steps, time.monotonic() + timeout_seconds
+        try:
+            if not self._is_late:
+                return self._reader.ask(_statement(query))
+        except CommandError as error:
+            if error.reason != "too-long" or not self._is_late:
+                raise
+        raise CommandError("too-long", "the query did not end within its timeout")
+
+    @property
+    def _is_late(self) -> bool:
+        return self._is_interrupted or time.monotonic() >= self._deadline
 
     def _is_too_long(self) -> bool:
-        self._steps -= _STEPS_BETWEEN
-        return self._steps < 0
+        self._steps -= self._steps_between
+        return self._steps < 0 or self._is_late
 
+    def interrupt(self) -> None:
+        """End the query that runs after its present step, and refuse later ones."""
+        # SQLite forgets an interrupt that comes just before a statement begins.
+        self._is_interrupted = True
+        self._reader.connection.interrupt()
 
-def _reading_connection(path: Path, is_small: bool = False) -> sqlite3.Connection:
-    reader = connection(path, any_thread=True)
-    # Virtual tables are made at their first use, which the rules below refuse. These
-    # two are harmless (sqlite.org/json1.html); SQLite may have been built without them.
-    with suppress(sqlite3.OperationalError):
-        reader.execute("SELECT 1 FROM json_each('[]'), json_tree('[]')").fetchall()
-    reader.execute("PRAGMA query_only = ON")
-    reader.execute("PRAGMA trusted_schema = OFF")
-
-    def authorize(action: int, first: str | None, second: str | None, *_: object) -> int:
-        is_long = action == sqlite3.SQLITE_FUNCTION and second not in _SMALL_FUNCTIONS
-        if may_query(action, first, second) and not (is_small and is_long):
-            return sqlite3.SQLITE_OK
-        return sqlite3.SQLITE_DENY
-
-    reader.set_authorizer(authorize)
-    return reader
+    def close(self) -> None:
+        """End the transaction."""
+        self._reader.connection.set_progress_handler(None, 0)
+        self._queries.release(self._reader)
 
 
 class Queries:
-    """The queries to one database file, one after the other."""
+    """The connections that answer queries to one database file.
 
-    def __init__(self, path: Path, most_steps: int) -> None:
+    Attributes:
+        view_count: the number of views that are open.
+    """
+
+    def __init__(self, path: Path) -> None:
         """Open the database at `path`."""
         self._path = path
-        self._most_steps = most_steps
-        self._small = _reading_connection(path, is_small=True)
+        self._small = _Reader(path, is_small=True)
         self._pauses = 0
         self._limit_small()
-        self._reader: QueryThread | None = None
-        self._given_up: list[Thread] = []
+        self._idle: list[_Reader] = []
+        self._is_closed = False
+        self.view_count = 0
 
     def _limit_small(self) -> None:
         # The limits hold for the schema's own texts too, whenever SQLite reads them again.
-        self._small.set_progress_handler(None, 0)
-        self._small.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, LENGTH_LIMIT_BYTES)
-        self._small.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
-        self._small.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _SMALL_VALUE_BYTES)
-        self._small.set_progress_handler(self._is_not_small, _SMALL_STEPS)
+        small = self._small.connection
+        small.set_progress_handler(None, 0)
+        small.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, LENGTH_LIMIT_BYTES)
+        self._small.own("SELECT 1 FROM sqlite_schema LIMIT 1")
+        small.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _SMALL_VALUE_BYTES)
+        small.set_progress_handler(self._is_not_small, _SMALL_STEPS)
 
     def _is_not_small(self) -> bool:
         # A prepared statement goes on counting its steps: one report tells nothing.
         self._pauses += 1
         return self._pauses > 1
 
-    def ask(self, sql: str, parameters: Parameters) -> Found:
-        """Return the rows and names of columns of a query; raise `CommandError`."""
-        if len(sql) <= _SMALL_TEXT:
-            # If it is refused for any reason, the thread gives the right error.
+    def quick(self, query: Value) -> Value:
+        """Answer a small query; raise `LongQuery` for any other."""
+        statement = _statement(query)
+        if len(statement[0]) <= _SMALL_TEXT:
             self._pauses = 0
+            # If it is refused for any reason, a view gives the right error.
             with suppress(CommandError):
-                return run(self._small, sql, parameters, Room())
+                return self._small.ask(statement)
             self._limit_small()
-        self._given_up = [thread for thread in self._given_up if thread.is_alive()]
-        if len(self._given_up) >= _MOST_GIVEN_UP:
-            raise CommandError("too-long", "queries that took too long have not ended yet")
-        reader = self._reader = self._reader or QueryThread(self._path, self._most_steps)
-        found = reader.ask(sql, parameters, QUERY_SECONDS)
-        if found is None:
-            self._given_up.append(reader.thread)
-            self._reader = None
-            raise CommandError("too-long", "the query takes too long; ask for less at once")
-        return found
+        raise LongQuery
+
+    def view(self, most_steps: int | None) -> ReadView:
+        """Return a view whose queries take `most_steps` each at most."""
+        reader = self._idle.pop() if self._idle else _Reader(self._path)
+        try:
+            view = ReadView(self, reader, most_steps)
+        except BaseException:
+            reader.connection.close()
+            raise
+        self.view_count += 1
+        return view
+
+    def release(self, reader: _Reader) -> None:
+        """Take back the connection of a view."""
+        self.view_count -= 1
+        if not self._is_closed:
+            with suppress(sqlite3.Error):
+                reader.own("ROLLBACK")
+                self._idle.append(reader)
+                return
+        reader.connection.close()
 
     def close(self) -> None:
-        """Close the connections; a query that was given up closes its own."""
-        self._small.close()
-        if self._reader is not None:
-            self._reader.close()
-            self._reader = None
+        """Close the connections; that of an open view is closed with the view."""
+        self._is_closed = True
+        for reader in (self._small, *self._idle):
+            reader.connection.close()
+        self._idle.clear()

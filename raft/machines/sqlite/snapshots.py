@@ -1,92 +1,102 @@
-"""A copy of a SQLite database at one moment, while it goes on changing."""
+"""Snapshots: the pages of the database at one moment, read in place while it goes on changing.
+
+SQLite's backup would need a second copy on the disk. Instead a read transaction holds the moment
+(sqlite.org/fileformat2.html#the_write_ahead_log): while it lasts, no checkpoint writes a later page
+into the database file, and the frames of the `-wal` file that it may need stay where they are. So a
+page is its last frame that was committed and not yet checkpointed at that moment, if there is one,
+and otherwise the page in the database file.
+"""
 
 from __future__ import annotations
 
-import sqlite3
-from contextlib import closing
+import os
+import struct
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
-from threading import Event, Thread
 from typing import BinaryIO, Final
 
-from raft.machines.sqlite.files import connection
+from raft.machines.sqlite.files import close_unused_descriptors, connection, descriptor_of, wal_of
 
 CHUNK_BYTES: Final = 256 * 1024
+"""A multiple of every page size."""
 
-WAIT_SECONDS: Final = 0.002
-"""The longest wait of one step for the copy before it gives a pause."""
+_FRAMES_AT_ONCE: Final = 1000
+_WAL_HEADER: Final = struct.Struct(">16x8s8x")
+"""Has the salt, which each frame repeats until the file is used again from its beginning."""
+_FRAME_HEADER: Final = struct.Struct(">I4x8s8x")
+"""Has the number of the page, from 1 on, and the salt."""
 
-_PAGES = 256
+Checkpoint = Callable[[], tuple[int, int]]
+"""Runs a passive checkpoint; returns the number of frames that are checkpointed, and of all."""
 
 
-class DatabaseCopy:
-    """The bytes of the copy, in chunks; empty ones while SQLite makes it, in another thread.
+def snapshot_of(path: Path, checkpoint: Checkpoint) -> Iterator[bytes]:
+    """Return the bytes of the database as it is committed at this call; empty chunks are pauses.
 
-    The moment is that of the construction: the connection holds a read transaction. Close it if
-    it is given up; one without any reference closes itself.
+    Close the iterator if it is given up.
     """
+    chunks = _chunks(path, checkpoint)
+    next(chunks)
+    return chunks
 
-    def __init__(self, source: sqlite3.Connection, path: Path) -> None:
-        """Begin to copy `source`, usable in any thread and closed in the end, to `path`."""
-        self._path = path
-        self._given_up = Event()
-        self._errors: list[BaseException] = []
-        self._file: BinaryIO | None = None
-        source.execute("BEGIN")
+
+def _chunks(path: Path, checkpoint: Checkpoint) -> Generator[bytes, None, None]:
+    with ExitStack() as opened:
+        opened.callback(close_unused_descriptors)
+        reader = opened.enter_context(closing(connection(path, any_thread=True)))
+        reader.execute("BEGIN")
         # A transaction's moment is that of its first read.
-        source.execute("SELECT count(*) FROM sqlite_schema").fetchone()
-        # The thread has no reference to this object, so that it is closed without others.
-        arguments = (source, path, self._given_up, self._errors)
-        self._thread = Thread(target=_copy, args=arguments, name="sqlite-backup", daemon=True)
-        self._thread.start()
-
-    def __iter__(self) -> DatabaseCopy:
-        return self
-
-    def __next__(self) -> bytes:
-        if self._given_up.is_set():
-            raise StopIteration
-        if self._file is None:
-            self._thread.join(WAIT_SECONDS)
-            if self._thread.is_alive():
-                return b""
-            if self._errors:
-                self.close()
-                raise OSError(f"SQLite's backup failed: {self._errors[0]}") from self._errors[0]
-            self._file = self._path.open("rb")
-        chunk = self._file.read(CHUNK_BYTES)
-        if not chunk:
-            self.close()
-            raise StopIteration
-        return chunk
-
-    def close(self) -> None:
-        """Give up the copy; remove its file."""
-        if self._given_up.is_set():
-            return
-        self._given_up.set()
-        self._thread.join()
-        if self._file is not None:
-            self._file.close()
-        for suffix in ("", "-journal", "-wal", "-shm"):
-            self._path.with_name(self._path.name + suffix).unlink(missing_ok=True)
-
-    def __del__(self) -> None:
-        self.close()
+        reader.execute("SELECT count(*) FROM sqlite_schema").fetchone()
+        (page_bytes,) = reader.execute("PRAGMA page_size").fetchone()
+        (page_count,) = reader.execute("PRAGMA page_count").fetchone()
+        done, frame_count = checkpoint()
+        if done < 0:
+            raise OSError(f"another program runs a checkpoint of {path}")
+        database = descriptor_of(path)
+        # SQLite has no locks on this file.
+        frames = _Frames(opened.enter_context(wal_of(path).open("rb", 0)), page_bytes)
+        yield b""
+        for start in range(done, frame_count, _FRAMES_AT_ONCE):
+            frames.find(start, min(start + _FRAMES_AT_ONCE, frame_count))
+            yield b""
+        for start in range(0, page_count * page_bytes, CHUNK_BYTES):
+            chunk = bytearray(min(CHUNK_BYTES, page_count * page_bytes - start))
+            # The file may end before pages that are free, or only in frames.
+            content = os.pread(database.number, len(chunk), start)
+            chunk[: len(content)] = content
+            frames.overlay(chunk, start // page_bytes + 1)
+            yield bytes(chunk)
 
 
-def _copy(
-    source: sqlite3.Connection, path: Path, given_up: Event, errors: list[BaseException]
-) -> None:
-    def check(*_: int) -> None:
-        if given_up.is_set():
-            raise InterruptedError("the backup was given up")
+class _Frames:
+    """The frames of a `-wal` file that are newer than the database file."""
 
-    try:
-        with closing(connection(path)) as copy:
-            # Only its owner reads it, and not after a crash.
-            copy.execute("PRAGMA synchronous = OFF")
-            source.backup(copy, pages=_PAGES, progress=check)
-    except BaseException as error:
-        errors.append(error)
-    finally:
-        source.close()
+    def __init__(self, file: BinaryIO, page_bytes: int) -> None:
+        self._file, self._page_bytes = file, page_bytes
+        self._offsets: dict[int, int] = {}
+        """The place of the last frame of each page, by the page's number."""
+        header = os.pread(file.fileno(), _WAL_HEADER.size, 0)
+        (self._salt,) = _WAL_HEADER.unpack(header.ljust(_WAL_HEADER.size, b"\0"))
+
+    def find(self, start: int, end: int) -> None:
+        """Note the pages of the frames [start, end); call it in the order of the frames."""
+        for frame in range(start, end):
+            offset = _WAL_HEADER.size + frame * (_FRAME_HEADER.size + self._page_bytes)
+            self._offsets[self._read(offset, 0)[0]] = offset
+
+    def overlay(self, chunk: bytearray, first_page: int) -> None:
+        """Replace the pages of `chunk` that have a frame."""
+        size = self._page_bytes
+        for page, at in enumerate(range(0, len(chunk), size), first_page):
+            if page in self._offsets:
+                chunk[at : at + size] = self._read(self._offsets[page], size)[1]
+
+    def _read(self, offset: int, size_bytes: int) -> tuple[int, bytes]:
+        """Return the page number of the frame at `offset`, and the first bytes of its page."""
+        frame = os.pread(self._file.fileno(), _FRAME_HEADER.size + size_bytes, offset)
+        if len(frame) == _FRAME_HEADER.size + size_bytes:
+            page, salt = _FRAME_HEADER.unpack_from(frame)
+            if salt == self._salt:
+                return page, frame[_FRAME_HEADER.size :]
+        raise OSError(f"{self._file.name} was changed at byte {offset} while it was read")

@@ -61,6 +61,16 @@ class Room:
         return rows
 
 
+def parameters_of(rest: list[Value]) -> Parameters:
+    """Return the parameters that follow a statement's text, if any; raise `CommandError`."""
+    given = rest[0] if rest else []
+    if isinstance(given, (list, dict)):
+        values = given.values() if isinstance(given, dict) else given
+        if all(each is None or isinstance(each, (int, float, str, bytes)) for each in values):
+            return cast("Parameters", given)
+    raise CommandError("bad-command", "parameters must be a list or dict of plain scalars")
+
+
 def run(
     connection: sqlite3.Connection, sql: str, parameters: Parameters, room: Room
 ) -> tuple[list[Value], list[Value]]:

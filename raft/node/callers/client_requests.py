@@ -193,5 +193,5 @@ class ClientRequests:
                 answer(Stated(packed, batch.index, batch.age_seconds))
 
         (take,) = gathered(tell, refused, [accepted])
-        batch = ReadBatch(accepted, deadline, take, terms)
+        batch = ReadBatch(accepted, deadline, take, terms, caller=answer)
         self.take(batch)

@@ -163,6 +163,7 @@ class JoinedQueries(ReadBatch):
                 self.deadline,
                 partial(answer_each, [answer], 0, unfit=TOO_LARGE),
                 index=self.index,
+                caller=answer,
             )
             for query, answer in zip(self.queries, self.waiting, strict=True)
         ]

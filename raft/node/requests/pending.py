@@ -27,6 +27,7 @@ from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.backlog import Backlog
 from raft.node.requests.batches import Batch, groups_of
 from raft.node.requests.core_requests import CoreRequests
+from raft.node.requests.long_queries import LongQueries
 from raft.node.requests.reads import ReadBatch, Reads
 from raft.node.requests.refusals import refusal
 from raft.node.requests.session_order import SessionOrder
@@ -46,6 +47,7 @@ class PendingRequests:
     answers: Answers = Factory(Answers)
     writes: Writes = field(init=False)
     reads: Reads = field(init=False)
+    long_queries: LongQueries = field(init=False)
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
     _schema_term: int = field(default=0, init=False)
@@ -55,6 +57,7 @@ class PendingRequests:
         """Let nothing be on its way."""
         self.core = CoreRequests(self.context.turns)
         self.writes, self.reads = Writes(self.answers), Reads(self.answers)
+        self.long_queries = LongQueries(self.context, self.reads)
         bounds = self.context.settings.bounds
         self.order = SessionOrder(self.writes, self._applied_end, self.context.clock, bounds)
         self.backlog = Backlog(self.context, self.writes)
@@ -259,5 +262,6 @@ class PendingRequests:
         """Answer everybody, as the node takes no more turns."""
         self.order.forget(NodeStopped())
         self.writes.fail_all(NodeStopped(), OutcomeUnknown("the node stopped"))
+        self.long_queries.stop()
         self.reads.fail_all(NodeStopped())
         self.answers.give()

@@ -37,6 +37,14 @@ class ReadBatch:
     """Once it may be answered: until when, for a lease."""
     reads: Reads | None = None
     """Where it waits and is counted."""
+    caller: object = None
+    """What a client's connection gave to take the answer; see `IClientService.read_batch`."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether it came over a connection that has been closed since."""
+        connection = getattr(self.caller, "connection", None)
+        return connection is not None and not connection.is_open
 
     @property
     def size_bytes(self) -> int:
@@ -153,13 +161,16 @@ class Reads:
         if batch.terms.is_local:
             self.local.append(batch)
             return
-        index, valid_until, parts = batch.index, batch.valid_until, [batch]
-        if is_slow:
-            parts = batch.apart()
+        parts = self.split(batch) if is_slow else [batch]
+        self.confirmed.append((batch.index, batch.valid_until, parts))
+
+    def split(self, batch: ReadBatch) -> list[ReadBatch]:
+        """Return `batch`, or a batch for each of its queries if these have different callers."""
+        parts = batch.apart()
         if parts != [batch]:
             for part in parts:
                 self._keep(part)
-        self.confirmed.append((index, valid_until, parts))
+        return parts
 
     def _ready_locally(
         self, last_applied: int, age_seconds: Callable[[], float]

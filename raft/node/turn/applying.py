@@ -12,6 +12,7 @@ from raft.node.log.node_log import NodeLog
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.snapshots import Snapshots
+from raft.replica.answering import LONG
 
 APPLY_SECONDS: Final = 0.005
 """How long one turn may apply entries: a million of them must not look like a dead leader."""
@@ -154,10 +155,12 @@ class Applying:
                 reads.postpone(batch, is_slow=False)
                 continue
             answers = context.replica.answers
-            results = context.calls.run("query", answers, batch.queries, not is_working)
+            results = context.calls.run("query", answers, batch.queries, not is_working, True)
             if results is None:
                 is_working = True
                 reads.postpone(batch)
+            elif LONG in results:
+                self.pending.long_queries.take(batch, results)
             else:
                 self.pending.answers.put(batch, results)
         return is_working or is_late
