@@ -374,7 +374,7 @@ def key_value_store() -> str:
 def sql_functions() -> str:
     rows = (
         ("from their arguments alone", sqlite_rules.FUNCTIONS),
-        ("of a given time", sqlite_rules.DATE_FUNCTIONS),
+        ("of a given time, or of the date in the log", sqlite_rules.DATE_FUNCTIONS),
         ("from the log", sqlite_rules.LOG_FUNCTIONS),
     )
     return table(

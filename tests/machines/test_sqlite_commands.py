@@ -1,4 +1,4 @@
-"""Commands of version 2: the same on servers with different histories, or the same refusal."""
+"""Commands from version 2 on: the same on servers with different histories, or the same refusal."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ UPDATE item SET more = zeroblob(5000)
 
 
 class Server:
-    """A machine of version 2 that applies commands in batches of its own."""
+    """A machine of the newest version that applies commands in batches of its own."""
 
     def __init__(self, directory: Path, first_note_bytes: int) -> None:
         self.machine = SQLiteDatabase(directory)
@@ -182,7 +182,7 @@ def test_the_bounds_of_an_answer_hold_for_the_whole_command(
         assert str(server.apply(["many", [[""]] * 70_000])[0]).startswith("too-large: ")
 
 
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 2, 3])
 @pytest.mark.parametrize(
     "used",
     [
@@ -251,7 +251,7 @@ def test_no_answer_holds_what_a_process_counts(servers: list[Server]) -> None:
 def test_a_default_that_may_not_be_used_spoils_nothing_else(servers: list[Server]) -> None:
     """Newer versions of SQLite ask for its functions wherever the column is used."""
     for server in servers:
-        assert isinstance(server.execute("CREATE TABLE d (a, b DEFAULT CURRENT_TIMESTAMP)"), dict)
+        assert isinstance(server.execute("CREATE TABLE d (a, b DEFAULT (random()))"), dict)
         assert "not the same on every server" in str(server.execute("INSERT INTO d (a) VALUES (1)"))
         assert isinstance(server.execute("INSERT INTO d VALUES (1, 2)"), dict)
         assert server.execute("UPDATE d SET a = 5 RETURNING *") == {"changes": 1, "rows": [[5, 2]]}

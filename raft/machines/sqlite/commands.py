@@ -11,12 +11,15 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterable
-from typing import Final
+from functools import lru_cache
+from typing import Final, Protocol
 
 from attrs import Factory, define
 
 from raft.errors import CommandError, StateMachineFailed
-from raft.machines.sqlite.rules import may_command
+from raft.machines.sqlite.functions import function_refusal
+from raft.machines.sqlite.rules import Scalar, may_command
+from raft.machines.sqlite.tokens import called, deferrals, generating, tokens
 
 COMMAND_STEPS: Final = 250_000_000
 """The most steps of SQLite's machine for a command: some seconds."""
@@ -44,6 +47,18 @@ _SCHEMA_TABLES: Final = frozenset(
 _WRITING: Final = frozenset((sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE))
 _DROPPING: Final = frozenset((sqlite3.SQLITE_DROP_TABLE, sqlite3.SQLITE_DROP_INDEX))
 
+_NO_TRANSACTIONS: Final = 'each command is a transaction; send several statements as one "many"'
+_DENIALS: Final = {
+    sqlite3.SQLITE_TRANSACTION: _NO_TRANSACTIONS,
+    sqlite3.SQLITE_SAVEPOINT: _NO_TRANSACTIONS,
+    sqlite3.SQLITE_PRAGMA: "a command must not be a PRAGMA",
+    sqlite3.SQLITE_CREATE_VTABLE: "virtual tables cannot be replicated",
+}
+_DEFINITIONS: Final = (
+    "SELECT type, name, sql FROM main.sqlite_schema WHERE tbl_name = ? COLLATE NOCASE"
+    " AND type IN ('table', 'index') AND sql NOT NULL ORDER BY name"
+)
+
 _NO_IDS = "SQLITE_FULL: the largest id was used"
 _GUARD = """CREATE TEMP TRIGGER "_raft_guard_{number}" BEFORE INSERT ON main."{table}"
 WHEN {largest} IN (
@@ -51,8 +66,12 @@ WHEN {largest} IN (
   (SELECT CAST(seq AS INTEGER) FROM main.sqlite_sequence WHERE name = '{text}')
 ) BEGIN SELECT RAISE(ABORT, '{reason}'); END"""
 
-Own = Callable[[str], sqlite3.Cursor]
-"""Runs a statement of the machine's own."""
+
+class Own(Protocol):
+    """Runs a statement of the machine's own."""
+
+    def __call__(self, sql: str, parameters: Iterable[Scalar] = ()) -> sqlite3.Cursor:
+        """Return the cursor of `sql`; raise `StateMachineFailed`."""
 
 
 def refuse_explanation(sql: str) -> None:
@@ -61,8 +80,20 @@ def refuse_explanation(sql: str) -> None:
         raise CommandError("sql", "a command must not be EXPLAIN; use a query")
 
 
+def refuse_deferral(sql: str) -> None:
+    """Raise `CommandError` for a deferred constraint.
+
+    It would fail when the batch is committed: too late to tell which command broke it.
+    """
+    if deferrals(sql):
+        raise CommandError("sql", "a foreign key must not be INITIALLY DEFERRED; leave that out")
+
+
 class Unclear(Exception):
-    """The steps of a command must be counted again, to tell whether they are too many."""
+    """The outcome may depend on what was prepared before: the command must run with new statements.
+
+    A prepared statement goes on counting its steps, and may name tables of dropped triggers.
+    """
 
 
 @define
@@ -75,11 +106,15 @@ class Inspected:
             default too, at each use of the column.
         written: the tables that it inserts into or updates, by itself or by triggers, each with a
             query for rows with the largest id.
+        indexed: the tables in which it may add entries to indexes or generate columns.
+        denial: why the authorizer has refused it, if there is more to say than SQLite does.
     """
 
     text: str
     failing: frozenset[str]
     written: dict[str, str] = Factory(dict)
+    indexed: set[str] = Factory(set)
+    denial: str = ""
     _is_dropping: bool = False
 
     def judge(self, action: int, first: str | None, second: str | None) -> int:
@@ -88,9 +123,15 @@ class Inspected:
         if action == sqlite3.SQLITE_FUNCTION and (second or "").lower() in self.failing:
             return sqlite3.SQLITE_OK
         if not may_command(action, first, second):
+            is_call = action == sqlite3.SQLITE_FUNCTION
+            reason = function_refusal(second or "") if is_call else _DENIALS.get(action, "")
+            self.denial = self.denial or reason
             return sqlite3.SQLITE_DENY
         if action in _WRITING and table not in _SCHEMA_TABLES:
             self.written[table] = _largest_of(table)
+            self.indexed.add(first or "")
+        elif action == sqlite3.SQLITE_CREATE_INDEX:
+            self.indexed.add(second or "")
         elif action in _DROPPING:
             self._is_dropping = True
         elif action == sqlite3.SQLITE_READ:
@@ -119,6 +160,32 @@ class Inspected:
                 raise CommandError(
                     "sql", f"{table} must not hold the id {LARGEST_ID}, behind which there is none"
                 )
+
+    def stored_present(self, own: Own, functions: set[str]) -> str:
+        """Return why the date `functions` must not have been given the present time, if so.
+
+        An index entry of the present time could not be found later, and SQLite would take the file
+        for damaged. Its own functions refuse that, but ours cannot tell who calls them.
+        """
+        for table in sorted(self.indexed):
+            for kind, name, sql in own(_DEFINITIONS, (table,)).fetchall():
+                if used := functions & _stored_calls(kind, sql):
+                    place = f"the index {name}" if kind == "index" else "a generated column"
+                    return (
+                        f"{place} uses {min(used)}(), so no statement that writes {table} may give "
+                        f"it 'now'; outside of {place}, give it CURRENT_TIMESTAMP"
+                    )
+        return ""
+
+
+@lru_cache(256)
+def _stored_calls(kind: str, sql: str) -> frozenset[str]:
+    """Return the functions whose results an index or a table keeps, by its definition."""
+    words = list(tokens(sql))
+    if kind == "table":
+        return frozenset(called(generating(words)))
+    # The name of the table stands before the first parenthesis.
+    return frozenset(called(words[words.index("(") :]))
 
 
 def _largest_of(table: str) -> str:

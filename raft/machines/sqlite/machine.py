@@ -7,14 +7,17 @@ Commands and their results:
 - `["many", [[sql, parameters], ...]]` runs statements as one transaction; a list of the same.
 
 Queries: `["query", sql]` and `["query", sql, parameters]`; `{"columns": [...], "rows": [...]}`.
+`["check_schema", [sql, ...]]` is for `raft sql load`: see `raft.machines.sqlite.schema_check`.
 
 Parameters are a list, or a dict for names. `raft.machines.sqlite.rules` says what a statement may
 do. A refused command changes nothing: `CommandError` with `bad-command` for a value that is no
 command, `sql` with SQLite's own error, `too-large` for more than 10,000 rows or 1 MiB returned,
-`too-long` for a command that takes too many steps.
+`too-long` for a command that takes too many steps, or a query that outlasts its timeout.
 
-Version 2 refuses or hides all that differs between healthy servers, and its bounds hold for a whole
-command: see `raft.machines.sqlite.commands`. Version 1 behaves like the first release.
+Version 3 takes the present time from the log, refuses keywords only where they are keywords, and
+says more in its refusals. Version 2 refuses or hides all that differs between healthy servers, and
+its bounds hold for a whole command: see `raft.machines.sqlite.commands`. Version 1 behaves like the
+first release.
 
 The database is durable by itself: a batch of commands, the progress in the log and the sessions
 are one transaction. It lives in a directory of its own, as
@@ -56,6 +59,7 @@ from raft.machines.sqlite.commands import (
     Unclear,
     is_full,
     lacks_ids,
+    refuse_deferral,
     refuse_explanation,
 )
 from raft.machines.sqlite.files import (
@@ -70,16 +74,9 @@ from raft.machines.sqlite.files import (
 from raft.machines.sqlite.files import connection as _connection
 from raft.machines.sqlite.files import sync as _sync
 from raft.machines.sqlite.files import whole_connection as _whole_connection
+from raft.machines.sqlite.functions import Functions, LogAnswers, Told
 from raft.machines.sqlite.queries import Queries
-from raft.machines.sqlite.rules import (
-    LogAnswers,
-    Scalar,
-    add_date_functions,
-    add_log_functions,
-    may_command,
-    refuse_other_functions,
-    refuse_words,
-)
+from raft.machines.sqlite.rules import Scalar, may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
 from raft.machines.sqlite.statements import Parameters, Room, Statement, parameters_of, run
 
@@ -106,7 +103,7 @@ _MAKE_NOTES = (
     " WITHOUT ROWID"
 )
 
-Opened = TypeVar("Opened", sqlite3.Connection, Queries)
+Opened = TypeVar("Opened", sqlite3.Connection, Queries, Functions)
 
 
 @frozen
@@ -114,7 +111,7 @@ class _Done:
     """A command of the batch that is under way, with the log's answers to it."""
 
     statements: list[Statement]
-    told: list[Scalar]
+    told: Told
     version: int
 
 
@@ -123,8 +120,8 @@ class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
 
     machine_name = "sqlite"
-    version = 2
-    active_version = 2
+    version = 3
+    active_version = 3
     """A replica sets it to 1 before a log begins; without a replica no server must agree."""
 
     def __init__(self, directory: str | Path, query_steps: int | None = None) -> None:
@@ -137,12 +134,11 @@ class SQLiteDatabase:
         self._generation = 0
         self._database: sqlite3.Connection | None = None
         self._queries: Queries | None = None
-        self._calculator: sqlite3.Connection | None = None
+        self._functions: Functions | None = None
         self._restored: Path | None = None
         self._log = LogAnswers()
         self._done: list[_Done] = []
-        self._failing: frozenset[str] = frozenset()
-        self._inspected = Inspected("", self._failing)
+        self._inspected = Inspected("", frozenset())
         self._known: dict[str, Inspected] = {}
         self._count = 0
         self._steps = math.inf
@@ -189,10 +185,8 @@ class SQLiteDatabase:
         for setting in _SETTINGS:
             database.execute(f"PRAGMA {setting}")
         database.execute(_MAKE_NOTES)
-        self._failing = refuse_other_functions(database)
         self._known.clear()
-        self._calculator = add_date_functions(database, lambda: self.active_version >= 2)
-        add_log_functions(database, self._log.context, self._log.remembered)
+        self._functions = Functions(database, self._log, lambda: self.active_version)
         database.set_authorizer(self._authorize)
         database.set_progress_handler(self._is_too_long, STEPS_BETWEEN)
         self._queries = Queries(self.path)
@@ -221,10 +215,10 @@ class SQLiteDatabase:
 
     def close(self) -> None:
         """Close the database; uncommitted changes are taken back."""
-        for each in (self._queries, self._database, self._calculator):
+        for each in (self._queries, self._database, self._functions):
             if each is not None:
                 each.close()
-        self._queries = self._database = self._calculator = None
+        self._queries = self._database = self._functions = None
         close_unused_descriptors()
 
     def switch(self, version: int) -> None:
@@ -299,30 +293,52 @@ class SQLiteDatabase:
         self._steps = COMMAND_STEPS + spare
         try:
             for sql, given in statements:
-                self._inspected = self._inspect(sql, is_exact)
-                results.append(self._execute(self._inspected.text, given, room))
-                self._inspected.check_ids(self._own)
-                room.take(0, RESULT_BYTES)
+                results.append(self._run_inspected(sql, given, room, is_exact))
         except CommandError as error:
             # Python never uses a prepared statement again after it failed.
             self._known.pop(sql, None)
             if 0 <= self._steps < spare:
                 raise Unclear from error
-            raise
+            # The statement at which the steps run out depends on those that are spare.
+            if self.active_version < 3 or len(statements) == 1 or error.reason == "too-long":
+                raise
+            place = f"statement {len(results) + 1} of {len(statements)}"
+            raise CommandError(error.reason, f"{error.detail} ({place})") from error
         finally:
             left, self._steps = self._steps, math.inf
         if left < spare:
             raise Unclear
         return results
 
+    def _run_inspected(self, sql: str, given: Parameters, room: Room, is_exact: bool) -> Value:
+        functions = _open(self._functions)
+        functions.refusal = ""
+        functions.used_now.clear()
+        inspected = self._inspected = self._inspect(sql, is_exact)
+        try:
+            result = self._execute(inspected.text, given, room)
+        except CommandError as error:
+            reason = functions.refusal or inspected.denial
+            if self.active_version < 3 or error.reason != "sql" or not reason:
+                raise
+            raise CommandError("sql", f"SQLITE_ERROR: {reason}") from error
+        inspected.check_ids(self._own)
+        if functions.used_now and (
+            reason := inspected.stored_present(self._own, functions.used_now)
+        ):
+            raise CommandError("sql", reason) if is_exact else Unclear
+        room.take(0, RESULT_BYTES)
+        return result
+
     def _inspect(self, sql: str, is_exact: bool) -> Inspected:
         """Return the prepared statement, or prepare a new one."""
         found = None if is_exact else self._known.pop(sql, None)
         if found is None:
-            refuse_words(sql)
+            (refuse_words if self.active_version < 3 else refuse_deferral)(sql)
             refuse_explanation(sql)
             self._count += 1
-            found = Inspected(f"/*{self._secret}{self._count}*/{sql}", self._failing)
+            text = f"/*{self._secret}{self._count}*/{sql}"
+            found = Inspected(text, _open(self._functions).failing)
         if len(sql) <= LONG_TEXT and not is_exact:
             self._known[sql] = found
             if len(self._known) > KEPT_STATEMENTS:
@@ -339,9 +355,9 @@ class SQLiteDatabase:
     def _take_back(self) -> None:
         """Restore the state before the command.
 
-        If a statement that writes is interrupted, or there is no room, SQLite may take back the
-        whole transaction (sqlite.org/lang_transaction.html, 3.1): then the commands before this one
-        run again, and get the same answers from the log.
+        If a statement that writes is interrupted, says OR ROLLBACK or finds no room, SQLite may
+        take back the whole transaction (sqlite.org/lang_transaction.html, 3.1): then the commands
+        before this one run again, and get the same answers from the log.
         """
         if _open(self._database).in_transaction:
             self._own("ROLLBACK TO command")

@@ -22,6 +22,7 @@ from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import IReadView, LongQuery, Value
 from raft.machines.sqlite.files import connection
 from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, may_query
+from raft.machines.sqlite.schema_check import check_schema
 from raft.machines.sqlite.statements import Room, Statement, parameters_of, run
 
 # The reactor's thread tries only queries of few steps, none of which takes longer than to copy a
@@ -37,6 +38,13 @@ _COUNTED_STEPS: Final = 10_000
 """The steps between two checks of a query with a limit on its steps."""
 _UNCOUNTED_STEPS: Final = 1_000_000
 """The same without a limit. Each check waits for Python's lock, which the reactor may hold."""
+
+
+def _schema(query: Value) -> list[Value] | None:
+    match query:
+        case ["check_schema", list(statements)]:
+            return statements
+    return None
 
 
 def _statement(query: Value) -> Statement:
@@ -101,6 +109,8 @@ class ReadView:
         if not self._reader.connection.in_transaction:
             raise StateMachineFailed("SQLite has ended the read transaction after an error")
         self._steps, self._deadline = self._most_steps, time.monotonic() + timeout_seconds
+        if (schema := _schema(query)) is not None:
+            return check_schema(schema, lambda: self._is_late)
         try:
             if not self._is_late:
                 return self._reader.ask(_statement(query))
@@ -162,6 +172,8 @@ class Queries:
 
     def quick(self, query: Value) -> Value:
         """Answer a small query; raise `LongQuery` for any other."""
+        if _schema(query) is not None:
+            raise LongQuery
         statement = _statement(query)
         if len(statement[0]) <= _SMALL_TEXT:
             self._pauses = 0

@@ -1,0 +1,187 @@
+"""The functions of a command that SQLite's own must not answer: time and chance are the log's.
+
+Their results and refusals are replicated, so each version of the machine keeps its own.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NoReturn
+
+from attrs import Factory, define
+
+from raft.errors import StateMachineFailed
+from raft.interfaces import Context
+from raft.machines.sqlite.rules import COMMAND_FUNCTIONS, DATE_FUNCTIONS, Scalar
+
+CURRENT_FUNCTIONS: Final = {
+    "current_timestamp": slice(19),
+    "current_date": slice(10),
+    "current_time": slice(11, 19),
+}
+"""The functions behind these keywords, each with its part of `LogAnswers.date`."""
+
+_SUBSECOND: Final = ("subsec", "subsecond")
+"""Newer versions of SQLite take these for the present time too (sqlite.org/lang_datefunc.html)."""
+_NOW_OR_ZONE: Final = re.compile(r"\b(now|localtime|utc)\b", re.IGNORECASE)
+_ZONE: Final = re.compile(r"\b(localtime|utc)\b", re.IGNORECASE)
+
+_REMEDIES: Final = {
+    "random": "raft_random()",
+    "randomblob": "raft_uuid()",
+    "last_insert_rowid": "RETURNING",
+}
+
+
+@define
+class Told:
+    """What the log has answered to one command: its date, and all other answers in order."""
+
+    date: str = ""
+    values: list[Scalar] = Factory(list)
+
+
+class LogAnswers:
+    """The log's answers to the functions of one command, which may be run again.
+
+    Attributes:
+        told: those to the latest command.
+    """
+
+    def __init__(self) -> None:
+        """Begin without a command."""
+        self.told = self._running = Told()
+        self._again: list[Scalar] = []
+        self._context: Context | None = None
+
+    def begin(self, context: Context) -> None:
+        """Begin a command."""
+        self._context, self.told = context, Told()
+        self.repeat(self.told)
+
+    def repeat(self, told: Told) -> None:
+        """Give the answers in `told` again, before any new ones."""
+        self._running, self._again = told, told.values[::-1]
+
+    def _command(self) -> Context:
+        if self._context is None:
+            raise StateMachineFailed("a statement asked for the log's context outside a command")
+        return self._context
+
+    def date(self) -> str:
+        """Return the command's date in UTC, as `YYYY-MM-DD HH:MM:SS.SSS`."""
+        if not self._running.date:
+            self._running.date = self._command().date.isoformat(" ", "milliseconds")[:23]
+        return self._running.date
+
+    def answer(self, ask: Callable[[Context], Scalar]) -> Scalar:
+        """Return what `ask` takes from the command's context, or what it took the first time."""
+        if self._again:
+            return self._again.pop()
+        self.told.values.append(ask(self._command()))
+        return self.told.values[-1]
+
+
+_FROM_THE_LOG: Final[dict[str, Callable[[Context], Scalar]]] = {
+    "raft_time": lambda context: context.time,
+    "raft_index": lambda context: context.index,
+    "raft_random": lambda context: context.random.getrandbits(64) - (1 << 63),
+    "raft_uuid": lambda context: str(context.uuid()),
+}
+
+
+class Functions:
+    """Replaces and adds functions on the connection that runs commands.
+
+    Attributes:
+        failing: the functions of SQLite that no command may call, as of version 2. They are
+            replaced, because the authorizer is not asked about the default of a column.
+        refusal: why a function has failed, until the caller resets it.
+        used_now: the date functions that were asked for the present, until the caller resets it.
+    """
+
+    def __init__(
+        self, connection: sqlite3.Connection, log: LogAnswers, version: Callable[[], int]
+    ) -> None:
+        """Let the functions behave as the `version` of each call says."""
+        self._log, self._version = log, version
+        self._calculator = sqlite3.connect(":memory:", isolation_level=None)
+        self.refusal = ""
+        self.used_now: set[str] = set()
+        found = connection.execute("SELECT name, narg FROM pragma_function_list WHERE type = 's'")
+        others = [each for each in found.fetchall() if each[0].lower() not in COMMAND_FUNCTIONS]
+        self.failing = frozenset(name.lower() for name, _ in others)
+        for name, count in others:
+            # Newer versions say -3 for "at least 2"; only -1 for "any" can be asked for.
+            connection.create_function(name, max(count, -1), partial(self._other, name.lower()))
+        for name in DATE_FUNCTIONS:
+            connection.create_function(name, -1, partial(self._date, name), deterministic=True)
+        for name, ask in _FROM_THE_LOG.items():
+            connection.create_function(name, 0, partial(log.answer, ask))
+
+    def close(self) -> None:
+        """Close the connection that calculates dates."""
+        self._calculator.close()
+
+    def _refuse(self, reason: str) -> NoReturn:
+        # Python does not pass the text of the exception on to SQLite.
+        self.refusal = reason
+        raise ValueError(reason)
+
+    def _other(self, name: str, *_: Scalar) -> Scalar:
+        if name not in CURRENT_FUNCTIONS or self._version() < 3:
+            self._refuse(function_refusal(name))
+        return self._log.date()[CURRENT_FUNCTIONS[name]]
+
+    def _date(self, name: str, *given: Scalar) -> Scalar:
+        # The format comes first, then the time, then its modifiers.
+        at = 1 if name == "strftime" else 0
+        arguments = list(given)
+        if self._version() < 3:
+            self._refuse_the_present(arguments[at:])
+        elif len(arguments) >= at:
+            arguments[at:] = self._at_the_logs_date(name, arguments[at:])
+        places = ",".join("?" * len(arguments))
+        result: Scalar
+        (result,) = self._calculator.execute(f"SELECT {name}({places})", arguments).fetchone()
+        return result
+
+    def _refuse_the_present(self, arguments: list[Scalar]) -> None:
+        if not arguments or (self._version() >= 2 and str(arguments[0]).lower() in _SUBSECOND):
+            raise ValueError("the present time is not the same on every server")
+        for argument in arguments:
+            text = argument.decode() if isinstance(argument, bytes) else argument
+            if isinstance(text, str) and _NOW_OR_ZONE.search(text):
+                raise ValueError("neither is a time zone")
+
+    def _at_the_logs_date(self, name: str, arguments: list[Scalar]) -> list[Scalar]:
+        """Return the time and its modifiers, with the log's date in the place of the present."""
+        time, *modifiers = arguments or ["now"]
+        for modifier in modifiers:
+            if zone := _ZONE.search(_as_read(modifier)):
+                self._refuse(zone_refusal(zone[0]))
+        word = _as_read(time)
+        if word != "now" and word not in _SUBSECOND:
+            return arguments
+        self.used_now.add(name)
+        return [self._log.date(), *([word] if word in _SUBSECOND else []), *modifiers]
+
+
+def _as_read(argument: Scalar) -> str:
+    """Return an argument as SQLite's date functions compare it: a blob too, up to the first NUL."""
+    text = argument.decode(errors="replace") if isinstance(argument, bytes) else str(argument)
+    return text.partition("\0")[0].lower()
+
+
+def function_refusal(name: str) -> str:
+    """Return why a command may not call the function `name`."""
+    remedy = f"use {_REMEDIES[name]}" if name in _REMEDIES else "pass the value as a parameter"
+    return f"{name}() is not the same on every server; {remedy}"
+
+
+def zone_refusal(modifier: str) -> str:
+    """Return why a command may not use this modifier of a date."""
+    return f"'{modifier}' depends on the time zone of each server; store dates in UTC"

@@ -1,0 +1,68 @@
+"""A log of the SQLite machine as a release applies it, through all of its versions from 2 on.
+
+    python make_sqlite_log.py FILE.xz
+
+It is run with the release that is installed. `test_sqlite_log.py` replays what it made.
+"""
+
+from __future__ import annotations
+
+import lzma
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from raft.formats import records
+from raft.machines.sqlite import SQLiteDatabase
+from raft.replica import Replica
+
+NO_OP = b"sixteen bytes..." + (1_800_000_000_000_000).to_bytes(8, "little")
+"""With a date, which earlier releases take for a part of the seed."""
+
+# No outcome has a text that differs between versions of SQLite.
+STATEMENTS = """
+CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, a, made DEFAULT CURRENT_TIMESTAMP)
+CREATE TABLE IF NOT EXISTS u (a, made DEFAULT (datetime('now')))
+CREATE TABLE IF NOT EXISTS v (a REFERENCES t DEFERRABLE INITIALLY DEFERRED)
+INSERT INTO t (a) VALUES (1) RETURNING *
+INSERT INTO u (a) VALUES (1) RETURNING *
+INSERT INTO t (a, made) VALUES (raft_uuid(), raft_time()) RETURNING *, raft_random()
+INSERT INTO t (a, made) VALUES ('deferred', 0)
+INSERT OR ROLLBACK INTO t (id, made) VALUES (1, 0)
+SELECT CURRENT_DATE, CURRENT_TIME
+SELECT date(), strftime('%f', 'NOW'), date('buy now')
+SELECT date('2024-02-28', 'localtime')
+SELECT date(x'ff')
+SELECT random()
+BEGIN
+SELECT id, a, made FROM t
+""".strip().splitlines()
+
+
+def main(path: str) -> None:
+    entries: list[tuple[bytes, Any]] = []
+    with tempfile.TemporaryDirectory() as directory:
+        replica = Replica(SQLiteDatabase(directory))
+        replica.open()
+
+        def append(kind: int, payload: bytes) -> None:
+            index = len(entries) + 1
+            record = records.encode(index, 1, index * 1_250_000, kind, payload)
+            entries.append((record, replica.apply(record, 0, index, index + 1).results[0]))
+
+        append(records.Kind.NO_OP, NO_OP)
+        for version in range(2, SQLiteDatabase.version + 1):
+            append(records.Kind.VERSION, records.encode_version(version))
+            commands: list[Any] = [["execute", sql] for sql in STATEMENTS]
+            for command in (*commands, ["many", [["SELECT 1"], ["SELECT * FROM nothing_here"]]]):
+                append(records.Kind.COMMAND, msgspec.msgpack.encode(command))
+        made = {"entries": entries, "digest": replica.digest}
+        replica.close()
+    Path(path).write_bytes(lzma.compress(msgspec.msgpack.encode(made)))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])
