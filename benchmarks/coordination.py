@@ -1,6 +1,6 @@
-"""Locks, watches, singletons and snapshots of the coordination machine.
+"""Locks, watches, singletons, snapshots and writes of the coordination machine.
 
-    python benchmarks/coordination.py locks|watches|singleton|snapshot
+    python benchmarks/coordination.py locks|watches|singleton|snapshot|set
 
 Three node processes on loopback, with logs in TMPDIR. A ratio is the median of rounds in one run.
 """
@@ -24,6 +24,7 @@ from raft.coordination import Coordination, CoordinationMachine, SingletonServic
 from raft.replica.machine import CommandContext
 from raft.testing.processes import ProcessCluster
 
+MACHINES = ("kv", "coordination")
 WATCHERS = 10_000
 LEASE_SECONDS = 5
 now = time.monotonic
@@ -162,6 +163,33 @@ def snapshot() -> None:
         print(f"{len(steps)} steps, the longest {max(steps) * 1000:.1f} ms of processor time")
 
 
+async def set_cost(client: RaftClient) -> float:
+    """Return the microseconds of the leader's processor time for each of 60,000 writes."""
+    before = await client.leader_status()
+    for first in range(0, 60_000, 1000):
+        commands = (["set", f"key/{n % 10_000}", "v" * 64] for n in range(first, first + 1000))
+        await gatherResults([client.write(command, 30) for command in commands])
+    after = await client.status(before["id"])
+    return (after["cpu_seconds"] - before["cpu_seconds"]) / 60_000 * 1e6
+
+
+async def sets(reactor: Any) -> None:
+    """Let a cluster of each machine take turns. The first rounds fill the history."""
+    with tempfile.TemporaryDirectory() as directory:
+        clusters = [ProcessCluster(f"{directory}/{name}", machine=name) for name in MACHINES]
+        try:
+            for cluster in clusters:
+                await cluster.start()
+            clients = [cluster.client() for cluster in clusters]
+            rounds = [[await set_cost(client) for client in clients] for _ in range(13)][2:]
+        finally:
+            for cluster in clusters:
+                cluster.destroy()
+    kv, coordination = map(median, zip(*rounds, strict=True))
+    ratio = median(coordination / kv for kv, coordination in rounds)
+    print(f"a set costs the leader {coordination:.1f} µs, and {kv:.1f} in kv: {ratio:.2f} times")
+
+
 async def with_cluster(reactor: Any, measure: Any) -> None:
     with tempfile.TemporaryDirectory() as directory:
         cluster = ProcessCluster(directory, machine="coordination")
@@ -175,6 +203,8 @@ async def with_cluster(reactor: Any, measure: Any) -> None:
 match sys.argv[1:]:
     case ["snapshot"]:
         snapshot()
+    case ["set"]:
+        task.react(sets)
     case ["locks" | "watches" | "singleton" as name]:
         task.react(with_cluster, [globals()[name]])
     case ["watching" | "standing" as name, *words]:
