@@ -181,7 +181,7 @@ async def sets(reactor: Any) -> None:
             for cluster in clusters:
                 await cluster.start()
             clients = [cluster.client() for cluster in clusters]
-            rounds = [[await set_cost(client) for client in clients] for _ in range(13)][2:]
+            rounds = [[await set_cost(client) for client in clients] for _ in range(23)][2:]
         finally:
             for cluster in clusters:
                 cluster.destroy()

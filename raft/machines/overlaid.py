@@ -20,19 +20,26 @@ POUR_KEYS: Final = 500
 # More keys than there can be.
 _ALL: Final = 1 << 62
 
-# The overlay's value for a deleted key: it hides the value below.
-_DELETED: Final = object()
-
 
 class Overlaid:
     """A dict with views, and keys in order.
 
     Attributes:
         written: where to store: `overlaid.written[key] = value`. It is the dict itself, or
-            the overlay while there is one; never keep it, never read from it.
+            the overlay while there is one; never keep it. A value in it is the current one, but
+            a key that it lacks may lie below.
     """
 
-    __slots__ = ("_base", "_keys", "_overlay", "_overlay_keys", "_reader", "_readers", "written")
+    __slots__ = (
+        "_base",
+        "_deleted",
+        "_keys",
+        "_overlay",
+        "_overlay_keys",
+        "_reader",
+        "_readers",
+        "written",
+    )
 
     def __init__(self, values: dict[Key, object] | None = None) -> None:
         self._base: dict[Key, object] = {} if values is None else values
@@ -41,29 +48,25 @@ class Overlaid:
         # None if new values go straight to the base.
         self._overlay: dict[Key, object] | None = None
         self._overlay_keys = SortedKeys({})
+        # The keys of the base that were deleted while there is an overlay; it may have them again.
+        self._deleted: dict[Key, None] = {}
         # The number of the open view, or 0; and of the last one that was opened.
         self._reader = 0
         self._readers = 0
 
     def __contains__(self, key: Key) -> bool:
-        overlay = self._overlay
-        if overlay is not None and key in overlay:
-            return overlay[key] is not _DELETED
-        return key in self._base
+        return key in self.written or (key in self._base and key not in self._deleted)
 
     def __len__(self) -> int:
-        base = self._base
-        count = len(base)
-        for key, value in (self._overlay or {}).items():
-            count += (value is not _DELETED) - (key in base)
-        return count
+        base, deleted = self._base, self._deleted
+        added = sum(key not in base or key in deleted for key in self._overlay or ())
+        return len(base) - len(deleted) + added
 
     def get(self, key: Key) -> object:
         """Return the value under `key`, or None."""
         overlay = self._overlay
-        if overlay is not None and key in overlay:
-            value = overlay[key]
-            return None if value is _DELETED else value
+        if overlay is not None and (key in overlay or key in self._deleted):
+            return overlay.get(key)
         return self._base.get(key)
 
     def own(self, key: Key) -> object:
@@ -71,8 +74,7 @@ class Overlaid:
 
         While there is an overlay, the values below it may be in a view.
         """
-        value = self.written.get(key)
-        return None if value is _DELETED else value
+        return self.written.get(key)
 
     def delete(self, key: Key) -> bool:
         """Remove `key`; tell whether it was there."""
@@ -82,11 +84,13 @@ class Overlaid:
         if overlay is None:
             self._keys.discard(key)
             del self._base[key]
-        elif key in self._base:
-            overlay[key] = _DELETED
-        else:
+            return True
+        if key in overlay:
             self._overlay_keys.discard(key)
             del overlay[key]
+        if key in self._base and key not in self._deleted:
+            self._keys.hide(key)
+            self._deleted[key] = None
         return True
 
     def starting(self, prefix: Key, after: Key | None) -> Iterator[tuple[Key, object]]:
@@ -100,12 +104,9 @@ class Overlaid:
         below = self._keys.starting(prefix, after)
         above = self._overlay_keys.starting(prefix, after)
         for key in heapq.merge(below, above):
-            if key == last:
-                continue
-            last = key
-            value = self.get(key)
-            if value is not None or key in self:
-                yield key, value
+            if key != last:
+                last = key
+                yield key, self.get(key)
 
     def prepare(self, count: int) -> bool:
         """Put up to `count` keys in order for `starting`; tell whether all are."""
@@ -119,8 +120,7 @@ class Overlaid:
         """
         if self._reader:
             raise RuntimeError("a snapshot is being read already; finish or close it first")
-        if self._overlay is not None:
-            self._pour(len(self._overlay))
+        self._pour(_ALL)
         self._readers += 1
         self._reader = self._readers
         self._overlay = {}
@@ -139,7 +139,7 @@ class Overlaid:
             return False
         for _ in range(min(count, len(base))):
             base.popitem()
-        return bool(base)
+        return bool(base) or self._keys.drain(count)
 
     def release(self, reader: int) -> None:
         """Let the base change again: view number `reader` is closed."""
@@ -151,21 +151,23 @@ class Overlaid:
         if self._reader or self._overlay is None:
             return 0
         self._pour(count)
-        return 0 if self._overlay is None else len(self._overlay)
+        return 0 if self._overlay is None else len(self._overlay) + len(self._deleted)
 
     def _pour(self, count: int) -> None:
         overlay, base = self._overlay, self._base
         if overlay is None:
             return
-        for _ in range(min(count, len(overlay))):
+        # Deletions go first: the overlay may have a newer value under the same key.
+        deletions = min(count, len(self._deleted))
+        for _ in range(deletions):
+            key, _ = self._deleted.popitem()
+            self._keys.discard_hidden(key)
+            del base[key]
+        for _ in range(min(count - deletions, len(overlay))):
             key, value = overlay.popitem()
             self._overlay_keys.popped(key)
-            if value is not _DELETED:
-                base[key] = value
-            elif key in base:
-                self._keys.discard(key)
-                del base[key]
-        if not overlay:
+            base[key] = value
+        if not overlay and not self._deleted:
             self._overlay = None
             self.written = base
 

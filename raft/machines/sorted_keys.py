@@ -1,80 +1,164 @@
-"""The keys of a dict in order: only a query for them costs time, a write costs nothing."""
+"""Ordered sets of keys, and the keys of a dict in order, which cost a write nothing."""
 
 from __future__ import annotations
 
+import gc
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar
 
 Key = str | bytes
+T = TypeVar("T")
 
-BLOCK_KEYS: Final = 2000
-"""The most keys that are sorted at once, but for twice as many when a block is split."""
+BLOCK_KEYS: Final = 32
+"""The keys of a sorted block; it is split when it has twice as many."""
+
+UNSORTED_KEYS: Final = 4000
+"""The most keys that are sorted at once."""
+
+YOUNG_BLOCKS: Final = 500
+"""A set with more blocks has the youngest generation collected after as many replacements."""
 
 _ALL: Final = 1 << 62
 
 
-class Blocks:
-    """Keys of one kind in blocks: all of a block are smaller than all of the next one.
+class Blocks(Generic[T]):
+    """An ordered set in blocks: all keys of a block are smaller than all of the next one.
 
-    A block is sorted only when it is read, or when it is split.
+    A sorted block is a tuple. The garbage collector stops tracking a tuple of plain keys, while it
+    would walk over lists for 25 ms a million keys, at every full collection.
+
+    `append` leaves blocks unsorted, as lists. Until `sort` has finished them, the set can only
+    grow.
     """
 
-    __slots__ = ("_blocks", "_firsts", "_unsorted")
+    __slots__ = ("_blocks", "_firsts", "_replaced", "_unsorted")
 
     def __init__(self) -> None:
-        self._blocks: list[list[Any]] = [[]]
-        # The first key of each block; the first block takes smaller keys too.
+        # Invariant: no block is empty, unless it is the only one.
+        self._blocks: list[Any] = [()]
+        # The lower bound of each block but the first.
         self._firsts: list[Any] = []
-        self._unsorted: set[int] = set()
+        # A key of each block that may be unsorted.
+        self._unsorted: list[T] = []
+        self._replaced = 0
+
+    def __bool__(self) -> bool:
+        return bool(self._blocks[0])
+
+    def __iter__(self) -> Iterator[T]:
+        for block in self._blocks:
+            yield from block
+
+    @property
+    def first(self) -> T:
+        """The smallest key of a set that is not empty."""
+        key: T = self._blocks[0][0]
+        return key
+
+    @property
+    def last(self) -> T:
+        """The greatest key of a set that is not empty."""
+        key: T = self._blocks[-1][-1]
+        return key
+
+    @property
+    def is_sorted(self) -> bool:
+        """Whether `sort` has nothing to do."""
+        return not self._unsorted
 
     def add(self, key: Any) -> None:
-        """Add a key that is not there."""
-        at = self._block_of(key)
+        """Add a key."""
+        at = bisect_right(self._firsts, key)
         block = self._blocks[at]
-        block.append(key)
-        if len(block) <= 2 * BLOCK_KEYS:
-            self._unsorted.add(at)
+        if type(block) is list:
+            self.append(key)
             return
-        block.sort()
-        self._unsorted.discard(at)
-        self._unsorted = {each + (each > at) for each in self._unsorted}
-        self._blocks[at : at + 1] = [block[:BLOCK_KEYS], block[BLOCK_KEYS:]]
-        self._firsts.insert(at, block[BLOCK_KEYS])
+        position = bisect_left(block, key)
+        if position < len(block) and block[position] == key:
+            return
+        keys = [*block]
+        keys.insert(position, key)
+        if len(keys) < 2 * BLOCK_KEYS:
+            self._replace(at, tuple(keys))
+        else:
+            self._split(at, tuple(keys), BLOCK_KEYS)
 
-    def _block_of(self, key: Any) -> int:
-        return bisect_right(self._firsts, key)
-
-    def _sorted(self, at: int) -> list[Any]:
+    def append(self, key: Any) -> None:
+        """Add a key that is not there. For many keys this and `sort` are twice as fast as `add`."""
+        at = bisect_right(self._firsts, key)
         block = self._blocks[at]
-        if at in self._unsorted:
-            self._unsorted.remove(at)
+        if type(block) is not list:
+            block = self._blocks[at] = [*block]
+            self._unsorted.append(key)
+        block.append(key)
+        if len(block) >= UNSORTED_KEYS:
             block.sort()
-        return block
+            self._split(at, block, UNSORTED_KEYS // 2)
+            self._unsorted += (block[0], block[-1])
+
+    def sort(self, count: int) -> None:
+        """Sort blocks until `count` keys are done."""
+        while self._unsorted and count > 0:
+            at = bisect_right(self._firsts, self._unsorted.pop())
+            block = self._blocks[at]
+            if type(block) is list:
+                self._split(at, tuple(sorted(block)), BLOCK_KEYS)
+                count -= len(block)
+
+    def _replace(self, at: int, block: tuple[T, ...]) -> None:
+        self._blocks[at] = block
+        if len(self._blocks) > YOUNG_BLOCKS:
+            # A tuple that replaces another does not count towards a collection. The young ones
+            # would pile up, until one collection walks over the whole set.
+            self._replaced += 1
+            if self._replaced % YOUNG_BLOCKS == 0 and gc.isenabled():
+                gc.collect(0)
+
+    def _split(self, at: int, keys: Any, size: int) -> None:
+        self._blocks[at : at + 1] = [keys[i : i + size] for i in range(0, len(keys), size)]
+        self._firsts[at:at] = keys[size::size]
 
     def discard(self, key: Any) -> bool:
         """Remove a key; tell whether it was there."""
-        block = self._sorted(self._block_of(key))
+        at = bisect_right(self._firsts, key)
+        block = self._blocks[at]
         position = bisect_left(block, key)
         if position == len(block) or block[position] != key:
             return False
-        # An empty block stays: new keys fill it again, or a walk passes it at no cost.
-        del block[position]
+        if len(block) > 1 or not self._firsts:
+            self._replace(at, block[:position] + block[position + 1 :])
+        else:
+            del self._blocks[at], self._firsts[max(at - 1, 0)]
         return True
 
-    def starting(self, prefix: Any, after: Any) -> Iterator[Any]:
+    def since(self, low: Any) -> Iterator[T]:
+        """Yield the keys from `low` on, in order; change nothing meanwhile."""
+        first = bisect_right(self._firsts, low)
+        yield from self._blocks[first][bisect_left(self._blocks[first], low) :]
+        for at in range(first + 1, len(self._blocks)):
+            yield from self._blocks[at]
+
+    def after(self, low: Any) -> Iterator[T]:
+        """Do as `since` does, without `low` itself."""
+        return (key for key in self.since(low) if key != low)
+
+    def starting(self, prefix: Any, after: Any) -> Iterator[T]:
         """Yield the keys that begin with `prefix` and are greater than `after`, in order."""
-        low = prefix if after is None else max(prefix, after)
-        for at in range(self._block_of(low), len(self._blocks)):
-            block = self._sorted(at)
-            start = bisect_left(block, prefix)
-            if after is not None:
-                start = max(start, bisect_right(block, after))
-            for key in islice(block, start, None):
-                if not key.startswith(prefix):
-                    return
-                yield key
+        is_first = after is None or after < prefix
+        keys: Iterator[Any] = self.since(prefix) if is_first else self.after(after)
+        for key in keys:
+            if not key.startswith(prefix):
+                return
+            yield key
+
+    def drain(self, count: int) -> bool:
+        """Drop about `count` keys of a set that is not used again; tell whether any are left."""
+        while self._firsts and count > 0:
+            self._firsts.pop()
+            count -= len(self._blocks.pop())
+        return bool(self._firsts)
 
 
 class SortedKeys:
@@ -93,23 +177,46 @@ class SortedKeys:
 
     def __init__(self, values: dict[Key, object]) -> None:
         self._values = values
-        self._strs = Blocks()
-        self._bytes = Blocks()
+        self._begin()
+
+    def _begin(self) -> None:
+        self._strs: Blocks[Key] = Blocks()
+        self._bytes: Blocks[Key] = Blocks()
         # The number of the dict's keys that are known here: always the oldest ones.
         self._known = 0
-        # Known, but not in their places yet; some of them, as often as they stand here, deleted.
+        # Known, but not in their places yet.
         self._noted: list[Key] = []
+        # How often each key is yet to be taken out of the blocks or the noted ones.
         self._gone: dict[Key, int] = {}
+
+    @property
+    def _is_settled(self) -> bool:
+        return not (self._noted or self._gone) and self._strs.is_sorted and self._bytes.is_sorted
 
     def discard(self, key: Key) -> None:
         """Forget `key`, which is being deleted from the dict."""
-        if self._blocks_of(key).discard(key):
-            self._known -= 1
-        elif self._noted:
-            # It is noted, or will be, and is then passed over.
+        if not self._known:
+            return
+        if self._is_settled:
+            self._known -= self._blocks_of(key).discard(key)
+        elif len(self._gone) + len(self._noted) > 2 * len(self._values) + UNSORTED_KEYS:
+            # No query has come for long, and to begin again is less work than to catch up.
+            self._begin()
+        else:
+            self.hide(key)
+            self.discard_hidden(key)
+
+    def hide(self, key: Key) -> None:
+        """Yield `key` no more, though it stays in the dict until `discard_hidden`."""
+        self._gone[key] = self._gone.get(key, 0) + 1
+
+    def discard_hidden(self, key: Key) -> None:
+        """Forget a hidden `key`, which is being deleted from the dict."""
+        if self._known:
             self._note()
-            self._gone[key] = self._gone.get(key, 0) + 1
             self._known -= 1
+        else:
+            self._take_gone(key)
 
     def popped(self, key: Key) -> None:
         """Forget `key`, which was the dict's newest and has been removed."""
@@ -117,14 +224,23 @@ class SortedKeys:
             self.discard(key)
 
     def take_in(self, count: int) -> bool:
-        """Put up to `count` keys in their places; tell whether all are."""
+        """Put about `count` keys in their places; tell whether all are."""
         self._note()
-        noted = self._noted
+        noted, gone = self._noted, self._gone
+        place = Blocks.append if len(noted) > UNSORTED_KEYS else Blocks.add
         for _ in range(min(count, len(noted))):
             key = noted.pop()
-            if not self._gone or not self._is_gone(key):
-                self._blocks_of(key).add(key)
-        return not noted
+            if not gone or not self._take_gone(key):
+                place(self._blocks_of(key), key)
+        if noted:
+            return False
+        self._strs.sort(count)
+        self._bytes.sort(count)
+        if self._strs.is_sorted and self._bytes.is_sorted:
+            for _ in range(min(count, len(gone))):
+                key, _ = gone.popitem()
+                self._blocks_of(key).discard(key)
+        return self._is_settled
 
     def starting(self, prefix: Key, after: Key | None) -> Iterator[Key]:
         """Yield the keys of `prefix`'s type that begin with it and are greater than `after`.
@@ -134,7 +250,12 @@ class SortedKeys:
         self.take_in(_ALL)
         yield from self._blocks_of(prefix).starting(prefix, after)
 
-    def _blocks_of(self, key: Key) -> Blocks:
+    def drain(self, count: int) -> bool:
+        """Drop some keys of a dict that is not used again; tell whether any are left."""
+        del self._noted[-count:]
+        return self._strs.drain(count) or self._bytes.drain(count) or bool(self._noted)
+
+    def _blocks_of(self, key: Key) -> Blocks[Key]:
         return self._strs if isinstance(key, str) else self._bytes
 
     def _note(self) -> None:
@@ -143,7 +264,7 @@ class SortedKeys:
             self._noted += islice(reversed(self._values), fresh)
             self._known = len(self._values)
 
-    def _is_gone(self, key: Key) -> bool:
+    def _take_gone(self, key: Key) -> bool:
         count = self._gone.pop(key, 0)
         if count > 1:
             self._gone[key] = count - 1

@@ -24,6 +24,7 @@ from raft.formats.records import (
     decode_recovery,
     decode_version,
 )
+from raft.interfaces import HIGHEST_INDEX
 from raft.replica import schemas
 from raft.replica.backups import RestorableReplica
 from raft.replica.digest import BLOCK_ENTRIES
@@ -313,6 +314,9 @@ class ApplyingReplica(RestorableReplica):
             return NOTHING
         if type(result) is int or type(result) is bool:
             outcomes.digest.told += (index, result)
+            if 0 <= result <= HIGHEST_INDEX:
+                # Revisions and counts can always be encoded, and need none of the checks.
+                return "", self.codec.encode_result(result)
             return outcomes.encoded(result)
         return outcomes.answered(result, index)
 

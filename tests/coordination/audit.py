@@ -19,9 +19,9 @@ TABLES = ("keys", "leases", "places", "takers", "items", "timers", "finished", "
 
 
 def rows_of(machine: CoordinationMachine) -> Any:
-    state = machine._state
-    blocks = state.history.rows.blocks.values()
-    found = {"history": {number: row for block in blocks for number, row in block.items()}}
+    state = machine._current
+    numbers = [at for at, row in enumerate(state.history.rows, state.history.offset) if row]
+    found = {"history": {number: state.history[number] for number in numbers}}
     for name in TABLES[:-1]:
         rows = getattr(state, name).rows
         found[name] = {key: rows.get(key) for key in {*rows._base, *rows.written} if key in rows}
@@ -189,14 +189,19 @@ class AuditedMachine(CoordinationMachine):
 
     def apply(self, command: Any, context: Any) -> Any:
         step = SimpleNamespace(command=command, before=rows_of(self), grants=[])
-        places = self._state.places
+        state, places = self._state, self._state.places
 
         def put(key: str, row: Any) -> None:
             if row and row.token and not getattr(places.get(key), "token", 0):
                 step.grants.append(row)
             type(places).put(places, key, row)
 
-        places.put = put
+        def admit_first(line: Any) -> None:
+            _, key = line.waiting[0]
+            type(state).admit_first(state, line)
+            step.grants.append(places[key])
+
+        places.put, state.admit_first = put, admit_first
         try:
             step.result = super().apply(command, context)
             step.used = self.query(["usage"])["used"]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
+from raft.machines import sorted_keys
 from raft.machines.kv import KeyValueStore
-from raft.machines.overlaid import POUR_KEYS
-from raft.machines.sorted_keys import BLOCK_KEYS, Blocks, Key, SortedKeys
+from raft.machines.overlaid import POUR_KEYS, Overlaid
+from raft.machines.sorted_keys import BLOCK_KEYS, UNSORTED_KEYS, Blocks, Key, SortedKeys
 
 ALL = 1 << 40
 
@@ -48,22 +50,77 @@ def test_keys_come_in_order_whatever_happened_in_between(seed: int) -> None:
     assert list(keys.starting(b"", None)) == in_order(values, b"", None)
 
 
+@pytest.mark.parametrize("place", [Blocks.add, Blocks.append])
 @pytest.mark.parametrize("order", ["up", "down", "mixed"])
-def test_no_block_is_larger_than_two(order: str) -> None:
+def test_no_block_is_larger_than_two(order: str, place: Any) -> None:
     """What is sorted, or shifted, at once is bounded, in whatever order keys come."""
-    numbers = list(range(10 * BLOCK_KEYS))
+    numbers = list(range(20_000))
     if order == "down":
         numbers.reverse()
     elif order == "mixed":
         random.Random(1).shuffle(numbers)
-    blocks = Blocks()
+    blocks = Blocks[str]()
     for number in numbers:
-        blocks.add(f"{number:09d}")
+        place(blocks, f"{number:09d}")
+    assert max(map(len, blocks._blocks)) <= UNSORTED_KEYS
+    blocks.sort(ALL)
     assert max(map(len, blocks._blocks)) <= 2 * BLOCK_KEYS
     assert list(blocks.starting("", None)) == [f"{number:09d}" for number in sorted(numbers)]
     assert list(blocks.starting("00001", "000012345"))[:2] == ["000012346", "000012347"]
     assert len(list(blocks.starting("00001", None))) == 10_000
     assert list(blocks.starting("x", None)) == []
+
+
+def test_no_empty_block_stays_behind() -> None:
+    blocks = Blocks[int]()
+    for number in range(10_000):
+        blocks.add(number)
+        assert blocks.discard(number - 100) == (number >= 100)
+    assert (blocks.first, blocks.last) == (9900, 9999)
+    assert len(blocks._blocks) <= 100 // BLOCK_KEYS + 2
+    assert all(map(blocks.discard, range(9900, 10_000)))
+    assert not blocks
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_an_overlaid_dict_is_a_dict_whatever_is_done_in_between(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sorted_keys, "BLOCK_KEYS", 2)
+    monkeypatch.setattr(sorted_keys, "UNSORTED_KEYS", 8)
+    rng, values, model = random.Random(seed), Overlaid(), dict[Key, object]()
+    view, width, scans = None, rng.choice([5, 60]), rng.choice([0.002, 0.05])
+    for step in range(3000):
+        key, draw = str(rng.randrange(width)), rng.random()
+        if draw < 0.45:
+            values.written[key] = model[key] = step
+        elif draw < 0.85:
+            assert values.delete(key) == (model.pop(key, None) is not None)
+        elif draw < 0.86 and view is None:
+            view, seen = values.view(lambda base: iter([b"", b""])), dict(model)
+        elif draw < 0.88 and view is not None:
+            assert values._base == seen
+            view.give_up()
+            view, given_up = None, view
+        elif draw < 0.95:
+            values.pour(rng.choice([1, 5]))
+        if rng.random() < scans:
+            values.prepare(rng.choice([1, 3]))
+        if rng.random() < scans / 2 or step == 2999:
+            assert list(values.starting("", None)) == sorted(model.items())
+        assert (values.get(key), key in values) == (model.get(key), key in model)
+        assert len(values) == len(model)
+    del given_up
+
+
+def test_a_scan_during_a_snapshot_passes_no_deleted_keys() -> None:
+    values = Overlaid({f"{number:04d}": number for number in range(1000)})
+    view = values.view(lambda base: iter([b""]))
+    for number in range(999):
+        values.delete(f"{number:04d}")
+    assert list(values.starting("", None)) == [("0999", 999)]
+    assert list(values._keys.starting("", None)) == ["0999"]
+    view.close()
 
 
 def filled(count: int) -> KeyValueStore:
@@ -82,7 +139,7 @@ def test_a_scan_is_prepared_by_a_slice_of_keys_in_each_turn() -> None:
     while not store.prepare(scan, True):
         turns += 1
         assert not store.prepare(scan, False)
-    assert turns == 10_000 // POUR_KEYS
+    assert 10_000 <= turns * POUR_KEYS <= 20_000
     assert store.prepare(scan, False)
     assert [key for key, _ in store.query(scan)] == ["000000", "000001", "000002"]  # type: ignore[union-attr, misc, str-unpack]
 

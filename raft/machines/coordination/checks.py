@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from raft.errors import CommandError
-from raft.machines.coordination.state import Tables
+from raft.machines.coordination.state import Owned, Tables
 
 NAME_BYTES: Final = 512
 PLACE_BYTES: Final = 8
@@ -96,7 +96,7 @@ def value(state: Tables, word: object) -> bytes:
     return encoded
 
 
-def owner(state: Tables, lease: object, thing: tuple[str, str]) -> int:
+def owner(state: Tables, lease: object, thing: Owned) -> int:
     """Return the id of a lease that may own `thing`."""
     id = whole("lease", lease)
     row = state.leases.get(id)

@@ -3,51 +3,74 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from operator import add
 from typing import Any, Final
 
 from msgspec import Raw
 
 from raft.errors import CommandError
 from raft.machines.coordination import checks
+from raft.machines.coordination.change_log import SetBatch, Stored, row_of_set
 from raft.machines.coordination.rows import ChangeRow
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.topics import HISTORY
+from raft.machines.coordination.values import PageValues
 
 LOOK_KEYS: Final = 2000
 """The changes that one query looks at: a watch that catches up holds up no other."""
 
+BATCH_BYTES: Final = 256 << 10
+"""Sets of more bytes get a row each: to read one row of a batch costs as much as all."""
+
+MOST_DIRECTORIES: Final = 20_000
+"""If the keys of one entry are in more directories, all watches look for themselves."""
+
 
 def record(state: Tables) -> None:
     """Make one row of the keys that the command has written."""
-    head, items, size = state.head, tuple(dict(state.written).items()), 0
+    written = dict(state.written)
     state.written.clear()
-    for key, value in items:
+    topics = state.topics
+    if topics.quiet and sum(key.count("/") for key in written) > MOST_DIRECTORIES:
+        topics.forget()
+    size = 0
+    for key, value in written.items():
         size += len(key) + len(value or b"")
-        state.topics.wrote(key, state.revision)
-    row = ChangeRow(state.revision, Raw(checks.encode(items)), size)
-    state.history.exchange(head.end_change, row)
-    head.end_change += 1
-    trim(state)
-    topics, limits = state.topics, head.limits
-    topics.recent_rows += 1
-    topics.recent_bytes += size
-    if (
-        2 * topics.recent_rows >= limits["history"]
-        or 2 * topics.recent_bytes >= limits["history_bytes"]
-    ):
-        topics.age(state.revision)
+        topics.wrote(key, state.revision)
+    content = Raw(checks.encode(tuple(written.items())))
+    _append(state, [ChangeRow(state.revision, content, size)], [state.revision], [size])
 
 
-def trim(state: Tables) -> None:
-    """Forget the oldest rows beyond the limits."""
-    head = state.head
-    while (
-        head.end_change - head.first_change > head.limits["history"]
-        or state.history_bytes > head.limits["history_bytes"]
-    ):
-        head.cut = max(head.cut, state.history[head.first_change].revision)
-        state.history.exchange(head.first_change, None)
-        head.first_change += 1
+def record_sets(state: Tables) -> None:
+    """Make the rows of the commands that took the fast path. Call it before the history is used."""
+    if not (recent := state.recent_sets):
+        return
+    revisions, keys, values = recent[0::3], recent[1::3], recent[2::3]
+    if state.topics.quiet:
+        for key, revision in zip(keys, revisions, strict=True):
+            state.topics.wrote(key, revision)
+    sizes = list(map(add, map(len, keys), map(len, values)))
+    if sum(sizes) <= BATCH_BYTES:
+        rows: list[Stored] = [SetBatch(state.head.end_change, checks.encode(recent))] * len(sizes)
+    else:
+        rows = list(map(row_of_set, revisions, keys, values))
+    recent.clear()
+    _append(state, rows, revisions, sizes)
+
+
+def _append(state: Tables, rows: list[Stored], revisions: list[int], sizes: list[int]) -> None:
+    """Add rows, and keep the history within its limits."""
+    head, log, topics, size = state.head, state.history, state.topics, sum(sizes)
+    log.rows += rows
+    log.revisions.fromlist(revisions)
+    log.sizes.fromlist(sizes)
+    log.size_bytes += size
+    head.end_change += len(rows)
+    log.trim(head)
+    topics.rows_left -= len(rows)
+    topics.bytes_left -= size
+    if topics.rows_left <= 0 or topics.bytes_left <= 0:
+        topics.age(revisions[-1], head.limits)
 
 
 def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
@@ -64,24 +87,33 @@ def changes(state: Tables, key: str, after: int, limit: int) -> list[Any]:
         raise CommandError("history-gone", str(head.cut))
     if start >= head.revision:
         return [start, []]
-    numbers = range(head.first_change, head.end_change)
-    first = bisect_right(numbers, start, key=lambda number: state.history[number].revision)
-    is_directory = not key or key.endswith("/")
-    found, size, looked = [], 0, 0
-    for number in numbers[first:]:
-        row = state.history[number]
-        written = checks.decode(row.items)
-        items = [
-            [name] if value is None else [name, checks.decode(value)]
-            for name, value in written
-            if name == key or (is_directory and name.startswith(key))
-        ]
-        looked += len(written)
-        if items:
-            found.append([row.revision, items])
-            size += row.size_bytes
-        if len(found) == limit or size >= checks.PAGE_BYTES or looked >= LOOK_KEYS:
-            return [row.revision, found]
+    return _search(state, key, start, limit)
+
+
+def _search(state: Tables, name: str, start: int, limit: int) -> list[Any]:
+    head, log, values = state.head, state.history, PageValues()
+    number = log.offset + bisect_right(log.revisions, start, head.first_change - log.offset)
+    is_directory = not name or name.endswith("/")
+    found: list[list[Any]] = []
+    size, looked, indexed = 0, 0, log.indexed_keys
+    while number < head.end_change:
+        if looked + log.indexed_keys - indexed >= LOOK_KEYS:
+            return [log.revisions[number - 1 - log.offset], found]
+        matches, number = log.search(name, number)
+        looked += not matches
+        for row in map(log.__getitem__, matches):
+            written = checks.decode(row.items)
+            items = [
+                [key] if value is None else [key, values.of(value)]
+                for key, value in written
+                if key == name or (is_directory and key.startswith(name))
+            ]
+            looked += len(written)
+            if items:
+                found.append([row.revision, items])
+                size += row.size_bytes
+            if len(found) == limit or size >= checks.PAGE_BYTES or looked >= LOOK_KEYS:
+                return [row.revision, found]
     return [head.revision, found]
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from raft.errors import CommandError
-from raft.machines.coordination import checks
+from raft.machines.coordination import checks, values
 from raft.machines.coordination.rows import KeyRow
-from raft.machines.coordination.state import Tables
+from raft.machines.coordination.state import Owned, Tables
+
+INT_BYTES: Final = 9
+"""No encoded int is longer."""
 
 
 def store(state: Tables, key: str, value: object, options: object = None) -> int:
@@ -15,7 +18,7 @@ def store(state: Tables, key: str, value: object, options: object = None) -> int
     checks.name(key)
     given, lease, due = checks.options(options, "lease", "ttl"), 0, 0.0
     if "lease" in given:
-        lease = checks.owner(state, given["lease"], ("key", key))
+        lease = checks.owner(state, given["lease"], Owned("key", key))
     if "ttl" in given:
         due = state.time + checks.seconds("ttl", given["ttl"], 1)
     _write(state, key, checks.value(state, value), lease, due)
@@ -42,7 +45,7 @@ def add(state: Tables, key: str, amount: int) -> int:
     """Add to the int under a key, or to 0; return the sum."""
     checks.whole("amount", amount, -checks.LARGEST - 1)
     old = state.keys.get(checks.name(key)) or KeyRow(checks.encode(0), 0, 0, 0, 0.0)
-    number = checks.decode(old.value)
+    number = checks.decode(old.value) if len(old.value) <= INT_BYTES else None
     if type(number) is not int:
         raise CommandError("not-a-number", f"{key} holds something else than an int")
     if not -checks.LARGEST - 1 <= number + amount <= checks.LARGEST:
@@ -63,4 +66,4 @@ def scan(state: Tables, prefix: str, limit: int, after: str | None = None) -> li
     """Return a page of `[key, value, revision]`."""
     last = None if after is None else checks.name(after, 0)
     rows = state.keys.rows.starting(checks.name(prefix, 0), last)
-    return checks.page(limit, ([key, checks.decode(row.value), row.revision] for key, row in rows))
+    return values.page(limit, ([key, row.value, row.revision] for key, row in rows), 1)

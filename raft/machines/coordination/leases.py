@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -57,19 +58,14 @@ def revoke(state: Tables, lease: int, now: bool = False) -> bool:
 
 def remove(state: Tables, lease: int, counts: bool) -> None:
     """Remove a lease and all that it owns. If it `counts`, its items may lose an attempt."""
-    for kind, key in sorted(state.owned.get(lease, ())):
-        if kind == "key":
-            keys.delete(state, key)
-        elif kind == "place":
-            state.places.put(key, None)
+    for thing in sorted(state.owned.get(lease, ()), key=attrgetter("kind", "key")):
+        if thing.kind == "key":
+            keys.delete(state, thing.key)
+        elif thing.kind == "place":
+            state.places.put(thing.key, None)
         else:
-            queues.dismiss(state, key, counts)
+            queues.dismiss(state, thing.key, counts)
     state.leases.put(lease, None)
-
-
-def ids(state: Tables) -> list[int]:
-    """Return the ids of all leases, in order."""
-    return sorted(id for _, id in state.ttls.irange((0.0, 0)))
 
 
 def listed(state: Tables, limit: int, after: int = 0) -> list[list[Any]]:
@@ -81,4 +77,4 @@ def listed(state: Tables, limit: int, after: int = 0) -> list[list[Any]]:
         return [id, row.owner, row.ttl, left, len(state.owned.get(id, ())), row.is_revoked]
 
     checks.whole("after", after)
-    return checks.page(limit, (told(id) for id in ids(state) if id > after))
+    return checks.page(limit, map(told, state.lease_ids.after(after)))

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any
 
 from msgspec.structs import replace
 
 from raft.errors import CommandError
-from raft.machines.coordination import checks
+from raft.machines.coordination import checks, values
 from raft.machines.coordination.rows import PlaceRow
-from raft.machines.coordination.state import Tables
+from raft.machines.coordination.state import LockLine, Owned, Tables
 from raft.machines.coordination.topics import ANY_REVISION
 
 
@@ -22,7 +23,7 @@ def acquire(
     of 0. A known place changes nothing.
     """
     key = checks.place_key(name, place)
-    checks.owner(state, lease, ("place", key))
+    checks.owner(state, lease, Owned("place", key))
     if (known := state.places.get(key)) is not None:
         return known.token
     given = checks.options(options, "value", "together", "wait")
@@ -50,17 +51,31 @@ def _stand_in_line(state: Tables, name: str, key: str, may_wait: bool) -> int | 
     return 0
 
 
-def grant(state: Tables, name: str) -> None:
-    """Let the first in line hold while they fit. Nobody overtakes, so writers do not starve."""
+def _first_fits(state: Tables, line: LockLine) -> bool:
+    return bool(line.waiting) and line.shares + state.places[line.waiting[0][1]].share <= line.size
+
+
+def may_grant(state: Tables, name: str) -> bool:
+    """Tell whether the first in line could hold."""
     line = state.locks.get(name)
     if line is None or (line.together and (line.holders or len(line.waiting) < line.size)):
-        return
-    while line.waiting:
-        _, key = line.waiting[0]
-        row = state.places[key]
-        if line.shares + row.share > line.size:
-            return
-        state.places.put(key, replace(row, token=state.revision, mark=state.revision))
+        return False
+    return _first_fits(state, line)
+
+
+def grant(state: Tables, name: str) -> bool:
+    """Let the first in line hold while they fit; return False if some are left to a later entry.
+
+    Nobody overtakes, so writers do not starve. The parties of a barrier pass in one entry.
+    """
+    if not may_grant(state, name):
+        return True
+    line = state.locks[name]
+    while _first_fits(state, line):
+        if state.is_spent and not (line.together and line.holders):
+            return False
+        state.admit_first(line)
+    return True
 
 
 def release(state: Tables, lease: int, name: str, place: bytes) -> bool:
@@ -89,7 +104,8 @@ def held(state: Tables, name: str, token: int, place: bytes | None = None) -> bo
     if place is not None:
         # Shares that are granted together have one token.
         return token_of(state, name, place) == token
-    return any(row.token == token for row in _holding(state, name))
+    line = state.locks.get(checks.name(name))
+    return line is not None and token in line.tokens
 
 
 def token_of(state: Tables, name: str, place: bytes) -> int | None:
@@ -105,8 +121,12 @@ def awaited_place(state: Tables, name: str, place: bytes) -> list[str]:
 
 def _holding(state: Tables, name: str) -> list[PlaceRow]:
     line = state.locks.get(checks.name(name))
-    rows = [] if line is None else [state.places[key] for key in line.holders]
-    return sorted(rows, key=lambda row: row.asked)
+    return [] if line is None else sorted(line.holders.values(), key=attrgetter("asked"))
+
+
+def _mark(state: Tables, name: str) -> int:
+    line = state.locks.get(checks.name(name))
+    return max(map(attrgetter("mark"), line.holders.values()), default=0) if line else 0
 
 
 def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[Any]:
@@ -119,8 +139,8 @@ def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) ->
     checks.whole("seen", seen)
     rows = _holding(state, name)
     return [
-        max((row.mark for row in rows), default=0),
-        checks.page(checks.PAGE_ROWS, ([row.token, checks.decode(row.value)] for row in rows)),
+        _mark(state, name),
+        values.page(checks.PAGE_ROWS, ([row.token, row.value] for row in rows), 1),
         len(state.locks[name].waiting) if name in state.locks else 0,
         state.head.revision,
     ]
@@ -130,7 +150,7 @@ def awaited_holders(state: Tables, name: str, mark: int | None = None, seen: int
     """Return the topic of a caller that knows the holders already, or later ones."""
     if state.head.revision < seen:
         return [ANY_REVISION]
-    return ["holders " + name] if holders(state, name)[0] == mark else []
+    return ["holders " + name] if _mark(state, name) == mark else []
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
@@ -142,4 +162,4 @@ def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
         return [name, line.size, tokens, leases, len(line.waiting)]
 
     checks.name(after, 0)
-    return checks.page(limit, map(told, sorted(name for name in state.locks if name > after)))
+    return checks.page(limit, map(told, state.lock_names.after(after)))

@@ -13,6 +13,7 @@ from raft.interfaces import Context, Value
 from raft.machines.coordination import (
     checks,
     cron,
+    grants,
     history,
     keys,
     leases,
@@ -23,25 +24,33 @@ from raft.machines.coordination import (
     transactions,
     version_1,
 )
+from raft.machines.coordination.checks import encode
+from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.snapshots import TablesView, filling
 from raft.machines.coordination.state import LIMITS, Tables
 from raft.machines.coordination.wall_clock import WallClockCheck
 from raft.machines.overlaid import POUR_KEYS
+
+RECENT_WORDS: Final = 3 * 128
+"""The length of `Tables.recent_sets` at which its rows of the history are made."""
 
 
 def set_limits(state: Tables, limits: object) -> dict[str, int]:
     """Change the limits that a dict names; return all of them."""
     given = checks.options(limits, *LIMITS)
     state.head.limits |= {name: checks.whole(name, most, 1) for name, most in given.items()}
-    history.trim(state)
-    state.topics.age(state.revision)
+    state.history.trim(state.head)
+    state.topics.age(state.revision, state.head.limits)
     return dict(state.head.limits)
 
 
 def usage(state: Tables) -> dict[str, object]:
     """Return a dict of the `revision`, the timers' `date`, what is `used`, and the `limits`."""
     head = state.head
-    kept = {"history": head.end_change - head.first_change, "history_bytes": state.history_bytes}
+    kept = {
+        "history": head.end_change - head.first_change,
+        "history_bytes": state.history.size_bytes,
+    }
     counts = {"used": state.used | kept, "limits": dict(head.limits)}
     return {"revision": head.revision, "date": head.date, **counts}
 
@@ -97,6 +106,7 @@ _AWAITED: Final[dict[str, Callable[..., list[str]]]] = {
     "holders": locks.awaited_holders,
     "given": queues.awaited,
 }
+_NO_OPTIONS: Final[tuple[object, ...]] = ([{}], [None])
 
 
 def _verb(words: Value) -> str:
@@ -134,25 +144,64 @@ class CoordinationMachine:
     def active_version(self, version: int) -> None:
         self._state.version = version
 
+    @property
+    def _current(self) -> Tables:
+        """The state, with a history that is up to date."""
+        history.record_sets(self._state)
+        return self._state
+
     def switch(self, version: int) -> None:
         """Change nothing: each state of version 1 is one of version 2."""
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Carry out one of `COMMANDS`. A refused one leaves no trace."""
-        state, head = self._state, self._state.head
+        """Carry out one of `COMMANDS`. A refused one leaves no trace.
+
+        A `set` without options takes a fast path. That changes nothing before all limits are
+        checked, so it needs no undo log, and it leaves every refusal to the general one.
+        """
+        if type(command) is not list or len(command) < 3 or command[0] != "set":
+            return self._apply(command, context)
+        state, key = self._state, command[1]
+        head, used, written = state.head, state.used, state.keys.rows.written
+        has_options = len(command) > 3 and command[3:] not in _NO_OPTIONS
+        if has_options or type(key) is not str or not head.is_ready:
+            return self._apply(command, context)
+        old = written.get(key) or state.keys.get(key)
+        limits, revision, value = head.limits, context.index + head.base, encode(command[2])
+        if old is None:
+            created, size = revision, len(key.encode())
+            is_plain = 0 < size <= checks.NAME_BYTES and used["keys"] < limits["keys"]
+        else:
+            created, size, is_plain = old.created, -len(old.value), not (old.lease or old.due)
+        size += used["bytes"] + len(value)
+        if not is_plain or size > limits["bytes"] or len(value) > limits["value_bytes"]:
+            return self._apply(command, context)
+        used["bytes"] = size
+        if old is None:
+            used["keys"] += 1
+        written[key] = KeyRow(value, revision, created, 0, 0.0)
+        head.revision, head.time = revision, context.time
+        recent = state.recent_sets
+        recent += (revision, key, value)
+        if len(recent) >= RECENT_WORDS:
+            history.record_sets(state)
+        return revision
+
+    def _apply(self, command: Value, context: Context) -> Value:
+        state, head = self._current, self._state.head
         if not head.is_ready and _verb(command) != "tick":
             raise _not_ready()
         state.revision, state.time = context.index + head.base, context.time
         commands = COMMANDS if state.version > 1 else COMMANDS_1
-        result: Value = state.atomically(commands.call, command)
-        if state.stirred_locks or state.stirred_queues:
-            # After all endings: nothing goes to a lease that ends here, and each token is new.
-            for name in sorted(state.stirred_locks):
-                locks.grant(state, name)
-            for name in sorted(state.stirred_queues):
-                queues.deliver(state, name)
+        try:
+            result: Value = state.atomically(commands.call, command)
+        except Exception:
+            # A node that takes a snapshot in must grant as this one does.
             state.stirred_locks.clear()
             state.stirred_queues.clear()
+            raise
+        if state.stirred_locks or state.stirred_queues:
+            grants.settle(state)
         if state.written:
             history.record(state)
         head.revision, head.time = state.revision, state.time
@@ -167,7 +216,7 @@ class CoordinationMachine:
         """Answer one of `QUERIES`."""
         if not self._state.head.is_ready:
             raise _not_ready()
-        answer: Value = QUERIES.call(self._state, query)
+        answer: Value = QUERIES.call(self._current, query)
         return answer
 
     def prepare(self, query: Value, may_work: bool) -> bool:
@@ -178,11 +227,11 @@ class CoordinationMachine:
     def awaits(self, query: Any) -> Collection[str]:
         """See `IWaitingStateMachine`."""
         awaited = _AWAITED.get(_verb(query))
-        return () if awaited is None else awaited(self._state, *query[1:])
+        return () if awaited is None else awaited(self._current, *query[1:])
 
     def changed(self) -> Collection[str] | None:
         """See `IWaitingStateMachine`."""
-        return self._state.topics.taken()
+        return self._current.topics.taken()
 
     def wants_tick(self, time: float, date: float) -> bool:
         """See `ITimedStateMachine`."""
@@ -210,7 +259,7 @@ class CoordinationMachine:
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the state of this moment; one snapshot at a time."""
-        return TablesView(self._state)
+        return TablesView(self._current)
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace everything; raise ValueError for bytes that are no whole snapshot."""
@@ -225,9 +274,7 @@ class CoordinationMachine:
         steps = filling(state, chunks)
         next(steps)
         old, self._state = self._state, Tables(self.active_version)
-        for table in old.all:
-            while table.rows.drain(POUR_KEYS):
-                yield
+        yield from old.draining()
         yield from steps
         self._state = state
 

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from itertools import takewhile
 from typing import Any, Final
 
-from msgspec.structs import replace
+from msgspec import Raw
+from msgspec.structs import asdict, replace
 
-from raft.machines.coordination import checks
+from raft.machines.coordination import checks, values
 from raft.machines.coordination.rows import ItemRow, TakerRow
-from raft.machines.coordination.state import QueueLine, Tables
+from raft.machines.coordination.state import NO_QUEUE, Owned, Queued, Tables
 
 ATTEMPTS: Final = 5
-STAGES: Final = ("ready", "delayed", "given", "failed")
+
+DECODED_BYTES: Final = 16 << 10
+"""A longer list or dict stays encoded in the result of `take`: the digest would sort its dicts."""
 
 
 def put(state: Tables, queue: str, value: object, options: object = None) -> int:
@@ -45,12 +50,14 @@ def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True)
 
 def take_back(state: Tables, id: int) -> None:
     """End a delay, or a delivery of which the worker has said nothing."""
-    row, counts = state.items[id], True
-    if row.taker and state.version > 1:
-        counts = _may_have_begun(state, row)
-        if counts:
-            state.items.put(id, replace(row, lost=row.token))
-    offer_again(state, id, counts=counts)
+    row = state.items[id]
+    if not row.taker or state.version == 1:
+        offer_again(state, id)
+    elif _may_have_begun(state, row):
+        state.takers.put(row.taker, None)
+        _offer(state, id, replace(row, lost=row.token), 0.0)
+    else:
+        offer_again(state, id, counts=False)
 
 
 def _may_have_begun(state: Tables, row: ItemRow) -> bool:
@@ -73,26 +80,41 @@ def take(
     this command is repeated.
     """
     key = checks.place_key(queue, place)
-    checks.owner(state, lease, ("taker", key))
+    checks.owner(state, lease, Owned("taker", key))
     if state.takers.get(key) is None:
         seconds = checks.seconds("seconds", seconds, 1)
         state.takers.put(key, TakerRow(queue, lease, seconds, state.revision, 0, confirms is True))
         deliver(state, queue)
-        state.bound("waiting", len(state.queues[queue].waiting))
+        state.bound("waiting", state.queues[queue].waiting)
     taker = state.takers[key]
     if taker.confirms and taker.item:
         state.takers.put(key, replace(taker, confirms=False, asked=state.revision))
-    return delivery(state, queue, place)
+    return _delivery(state, key, _in_result if state.version > 1 else checks.decode)
 
 
-def deliver(state: Tables, queue: str) -> None:
-    """Give ready items to the takers that wait."""
-    while (line := state.queues.get(queue)) is not None and line.ready and line.waiting:
-        id, (_, key) = line.ready[0], line.waiting[0]
+def _in_result(value: bytes) -> Any:
+    is_long = len(value) > DECODED_BYTES and values.is_container(value)
+    return Raw(value) if is_long else checks.decode(value)
+
+
+def may_deliver(state: Tables, queue: str) -> bool:
+    """Tell whether an item is ready and a taker waits."""
+    counts = state.queues.get(queue, NO_QUEUE)
+    return bool(counts.ready and counts.waiting)
+
+
+def deliver(state: Tables, queue: str) -> bool:
+    """Give ready items to the takers that wait; return False if some are left to a later entry."""
+    while may_deliver(state, queue):
+        if state.is_spent:
+            return False
+        id = next(state.ready_items.since(Queued(queue, 0))).id
+        _, _, key = next(state.idle_takers.since((queue,)))
         row, taker = state.items[id], state.takers[key]
         row = replace(row, stage="given", attempt=row.attempt + 1, token=state.revision)
         state.items.put(id, replace(row, due=state.time + taker.seconds, taker=key))
         state.takers.put(key, replace(taker, item=id))
+    return True
 
 
 def leave(state: Tables, lease: int, queue: str, place: bytes) -> None:
@@ -172,35 +194,40 @@ def delivery(state: Tables, queue: str, place: bytes) -> Any:
     Waits while it is 0. `due` is the date of the timer that put the item, or None. An item that
     is only reserved has the value None and the attempt 0.
     """
-    taker = state.takers.get(checks.place_key(queue, place))
+    return _delivery(state, checks.place_key(queue, place), checks.decode)
+
+
+def _delivery(state: Tables, key: str, decode: Callable[[bytes], Any]) -> Any:
+    taker = state.takers.get(key)
     if taker is None or not taker.item:
         return None if taker is None else 0
     row = state.items[taker.item]
     if taker.confirms:
         return [taker.item, None, row.token, 0, row.date]
-    return [taker.item, checks.decode(row.value), row.token, row.attempt, row.date]
+    return [taker.item, decode(row.value), row.token, row.attempt, row.date]
 
 
 def awaited(state: Tables, queue: str, place: bytes) -> list[str]:
     """Return the topic of a taker that waits."""
-    return ["taker " + checks.place_key(queue, place)] if delivery(state, queue, place) == 0 else []
+    key = checks.place_key(queue, place)
+    taker = state.takers.get(key)
+    return [] if taker is None or taker.item else ["taker " + key]
 
 
 def counted(state: Tables, queue: str) -> dict[str, int]:
     """Count the items that are `ready`, `delayed`, `given` and `failed`, and places `waiting`."""
-    line = state.queues.get(checks.name(queue)) or QueueLine()
-    return {stage: line.stages[stage] for stage in STAGES} | {"waiting": len(line.waiting)}
+    return asdict(state.queues.get(checks.name(queue), NO_QUEUE))
 
 
 def failed(state: Tables, queue: str, limit: int, after: int = 0) -> list[list[Any]]:
     """Return a page of `[item, value]` that have no attempt left."""
-    line = state.queues.get(checks.name(queue)) or QueueLine()
-    ids = line.failed.irange(checks.whole("after", after) + 1)
-    return checks.page(limit, ([id, checks.decode(state.items[id].value)] for id in ids))
+    later = state.failed_items.after(Queued(checks.name(queue), checks.whole("after", after)))
+    ids = (each.id for each in takewhile(lambda each: each.queue == queue, later))
+    return values.page(limit, ([id, state.items[id].value] for id in ids), 1)
 
 
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
     """Return a page of `[name, ready, delayed, given, failed, waiting]`."""
     checks.name(after, 0)
-    names = sorted(name for name in state.queues if name > after)
+    names = state.queue_names.after(after)
     return checks.page(limit, ([name, *counted(state, name).values()] for name in names))

@@ -8,14 +8,16 @@ has no finished timers. `raft/machines/coordination/rows.py` has their fields.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
 
+from raft.machines.coordination import grants
+from raft.machines.coordination.change_log import Stored, row_in
 from raft.machines.coordination.checks import encode
-from raft.machines.coordination.rows import Head
+from raft.machines.coordination.rows import ChangeRow, Head
 from raft.machines.coordination.state import Tables
 from raft.machines.overlaid import OverlaidView
 from raft.machines.slices import packed, unpacked
@@ -30,9 +32,11 @@ class TablesView:
     def __init__(self, state: Tables) -> None:
         # The last view is the last to be free: if a snapshot is being read, nothing is opened.
         self._views: list[OverlaidView] = [
-            each.rows.view(lambda rows: _chunks([rows])) for each in reversed(state.all[:-1])
+            each.rows.view(lambda rows: _chunks(len(rows), rows.items()))
+            for each in reversed(state.all)
         ]
-        history = _chunks(list(state.history.rows.blocks.values()))
+        first, end, log = state.head.first_change, state.head.end_change, state.history
+        history = _chunks(end - first, _taken(end, log.rows[first - log.offset :]))
         head = packed([FORMATS[state.version], encode(state.head)])
         self._chunks = chain(head, *reversed(self._views), history)
 
@@ -53,12 +57,16 @@ class TablesView:
             view.close()
 
 
-def _chunks(blocks: list[dict[Any, object]]) -> Iterator[bytes]:
-    """Yield one table. Each block is let go once it is written."""
-    count = sum(map(len, blocks))
+def _taken(end: int, rows: list[Stored]) -> Iterator[tuple[int, ChangeRow]]:
+    """Yield the rows before the number `end`, the newest first, and let go of each."""
+    for number in range(end - 1, end - 1 - len(rows), -1):
+        yield number, row_in(rows.pop(), number)
+
+
+def _chunks(count: int, rows: Iterable[tuple[Any, object]]) -> Iterator[bytes]:
+    """Yield one table."""
     yield from packed([count])
-    taken = (blocks.pop() for _ in range(len(blocks)))
-    words = (word for rows in taken for key, row in rows.items() for word in (key, encode(row)))
+    words = (word for key, row in rows for word in (key, encode(row)))
     for _ in range(0, count, SLICE_ROWS):
         yield from packed(islice(words, 2 * SLICE_ROWS))
 
@@ -83,16 +91,25 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
     state.head = msgspec.msgpack.decode(head, type=Head)
     yield
     for table in state.all:
-        if table is state.finished and origin == FORMATS[1]:
-            continue
-        decode = msgspec.msgpack.Decoder(table.kind).decode
-        (left,) = following()
-        while left:
-            words = following()
-            for key, row in zip(words[::2], words[1::2], strict=True):
-                table.exchange(key, decode(row))
-            left -= len(words) // 2
-            yield
+        if table is not state.finished or origin != FORMATS[1]:
+            yield from _reading(following, table.kind, table.exchange)
+    state.history.expect(state.head)
+    yield from _reading(following, ChangeRow, state.history.restore)
     if next(slices, None) is not None:
         raise ValueError("the snapshot goes on after its last table")
-    state.topics.age(state.head.revision)
+    state.topics.age(state.head.revision, state.head.limits)
+    yield from grants.finding_pending(state)
+
+
+def _reading(
+    following: Callable[[], list[Any]], kind: type, store: Callable[[Any, Any], object]
+) -> Iterator[None]:
+    """Read one table, a slice in each step."""
+    decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(kind).decode
+    (left,) = following()
+    while left:
+        words = following()
+        for key, row in zip(words[::2], words[1::2], strict=True):
+            store(key, decode(row))
+        left -= len(words) // 2
+        yield

@@ -1,21 +1,25 @@
 """The machine's state: a head and its tables, and the indexes that follow from their rows.
 
-No index depends on the order in which rows came, so a restored state behaves as the original.
+No index depends on the order in which rows came, so a restored state behaves as the original. What
+there can be a million of is made of objects that the garbage collector does not track.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
-from attrs import Factory, define
+from msgspec import Struct
+from msgspec.structs import replace
 
 from raft.errors import CommandError
 from raft.machines.coordination import rows
-from raft.machines.coordination.tables import InOrder, NumberedRows, RowTable, Undo, in_order, note
+from raft.machines.coordination.change_log import ChangeLog
+from raft.machines.coordination.tables import RowTable, Undo, note
 from raft.machines.coordination.topics import ChangedTopics
+from raft.machines.overlaid import POUR_KEYS
+from raft.machines.sorted_keys import Blocks
 
 T = TypeVar("T")
 
@@ -30,32 +34,83 @@ LIMITS: Final = {
     "items": (1_000_000, "items of all queues, failed ones too"),
     "timers": (10_000, "timers"),
     "operations": (128, "conditions, or operations, of a transaction"),
-    "transaction_bytes": (1 << 20, "bytes of a transaction's operations"),
+    "transaction_bytes": (
+        1 << 20,
+        "bytes of a transaction's operations, or of the lists it compares",
+    ),
     "history": (100_000, "revisions kept for watches"),
     "history_bytes": (64 << 20, "bytes of them"),
 }
 """The default of each limit, and what it counts."""
 
+MOST_CHANGES: Final = 2000
+"""An entry that has changed as many rows leaves further grants and deliveries to the next tick."""
 
-@define(eq=False)
-class LockLine:
-    """The places of one name: the keys of those that hold, and (revision, key) of the others."""
+
+class IndexEntry(Struct, frozen=True, order=True, gc=False):
+    """An entry of an index. It compares as a tuple of its fields."""
+
+
+class Due(IndexEntry, frozen=True):
+    """A "key", "lease" or "item" whose time is over `at` a cluster time."""
+
+    at: float
+    kind: str
+    key: Any
+
+
+class Owned(IndexEntry, frozen=True):
+    """A "key", "place" or "taker" that belongs to a lease."""
+
+    kind: str
+    key: str
+
+
+class Queued(IndexEntry, frozen=True):
+    """An item of a queue."""
+
+    queue: str
+    id: int
+
+
+class LockLine(Struct, gc=False):
+    """The places of one name.
+
+    Attributes:
+        holders: the rows of those that hold, by key.
+        tokens: how many of them have each token.
+        waiting: (revision, key) of the others, in order.
+    """
 
     size: int
     together: bool
     shares: int = 0
-    holders: set[str] = Factory(set)
-    waiting: list[tuple[int, str]] = Factory(list)
+    holders: dict[str, rows.PlaceRow] = {}
+    tokens: dict[int, int] = {}
+    waiting: list[tuple[int, str]] = []
 
 
-@define(eq=False)
-class QueueLine:
-    """The items of one queue, and (revision, key) of the takers that wait."""
+class QueueCounts(Struct, gc=False):
+    """The items of one queue at each stage, and the takers that wait."""
 
-    ready: InOrder[int] = Factory(in_order)
-    failed: InOrder[int] = Factory(in_order)
-    stages: Counter[str] = Factory(Counter)
-    waiting: list[tuple[int, str]] = Factory(list)
+    ready: int = 0
+    delayed: int = 0
+    given: int = 0
+    failed: int = 0
+    waiting: int = 0
+
+
+NO_QUEUE: Final = QueueCounts()
+
+
+def _hold(line: LockLine, key: str, row: rows.PlaceRow, sign: int) -> None:
+    line.shares += sign * row.share
+    if sign > 0:
+        line.holders[key] = row
+    else:
+        del line.holders[key]
+    if count := line.tokens.pop(row.token, 0) + sign:
+        line.tokens[row.token] = count
 
 
 def _stand(waiting: list[tuple[int, str]], place: tuple[int, str], sign: int) -> None:
@@ -70,17 +125,22 @@ class Tables:
 
     Attributes:
         version: of the machine, which is in force.
-        agenda: (due, kind, key) of all that ends by cluster time.
+        agenda: all that ends by cluster time.
         calendar: (date, name) of the timers.
         plannings: (date of its planning, name) of the timers that repeat.
         finished_dates: (date, key) of the runs of single timers.
         ttls: (ttl, id) of the leases.
-        owned: (kind, key) of all that belongs to each lease.
+        owned: all that belongs to each lease.
+        idle_takers: (queue, revision, key) of the takers that wait.
+        pending_locks: the names at which a grant is left to a tick, and perhaps others.
+        pending_queues: the same for items.
+        recent_sets: revision, key and value, in turn, of the sets that the history lacks so far.
         revision: of the command that is being applied.
         time: of that command.
         written: the keys that it has changed.
         stirred_locks: the names at which it may have made a grant possible.
         stirred_queues: the same for items.
+        compared_bytes: of the lists and dicts that its conditions have decoded.
         timer_date: the planned date, while a timer's operation runs.
     """
 
@@ -94,34 +154,64 @@ class Tables:
         self.takers = RowTable(rows.TakerRow, self._index_taker, self.undo)
         self.items = RowTable(rows.ItemRow, self._index_item, self.undo)
         self.timers = RowTable(rows.TimerRow, self._index_timer, self.undo)
-        self.history = RowTable(rows.ChangeRow, self._index_change, self.undo, NumberedRows)
         self.finished = RowTable(rows.FinishedRow, self._index_finished, self.undo)
+        self.history = ChangeLog()
 
         self.used = dict.fromkeys(("keys", "bytes", "leases", "places", "items", "timers"), 0)
-        self.history_bytes = 0
-        self.agenda: InOrder[tuple[float, str, Any]] = in_order()
-        self.calendar: InOrder[tuple[float, str]] = in_order()
-        self.plannings: InOrder[tuple[float, str]] = in_order()
-        self.finished_dates: InOrder[tuple[float, str]] = in_order()
-        self.ttls: InOrder[tuple[float, int]] = in_order()
-        self.owned: defaultdict[int, set[tuple[str, str]]] = defaultdict(set)
+        self.agenda: Blocks[Due] = Blocks()
+        self.calendar: Blocks[tuple[float, str]] = Blocks()
+        self.plannings: Blocks[tuple[float, str]] = Blocks()
+        self.timer_names: Blocks[str] = Blocks()
+        self.finished_dates: Blocks[tuple[float, str]] = Blocks()
+        self.finished_count = 0
+        self.ttls: Blocks[tuple[float, int]] = Blocks()
+        self.lease_ids: Blocks[int] = Blocks()
+        self.owned: dict[int, dict[Owned, None]] = {}
         self.locks: dict[str, LockLine] = {}
-        self.queues: defaultdict[str, QueueLine] = defaultdict(QueueLine)
+        self.lock_names: Blocks[str] = Blocks()
+        self.queues: dict[str, QueueCounts] = {}
+        self.queue_names: Blocks[str] = Blocks()
+        self.ready_items: Blocks[Queued] = Blocks()
+        self.failed_items: Blocks[Queued] = Blocks()
+        self.idle_takers: Blocks[tuple[str, int, str]] = Blocks()
+        self.pending_locks: Blocks[str] = Blocks()
+        self.pending_queues: Blocks[str] = Blocks()
         self.topics = ChangedTopics()
+        self.topics.age(0, self.head.limits)
 
+        self.recent_sets: list[Any] = []
         self.revision = 0
         self.time = 0.0
         self.written: list[tuple[str, bytes | None]] = []
         self.stirred_locks: set[str] = set()
         self.stirred_queues: set[str] = set()
+        self.compared_bytes = 0
         self.timer_date: float | None = None
 
     @property
     def all(self) -> list[RowTable[Any, Any]]:
-        """The tables, in the order of a snapshot."""
+        """The tables, in the order of a snapshot. The history follows them."""
         first: list[RowTable[Any, Any]] = [self.keys, self.leases, self.places, self.takers]
         added: list[RowTable[Any, Any]] = [self.finished] if self.version > 1 else []
-        return [*first, self.items, self.timers, *added, self.history]
+        return [*first, self.items, self.timers, *added]
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the entry that is being applied has done enough."""
+        return len(self.undo) >= MOST_CHANGES and self.version > 1
+
+    def draining(self) -> Iterator[None]:
+        """Empty a state that is not used again, in steps: all at once would stop the node."""
+        ordered = [each for each in vars(self).values() if isinstance(each, Blocks)]
+        for part in (*(table.rows for table in self.all), self.history, *ordered):
+            while part.drain(POUR_KEYS):
+                yield
+        index: dict[Any, Any]
+        for index, count in ((self.queues, POUR_KEYS), (self.locks, POUR_KEYS), (self.owned, 10)):
+            while index:
+                for _ in range(min(count, len(index))):
+                    index.popitem()
+                yield
 
     def atomically(self, change: Callable[..., T], *arguments: object) -> T:
         """Call `change`; take all of it back if it raises, or grows beyond a limit."""
@@ -146,34 +236,50 @@ class Tables:
         if count > self.head.limits[limit]:
             raise CommandError("full", limit)
 
-    def _own(self, lease: int, thing: tuple[str, str], sign: int) -> None:
-        note(self.owned[lease], thing, sign)
-        if not self.owned[lease]:
+    def admit_first(self, line: LockLine) -> None:
+        """Let the first in line hold. A barrier needs it faster than `places.put` would do it."""
+        _, key = line.waiting.pop(0)
+        waiting = self.places[key]
+        row = replace(waiting, token=self.revision, mark=self.revision)
+        self.undo.append((self.places, key, waiting))
+        self.places.rows.written[key] = row
+        _hold(line, key, row, 1)
+        self.topics.touch("place " + key)
+        self.topics.touch("holders " + row.name)
+
+    def _own(self, lease: int, thing: Owned, sign: int) -> None:
+        owned = self.owned.setdefault(lease, {})
+        if sign > 0:
+            owned[thing] = None
+            return
+        del owned[thing]
+        if not owned:
             del self.owned[lease]
 
     def _index_key(self, key: str, row: rows.KeyRow, sign: int) -> None:
         self.used["keys"] += sign
         self.used["bytes"] += sign * (len(key.encode()) + len(row.value))
         if row.lease:
-            self._own(row.lease, ("key", key), sign)
+            self._own(row.lease, Owned("key", key), sign)
         if row.due:
-            note(self.agenda, (row.due, "key", key), sign)
+            note(self.agenda, Due(row.due, "key", key), sign)
 
     def _index_lease(self, id: int, row: rows.LeaseRow, sign: int) -> None:
         self.used["leases"] += sign
-        note(self.agenda, (row.due, "lease", id), sign)
+        note(self.agenda, Due(row.due, "lease", id), sign)
         note(self.ttls, (row.ttl, id), sign)
+        note(self.lease_ids, id, sign)
 
     def _index_place(self, key: str, row: rows.PlaceRow, sign: int) -> None:
         self.used["places"] += sign
         self.used["bytes"] += sign * len(row.value)
-        self._own(row.lease, ("place", key), sign)
+        self._own(row.lease, Owned("place", key), sign)
         line = self.locks.get(row.name)
         if line is None:
             line = self.locks[row.name] = LockLine(row.size, row.together)
+            self.lock_names.add(row.name)
         if row.token:
-            line.shares += sign * row.share
-            note(line.holders, key, sign)
+            _hold(line, key, row, sign)
             self.topics.touch("holders " + row.name)
         else:
             _stand(line.waiting, (row.asked, key), sign)
@@ -182,42 +288,46 @@ class Tables:
             self.stirred_locks.add(row.name)
         elif not line.holders:
             del self.locks[row.name]
+            self.lock_names.discard(row.name)
 
     def _index_taker(self, key: str, row: rows.TakerRow, sign: int) -> None:
         self.used["places"] += sign
-        self._own(row.lease, ("taker", key), sign)
+        self._own(row.lease, Owned("taker", key), sign)
         if not row.item:
-            _stand(self.queues[row.queue].waiting, (row.asked, key), sign)
+            note(self.idle_takers, (row.queue, row.asked, key), sign)
             self.topics.touch("taker " + key)
-            self._stir_queue(row.queue)
+            self._count(row.queue, "waiting", sign)
 
     def _index_item(self, id: int, row: rows.ItemRow, sign: int) -> None:
         self.used["items"] += sign
         self.used["bytes"] += sign * len(row.value)
-        line = self.queues[row.queue]
-        line.stages[row.stage] += sign
         if row.due:
-            note(self.agenda, (row.due, "item", id), sign)
+            note(self.agenda, Due(row.due, "item", id), sign)
         else:
-            note(line.ready if row.stage == "ready" else line.failed, id, sign)
-        self._stir_queue(row.queue)
+            items = self.ready_items if row.stage == "ready" else self.failed_items
+            note(items, Queued(row.queue, id), sign)
+        self._count(row.queue, row.stage, sign)
 
-    def _stir_queue(self, queue: str) -> None:
-        line = self.queues[queue]
-        if line.waiting:
+    def _count(self, queue: str, what: str, sign: int) -> None:
+        counts = self.queues.get(queue)
+        if counts is None:
+            counts = self.queues[queue] = QueueCounts()
+            self.queue_names.add(queue)
+        setattr(counts, what, getattr(counts, what) + sign)
+        if counts.waiting:
             self.stirred_queues.add(queue)
-        elif not line.stages.total():
+        elif counts == NO_QUEUE:
             del self.queues[queue]
+            self.queue_names.discard(queue)
 
     def _index_timer(self, name: str, row: rows.TimerRow, sign: int) -> None:
         self.used["timers"] += sign
         self.used["bytes"] += sign * len(row.operation)
+        note(self.timer_names, name, sign)
         note(self.calendar, (row.retry or row.planned, name), sign)
         if row.planned_on:
             note(self.plannings, (row.planned_on, name), sign)
 
     def _index_finished(self, key: str, row: rows.FinishedRow, sign: int) -> None:
+        self.finished_count += sign
         note(self.finished_dates, (row.at, key), sign)
-
-    def _index_change(self, number: int, row: rows.ChangeRow, sign: int) -> None:
-        self.history_bytes += sign * row.size_bytes

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raft.errors import CommandError
-from raft.machines.coordination import checks
+from raft.machines.coordination import checks, values
 from raft.machines.coordination.rows import FinishedRow, TimerRow
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.transactions import TIMED
@@ -137,15 +137,15 @@ def unschedule(state: Tables, name: str) -> bool:
 
 def are_due(state: Tables, date: float) -> bool:
     """Tell whether `pending` would yield a timer. The leader asks after each command."""
-    if state.calendar and state.calendar[0][0] <= date:
+    if state.calendar and state.calendar.first[0] <= date:
         return True
-    return bool(state.plannings) and state.plannings[-1][0] >= date + JUMP_SECONDS
+    return bool(state.plannings) and state.plannings.last[0] >= date + JUMP_SECONDS
 
 
 def pending(state: Tables, date: float) -> Iterator[str]:
     """Yield the timers for a tick: those that are due, or whose clock was set back since."""
     due = takewhile(lambda entry: entry[0] <= date, state.calendar)
-    set_back = state.plannings.irange((date + JUMP_SECONDS, ""))
+    set_back = state.plannings.since((date + JUMP_SECONDS, ""))
     return (name for _, name in islice(chain(due, set_back), MOST_RUNS))
 
 
@@ -215,8 +215,8 @@ def _finish(state: Tables, name: str) -> None:
         return
     unschedule(state, name)
     state.finished.put(_run_key(name, row.at), FinishedRow(row.at))
-    if len(state.finished_dates) > MOST_FINISHED:
-        at, key = state.finished_dates[0]
+    if state.finished_count > MOST_FINISHED:
+        at, key = state.finished_dates.first
         state.finished.put(key, None)
         state.head.forgotten = max(state.head.forgotten, at)
 
@@ -268,9 +268,8 @@ def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
         row = state.timers[name]
         is_planned = row.planned <= checks.LAST_DATE and (row.planned or not row.cron)
         every = {"cron": row.cron, "zone": row.zone} if row.cron else row.every
-        operation = checks.decode(row.operation)
-        return [name, row.planned if is_planned else None, every, operation, row.last, row.error]
+        planned = row.planned if is_planned else None
+        return [name, planned, every, row.operation, row.last, row.error]
 
     checks.name(after, 0)
-    names = sorted(name for _, name in state.calendar if name > after)
-    return checks.page(limit, map(told, names))
+    return values.page(limit, map(told, state.timer_names.after(after)), 3)

@@ -27,15 +27,15 @@ class ChangedTopics:
 
     Attributes:
         aged: a watch that knows an older revision is answered without waiting.
-        recent_rows: the rows of the history since then.
-        recent_bytes: their size.
+        rows_left: the rows that the history may get until that happens again.
+        bytes_left: the same for their size.
     """
 
     aged: int = 0
-    recent_rows: int = 0
-    recent_bytes: int = 0
+    rows_left: int = 0
+    bytes_left: int = 0
     _changed: dict[str, None] | None = Factory(lambda: {ANY_REVISION: None})
-    _quiet: OrderedDict[str, tuple[int, int | None]] = Factory(OrderedDict)
+    quiet: OrderedDict[str, tuple[int, int | None]] = Factory(OrderedDict)
     """A name had no change after the first revision, up to the second one; None is up to now."""
 
     def touch(self, topic: str) -> None:
@@ -53,33 +53,34 @@ class ChangedTopics:
     def forget(self) -> None:
         """Count everything as changed."""
         self._changed = None
-        self._quiet.clear()
+        self.quiet.clear()
 
-    def age(self, revision: int) -> None:
+    def age(self, revision: int, limits: dict[str, int]) -> None:
         """Let all watches learn of `revision`."""
-        self.aged, self.recent_rows, self.recent_bytes = revision, 0, 0
+        self.aged = revision
+        self.rows_left, self.bytes_left = limits["history"] // 2, limits["history_bytes"] // 2
         self.touch(HISTORY)
 
     def watch(self, name: str, after: int) -> str:
         """Note that `name` has not changed after a revision; return its topic."""
-        since, until = self._quiet.pop(name, (after, None))
-        self._quiet[name] = (min(since, after) if until is None else after), None
-        if len(self._quiet) > MOST_TOPICS:
-            self.touch("key " + self._quiet.popitem(last=False)[0])
+        since, until = self.quiet.pop(name, (after, None))
+        self.quiet[name] = (min(since, after) if until is None else after), None
+        if len(self.quiet) > MOST_TOPICS:
+            self.touch("key " + self.quiet.popitem(last=False)[0])
         return "key " + name
 
     def quiet_until(self, name: str, after: int, newest: int) -> int:
         """Return the last revision up to which `name` is known to be as it was at `after`."""
-        since, until = self._quiet.get(name, (after, after))
+        since, until = self.quiet.get(name, (after, after))
         return after if after < since else max(after, newest if until is None else until)
 
     def wrote(self, key: str, revision: int) -> None:
         """End the quiet of `key` and of its directories."""
         name = key
-        while self._quiet:
-            since, until = self._quiet.get(name, (0, 0))
+        while self.quiet:
+            since, until = self.quiet.get(name, (0, 0))
             if until is None:
-                self._quiet[name] = since, revision - 1
+                self.quiet[name] = since, revision - 1
                 self.touch("key " + name)
             if not name:
                 return

@@ -5,8 +5,16 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raft.errors import CommandError
-from raft.machines.coordination import checks, keys, locks, queues
+from raft.machines.coordination import checks, keys, locks, queues, values
+from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.state import Tables
+
+_ABSENT: Final = KeyRow(checks.encode(None), 0, 0, 0, 0.0)
+_INCOMPARABLE: Final = object()
+"""It equals nothing, and is neither smaller nor greater."""
+
+_LONG_STRINGS: Final = {0xDA: 3, 0xDB: 5}
+"""The first byte of an encoded string of 256 bytes or more, and the size of its header."""
 
 
 def _compare(found: Any, sign: object, other: Any) -> bool:
@@ -20,23 +28,46 @@ def _compare(found: Any, sign: object, other: Any) -> bool:
         return False
 
 
-def _entry(state: Tables, key: str) -> list[Any]:
-    return keys.get(state, key) or [None, 0, 0]
+def _row(state: Tables, key: str) -> KeyRow:
+    return state.keys.get(checks.name(key)) or _ABSENT
 
 
 def by_value(state: Tables, key: str, sign: str, other: object) -> bool:
-    """Compare a key's value, None if it is absent, by `==`, `!=`, `<` or `>`."""
-    return _compare(_entry(state, key)[0], sign, other)
+    """Compare a key's value, None if it is absent, by `==`, `!=`, `<` or `>`.
+
+    Lists and dicts that must be decoded for this count towards `transaction_bytes`, up to three
+    times if they consist of further lists and dicts.
+    """
+    stored = _row(state, key).value
+    if header := _LONG_STRINGS.get(stored[0]):
+        # UTF-8 has the order of the code points.
+        encoded = other.encode() if isinstance(other, str) else _INCOMPARABLE
+        return _compare(stored[header:], sign, encoded)
+    if values.is_container(stored):
+        if not _may_compare(stored, sign, other):
+            return _compare(_INCOMPARABLE, sign, other)
+        state.compared_bytes += len(stored) + 2 * values.most_containers(stored)
+        if state.version > 1:
+            state.bound("transaction_bytes", state.compared_bytes)
+    return _compare(checks.decode(stored), sign, other)
+
+
+def _may_compare(stored: bytes, sign: object, other: object) -> bool:
+    """Tell whether the outcome for a stored list or dict depends on what is in it."""
+    if sign in ("<", ">"):
+        return isinstance(other, list)
+    # Equal values differ in size at most as 1 and 1.0 do.
+    return isinstance(other, list | dict) and len(stored) <= 9 * len(checks.encode(other))
 
 
 def by_revision(state: Tables, key: str, sign: str, other: int) -> bool:
     """Compare the revision of a key's last change, 0 if it is absent."""
-    return _compare(_entry(state, key)[1], sign, checks.whole("revision", other))
+    return _compare(_row(state, key).revision, sign, checks.whole("revision", other))
 
 
 def by_creation(state: Tables, key: str, sign: str, other: int) -> bool:
     """Compare the revision of a key's creation, 0 if it is absent."""
-    return _compare(_entry(state, key)[2], sign, checks.whole("revision", other))
+    return _compare(_row(state, key).created, sign, checks.whole("revision", other))
 
 
 CONDITIONS: Final = checks.Verbs(
@@ -65,6 +96,7 @@ def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> 
         if type(part) is not list:
             raise CommandError("bad-command", "conditions, then and otherwise must be lists")
         state.bound("operations", len(part))
+    state.compared_bytes = 0
     truths = [CONDITIONS.call(state, condition) for condition in conditions]
     operations = then if all(truths) else otherwise
     state.bound("transaction_bytes", len(checks.encode(operations)))

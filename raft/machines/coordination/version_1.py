@@ -53,7 +53,7 @@ def timers_want_tick(state: Tables, time: float, date: float) -> bool:
         return bool(state.calendar)
     if date > head.date + STEP_SECONDS:
         return time - head.dated_at >= 1
-    return state.calendar[0][0] <= date
+    return state.calendar.first[0] <= date
 
 
 def _run_due(state: Tables, date: float) -> int:
@@ -61,7 +61,7 @@ def _run_due(state: Tables, date: float) -> int:
         return 0
     count = size = 0
     while state.calendar and count < MOST_RUNS and size < RUN_BYTES:
-        planned, name = state.calendar[0]
+        planned, name = state.calendar.first
         if planned > state.head.date:
             break
         count, size = count + 1, size + len(state.timers[name].operation)

@@ -1,0 +1,166 @@
+"""The rows of the history, and an index of their keys that is built when watches need it."""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any, Final
+
+import msgspec
+
+from raft.machines.coordination.rows import ChangeRow, Head
+
+BLOCK_ROWS: Final = (1024, 32, 1)
+"""The sizes of the blocks that are indexed; each begins at a multiple of its size."""
+
+BLOCK_KEYS: Final = 5000
+"""A block of several rows with more keys has no index: smaller ones are used in its place."""
+
+SHORT_BYTES: Final = 4096
+"""A single row of this size is read as fast as its index would be."""
+
+FORGOTTEN_ROWS: Final = 10_000
+"""The places of this many forgotten rows are given up at once."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
+
+
+class SetBatch(msgspec.Struct, frozen=True, gc=False):
+    """The rows of consecutive sets from the number `first` on, in memory only.
+
+    `content` has revision, key and value of each in turn. Objects for each row would cost a write
+    more than all else that the machine does for it, by the processor's cache that they fill.
+    """
+
+    first: int
+    content: bytes
+
+
+Stored = ChangeRow | SetBatch
+
+_words: Final = lru_cache(maxsize=2)(msgspec.msgpack.Decoder().decode)
+
+
+def row_of_set(revision: int, key: str, value: bytes) -> ChangeRow:
+    """Return the row of a command that set one key."""
+    return ChangeRow(revision, msgspec.Raw(_encode([(key, value)])), len(key) + len(value))
+
+
+def row_in(stored: Stored, number: int) -> ChangeRow:
+    """Return the row of a number, from what the log has in its place."""
+    if isinstance(stored, ChangeRow):
+        return stored
+    at = 3 * (number - stored.first)
+    return row_of_set(*_words(stored.content)[at : at + 3])
+
+
+class BlockIndex(msgspec.Struct, frozen=True, gc=False):
+    """The keys that a block of rows has changed, in order, and the number of the row of each."""
+
+    keys: tuple[str, ...]
+    numbers: tuple[int, ...]
+
+    def matches(self, name: str) -> list[int]:
+        """Return the rows that changed a key, or the keys of a directory."""
+        # No character comes between the slash and the zero.
+        end = name[:-1] + "0" if name.endswith("/") else name + "\0"
+        span = slice(bisect_left(self.keys, name), bisect_left(self.keys, end))
+        return sorted(set(self.numbers[span]))
+
+
+class ChangeLog:
+    """Rows that come and go in the order of their numbers, which `Head` keeps.
+
+    Attributes:
+        rows: row `number` stands at `number - offset`; a forgotten one is None.
+        revisions: of the rows, in the same places.
+        sizes: of the rows, in the same places.
+        size_bytes: of the rows that are kept.
+        indexed_keys: how many keys have been indexed so far; a measure of work.
+    """
+
+    __slots__ = ("_indexes", "indexed_keys", "offset", "revisions", "rows", "size_bytes", "sizes")
+
+    def __init__(self) -> None:
+        self.rows: list[Any] = []
+        self.revisions, self.sizes = array("q"), array("q")
+        self.offset = self.size_bytes = self.indexed_keys = 0
+        # By the first number of a block, then by its size.
+        self._indexes: dict[int, dict[int, BlockIndex | None]] = {}
+
+    def __getitem__(self, number: int) -> ChangeRow:
+        return row_in(self.rows[number - self.offset], number)
+
+    def expect(self, head: Head) -> None:
+        """Make space in an empty log for the rows of a snapshot, which come in any order."""
+        count, self.offset = head.end_change - head.first_change, head.first_change
+        self.rows = [None] * count
+        self.revisions, self.sizes = array("q", [0]) * count, array("q", [0]) * count
+
+    def restore(self, number: int, row: ChangeRow) -> None:
+        """Put a row of a snapshot in its place."""
+        at = number - self.offset
+        self.rows[at], self.revisions[at], self.sizes[at] = row, row.revision, row.size_bytes
+        self.size_bytes += row.size_bytes
+
+    def trim(self, head: Head) -> None:
+        """Forget the oldest rows beyond the limits."""
+        rows, first = self.rows, head.first_change - self.offset
+        end = max(first, len(rows) - head.limits["history"])
+        size = self.size_bytes - sum(self.sizes[first:end])
+        while size > head.limits["history_bytes"]:
+            size -= self.sizes[end]
+            end += 1
+        if end == first:
+            return
+        head.cut, head.first_change = max(head.cut, self.revisions[end - 1]), end + self.offset
+        rows[first:end], self.size_bytes = [None] * (end - first), size
+        for number in range(first + self.offset, head.first_change) if self._indexes else ():
+            self._indexes.pop(number, None)
+        if end >= FORGOTTEN_ROWS:
+            del rows[:end], self.revisions[:end], self.sizes[:end]
+            self.offset += end
+
+    def search(self, name: str, number: int) -> tuple[Sequence[int], int]:
+        """Look at some rows from `number` on; return those that may concern `name`, and their end.
+
+        Watches that catch up together share the indexes, so each row is decoded once for all.
+        """
+        for size in BLOCK_ROWS if name else ():
+            first = number - number % size
+            is_whole = first >= self.offset and first + size <= self.offset + len(self.rows)
+            is_worth_it = number - first <= size * 3 // 4 and (
+                size > 1 or len(self[number].items) > SHORT_BYTES
+            )
+            if is_whole and is_worth_it and (index := self._index(first, size)) is not None:
+                return [each for each in index.matches(name) if each >= number], first + size
+        return (number,), number + 1
+
+    def _index(self, first: int, size: int) -> BlockIndex | None:
+        if self.rows[first - self.offset] is None:
+            return None
+        known = self._indexes.setdefault(first, {})
+        if size not in known:
+            known[size] = self._built(first, size)
+        return known[size]
+
+    def _built(self, first: int, size: int) -> BlockIndex | None:
+        pairs: list[tuple[str, int]] = []
+        for number in range(first, first + size):
+            written = _decode(self[number].items)
+            self.indexed_keys += len(written)
+            pairs += [(key, number) for key, _ in written]
+            if size > 1 and len(pairs) > BLOCK_KEYS:
+                return None
+        return BlockIndex(*zip(*sorted(pairs), strict=True))
+
+    def drain(self, count: int) -> bool:
+        """Drop some of a log that is not used again; tell whether anything is left."""
+        if self._indexes:
+            self._indexes.popitem()
+        else:
+            del self.rows[-count:]
+        return bool(self.rows)

@@ -1,0 +1,58 @@
+"""Stored values on their way out. They stay encoded where decoding would be too much work.
+
+A value of 256 KiB can hold as many lists, and each of them becomes an object. The codec writes a
+`Raw` as the value that it holds, so callers get the same answer either way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from msgspec import Raw
+
+from raft.machines.coordination import checks
+
+MOST_CONTAINERS: Final = 100_000
+"""The lists and dicts that are decoded for one page."""
+
+_CONTAINERS: Final = bytes([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
+"""The bytes with which a list or a dict begins."""
+
+
+def is_container(encoded: bytes) -> bool:
+    """Tell whether a value is a list or a dict."""
+    return encoded[0] in _CONTAINERS
+
+
+def most_containers(encoded: bytes) -> int:
+    """Return how many lists and dicts a value has at most."""
+    return len(encoded) - len(encoded.translate(None, _CONTAINERS))
+
+
+class PageValues:
+    """Decodes the values of one answer."""
+
+    __slots__ = ("_left",)
+
+    def __init__(self) -> None:
+        self._left = MOST_CONTAINERS
+
+    def of(self, encoded: bytes) -> Any:
+        """Return a value, or a `Raw` of it once the answer has many lists and dicts."""
+        if encoded[0] in _CONTAINERS:
+            self._left -= most_containers(encoded)
+            if self._left < 0:
+                return Raw(encoded)
+        return checks.decode(encoded)
+
+
+def page(limit: object, rows: Iterable[list[Any]], value_at: int) -> list[list[Any]]:
+    """Do as `checks.page` does, for rows that have an encoded value in one column."""
+    values = PageValues()
+
+    def decoded(row: list[Any]) -> list[Any]:
+        row[value_at] = values.of(row[value_at])
+        return row
+
+    return checks.page(limit, map(decoded, rows))
