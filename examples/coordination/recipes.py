@@ -1,7 +1,5 @@
 """The recipes of the manual. `c` is a `Coordination`; test_recipes.py runs them."""
 
-from datetime import UTC, datetime
-
 from raft.coordination import GONE
 
 
@@ -63,5 +61,5 @@ async def deliver(c, send):
 
 
 async def nightly(c):
-    first = datetime(2025, 1, 1, 3, tzinfo=UTC)
-    await c.schedule("nightly", at=first, every=86_400, operation=["put", "jobs", "report"])
+    job = ["put", "jobs", "report"]
+    await c.schedule("nightly", cron="0 3 * * *", zone="Europe/Berlin", operation=job)

@@ -2,7 +2,7 @@
 
 import sqlite3
 import unittest
-from datetime import timedelta
+from datetime import UTC, datetime
 
 import recipes
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
@@ -56,7 +56,9 @@ class QueueTest(RaftClusterMixin, unittest.TestCase):
 
     def test_a_job_comes_each_night(self):
         c, run = self.raft_cluster.coordination(), self.raft_cluster.run
+        self.raft_cluster.date = datetime(2030, 3, 30, tzinfo=UTC)
         run(recipes.nightly(c))
-        first = run(c.queue("jobs").get())
-        self.raft_cluster.date = first.due + timedelta(days=1)
-        assert run(c.queue("jobs").get()).due == first.due + timedelta(days=1)
+        for day, hour in [(30, 2), (31, 1)]:  # summer time begins
+            self.raft_cluster.advance(2)
+            self.raft_cluster.date = due = datetime(2030, 3, day, hour, tzinfo=UTC)
+            assert run(c.queue("jobs").get()).due == due

@@ -27,6 +27,8 @@ EXCERPTS = {
     "watch": (RECIPES, "mirror"),
     "queue": (RECIPES, "deliver"),
     "timer": (RECIPES, "nightly"),
+    "scheduled-jobs": ("coordination/scheduled_jobs.py",),
+    "watched-keys": ("coordination/watched_keys.py",),
     "flask": ("coordination/with_flask.py",),
     "fastapi": ("coordination/with_fastapi.py",),
     "asyncio": ("coordination/with_asyncio.py",),

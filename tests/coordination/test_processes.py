@@ -329,6 +329,10 @@ PRINTS = {
     "with_asyncio": "visits 3\n",
     "from_kazoo": "[('app/colour', 'green')]\n['workers/7']\nleading\nhello\n",
     "from_pysyncobj": "3\n5\njob\nlocked\n",
+    "scheduled_jobs": "hello 1\nhello 2\nhello 3\n",
+    "watched_keys": (
+        (ROOT / "docs/howto/coordination/keys.md").read_text().split("```text\n")[1].split("```")[0]
+    ),
     "work_queue": "killed a worker\n" * 3 + "sum 820\n",
 }
 
