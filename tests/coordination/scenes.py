@@ -122,10 +122,14 @@ def token_across_lives(cluster: Any, audit: Audit) -> bool:
     with tempfile.TemporaryDirectory() as directory:
         cluster.run(cluster.client().backup(f"{directory}/b"))
         date = cluster.date
-        for _ in range(2):
+        # The first life is the longer one, so that its indexes are the higher ones.
+        for writes in (20, 0):
             with InProcessCluster() as another:
                 another.date = date
                 another.run(another.client().restore(f"{directory}/b"))
+                door = another.coordination()
+                for number in range(writes):
+                    another.run(door.set("k", number))
                 tokens.append(token(another))
                 date = another.date
     return tokens[0] < tokens[1] < tokens[2] < 2**53
