@@ -104,7 +104,7 @@ bench               client codec config errors node.service ops storage tap test
 bench               security
 cli                 blocking codec coordination core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
-cli                 transport security
+cli                 machines replica transport security
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

@@ -69,6 +69,12 @@ raft kv cas greeting hello goodbye
 raft kv scan user/ --limit 10
 raft kv count
 raft kv delete greeting
+raft sql run "SELECT name, price FROM item WHERE name = ?" pen
+raft sql run "SELECT shop, sum(amount) FROM sale GROUP BY shop" --timeout 60 --json
+raft sql load shop.db
+raft sql load shop.sql --replace --yes --cluster shop
+raft sql dump > shop.sql
+raft sql dump --database shop.db
 raft write '["set", "a", 1]'
 raft read '["get", "a"]' --consistency local
 raft demo

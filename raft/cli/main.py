@@ -41,6 +41,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "skip": ("raft.cli.skip:skip", "Skip a command at which all servers stop."),
     "log": ("raft.cli.log:log", "Look into the data directory of a stopped node."),
     "kv": ("raft.cli.kv:kv", "Read and write the built-in key-value store."),
+    "sql": ("raft.cli.sql.group:sql", "Query, load and dump the replicated SQLite database."),
     "lock": ("raft.cli.lock:lock", "Run a command while holding a lock."),
     "watch": ("raft.cli.coordination:watch", "Print each change of a key or directory."),
     "coordination": ("raft.cli.coordination:coordination", "List leases, locks, queues, timers."),

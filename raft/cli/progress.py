@@ -8,9 +8,11 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def progress(what: str, total_bytes: int | None = None) -> Iterator[Callable[[int], object]]:
+def progress(
+    what: str, total_bytes: int | None = None, is_shown: bool = True
+) -> Iterator[Callable[[int], object]]:
     """Show that `what` goes on; yield the function that takes the bytes done so far."""
-    if not sys.stderr.isatty():
+    if not is_shown or not sys.stderr.isatty():
         yield lambda _: None
         return
     from rich.console import Console

@@ -25,7 +25,7 @@ def write(cluster: Cluster, command: str, **_: bool) -> int:
     is one line on standard error, and the exit code 1.
     """
     context = Context(cluster, as_json=True)
-    value = context.value(_text(command), "COMMAND")
+    value = context.value(text_of(command), "COMMAND")
     with context.connect() as client:
         click.echo(context.text(client.write(value)))
         return 0
@@ -50,14 +50,14 @@ def read(
     A QUERY of - is read from standard input. It changes nothing.
     """
     context = Context(cluster, as_json=True)
-    value = context.value(_text(query), "QUERY")
+    value = context.value(text_of(query), "QUERY")
     with context.connect() as client:
         answer = client.read(value, consistency=consistency or "", max_age=max_age)
         click.echo(context.text(answer))
         return 0
 
 
-def _text(argument: str) -> str:
+def text_of(argument: str) -> str:
     """Return the argument, or what standard input holds in its place."""
     if argument != "-":
         return argument

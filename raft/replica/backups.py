@@ -2,13 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+
+import msgspec
 
 from raft.errors import BadBackup, StateMachineFailed
 from raft.formats.backup_file import BackupMeta
 from raft.interfaces import IRevivedStateMachine
 from raft.replica.outcomes import LOCAL_ERRORS, where
+from raft.replica.snapshot_format import Header, unwrap, wrap
 from raft.replica.snapshots import SnapshottingReplica
+from raft.replica.versions import SECTION as _VERSION_SECTION
+
+
+def content_around(chunks: Iterable[bytes], version: int) -> Iterator[bytes]:
+    """Return the content of a backup that has nothing but a machine's `chunks`, of `version`."""
+    header = Header(0, 0, sections=[_VERSION_SECTION])
+    return wrap(header, chunks, [[msgspec.msgpack.encode(version)]])
+
+
+def machine_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Return the machine's part of a backup's content."""
+    content = unwrap(chunks, known=None)
+    for _ in content.header.sections:
+        for _slice in content.section():
+            pass
+    return content.rest()
 
 
 class RestorableReplica(SnapshottingReplica):

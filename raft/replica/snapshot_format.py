@@ -156,11 +156,14 @@ class Content:
         return taken
 
 
-def unwrap(chunks: Iterator[bytes], known: frozenset[tuple[str, int]] = frozenset()) -> Content:
+def unwrap(
+    chunks: Iterator[bytes], known: frozenset[tuple[str, int]] | None = frozenset()
+) -> Content:
     """Take the header off the chunks, wherever their borders are.
 
     Raises:
-        StateMachineFailed: there is none, or it lists a section that is not `known`.
+        StateMachineFailed: there is none, or it lists a section that is not `known`; None stands
+            for all.
     """
     head = b""
     size = _PREAMBLE.size
@@ -182,7 +185,7 @@ def unwrap(chunks: Iterator[bytes], known: frozenset[tuple[str, int]] = frozense
         header = msgspec.msgpack.decode(head[_PREAMBLE.size : size], type=Header)
     except UNREADABLE as error:
         raise StateMachineFailed(f"the snapshot's header cannot be read: {error}") from error
-    unknown = [section for section in header.sections if section not in known]
+    unknown = [section for section in header.sections if known is not None and section not in known]
     if unknown or len(set(header.sections)) < len(header.sections):
         names = ", ".join(f"{name} {version}" for name, version in header.sections)
         raise StateMachineFailed(f"the snapshot holds {names}: a later release wrote it")

@@ -98,7 +98,7 @@ _SETTINGS = (
 _READ_NOTES = "SELECT key, value FROM _raft_notes"
 _STORE_NOTE = "INSERT OR REPLACE INTO _raft_notes VALUES (?, ?)"
 _REMOVE_NOTE = "DELETE FROM _raft_notes WHERE key = ?"
-_MAKE_NOTES = (
+MAKE_NOTES = (
     "CREATE TABLE IF NOT EXISTS _raft_notes (key BLOB PRIMARY KEY, value BLOB NOT NULL)"
     " WITHOUT ROWID"
 )
@@ -184,7 +184,7 @@ class SQLiteDatabase:
         database.execute(f"PRAGMA journal_size_limit = {_KEPT_WAL_BYTES}")
         for setting in _SETTINGS:
             database.execute(f"PRAGMA {setting}")
-        database.execute(_MAKE_NOTES)
+        database.execute(MAKE_NOTES)
         self._known.clear()
         self._functions = Functions(database, self._log, lambda: self.active_version)
         database.set_authorizer(self._authorize)

@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
+SPACE: Final = r"[ \t-\r\ufeff]++"
 COMMENT: Final = r"--[^\n]*+|/\*(?>.*?\*/|.*)"
-QUOTED: Final = r"""(?:'[^']*+')++|(?:"[^"]*+")++|(?:`[^`]*+`)++|\[[^\]]*+\]"""
+# Python 3.11.2 matches a group with a possessive quantifier wrongly, so these groups are atomic.
+QUOTED: Final = r"""(?>(?:'[^']*+')+|(?:"[^"]*+")+|(?:`[^`]*+`)+|\[[^\]]*+\])"""
 
 _TOKEN: Final = re.compile(
-    rf"[ \t-\r\ufeff]++|{COMMENT}|(?P<token>{QUOTED}|[\w$\x80-\U0010ffff]++|.)", re.DOTALL
+    rf"{SPACE}|{COMMENT}|(?P<token>{QUOTED}|[\w$\x80-\U0010ffff]++|.)", re.DOTALL
 )
 _INITIALLY: Final = re.compile("initially", re.IGNORECASE)
 

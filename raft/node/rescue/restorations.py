@@ -134,7 +134,9 @@ class Restorations:
             raise
         self._end(current)
         _log.warn(
-            "The state was replaced by the backup of cluster {cluster} up to entry {index}",
+            "The state was replaced by the backup of cluster {cluster} up to entry {index}"
+            if current.meta.index
+            else "The state was replaced by a file that was loaded",
             cluster=current.meta.cluster_id,
             index=current.meta.index,
         )

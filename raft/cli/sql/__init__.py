@@ -1,0 +1,1 @@
+"""raft sql: the replicated SQLite database from the command line."""

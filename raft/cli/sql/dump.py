@@ -1,0 +1,201 @@
+"""raft sql dump: the cluster's database of one moment, as a script or as a file of SQLite.
+
+It comes as a backup, so the cluster does no more than take a snapshot. Python's own `iterdump`
+loses row ids, and what follows a NUL in a text, and it writes generated columns.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import secrets
+import sqlite3
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import click
+
+from raft.cli.cluster_options import Cluster, cluster_options, interruptible, wait_option
+from raft.cli.json_output import tell
+from raft.cli.progress import progress
+from raft.cli.sql.load import counted, scratch
+from raft.cli.sql.run import not_sqlite
+from raft.cli.sql.staging import SCHEMA, has_row_ids, private_database, quoted
+from raft.cli.tables import harmless
+from raft.machines.sqlite.rules import Scalar
+from raft.machines.sqlite.tokens import tokens
+
+BEGIN_SECONDS: Final = 600.0
+_LINES_AT_ONCE: Final = 1000
+_LARGEST_SHIFT: Final = 62
+
+_UNSAFE: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
+"""What a script cannot hold, or an editor or terminal would change or obey."""
+_OF_THE_LOG: Final = re.compile(r"\b(now|current_(timestamp|date|time)|raft_\w+)\b|\(\s*\)", re.I)
+
+
+@click.command()
+@cluster_options
+@wait_option(BEGIN_SECONDS, "How many seconds a node may take to begin.")
+@click.option("--database", "is_database", is_flag=True, help="Write a database file, not SQL.")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
+def dump(cluster: Cluster, as_json: bool, wait_seconds: float, is_database: bool, file: str) -> int:
+    """Write the database as SQL statements to the new file FILE, or to standard output.
+
+    It has every write that was answered before the command began. The cluster goes on serving.
+    The command needs temporary space of twice the size of the database.
+    """
+    if file == "-" and (is_database or as_json):
+        raise click.UsageError(f"{'--database' if is_database else '--json'} needs a FILE")
+    with interruptible(), _output(file) as output, scratch() as directory:
+        copy = Path(output.name) if is_database else directory / "database"
+        index = _fetch(cluster, directory / "backup", copy, wait_seconds)
+        with private_database(copy) as database:
+            # The notes hold the results of clients' commands.
+            database.execute("PRAGMA secure_delete = ON")
+            database.execute("DROP TABLE _raft_notes")
+            tables = sum(kind == "table" for kind, _, _ in database.execute(SCHEMA))
+            if not is_database:
+                _write(script_of(database), output)
+    if file != "-":
+        said = f"Dumped {counted(tables)} up to entry {index} into {file}."
+        tell(as_json, harmless(said), file=file, index=index, tables=tables)
+    return 0
+
+
+@contextmanager
+def _output(file: str) -> Iterator[BinaryIO]:
+    """Yield where to write; a file gets its name only when it is whole and durable."""
+    if file == "-":
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+        return
+    _refuse_existing(file)
+    partial = Path(f"{file}.{secrets.token_hex(4)}.partial")
+    try:
+        output = open(partial, "xb", opener=lambda path, flags: os.open(path, flags, 0o600))  # noqa: SIM115
+    except OSError as error:
+        raise click.ClickException(f"{file} cannot be written: {error.strerror}") from error
+    try:
+        with output:
+            yield output
+            output.flush()
+            os.fsync(output.fileno())
+        _refuse_existing(file)
+        partial.rename(file)
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+def _refuse_existing(file: str) -> None:
+    if os.path.lexists(file):
+        raise click.ClickException(f"{file} exists already; name a new file")
+
+
+def _fetch(cluster: Cluster, backup: Path, copy: Path, seconds: float) -> int:
+    """Write the cluster's database to `copy`; return the last entry that it has."""
+    from raft.formats.backup_file import BackupReader
+    from raft.replica.backups import machine_chunks
+
+    with cluster.blocking() as client, progress("Fetching") as done:
+        meta = client.backup(str(backup), seconds, progress=done).meta
+    if meta.machine != "sqlite":
+        raise not_sqlite()
+    with BackupReader.open(str(backup)) as reader, copy.open("wb") as file:
+        file.writelines(machine_chunks(reader.chunks()))
+    backup.unlink()
+    return meta.index
+
+
+def _write(lines: Iterator[str], output: BinaryIO) -> None:
+    size_bytes = 0
+    with progress("Writing", is_shown=not output.isatty()) as done:
+        for number, line in enumerate(lines):
+            size_bytes += output.write(f"{line}\n".encode(errors="surrogateescape"))
+            if not number % _LINES_AT_ONCE:
+                done(size_bytes)
+
+
+def script_of(database: sqlite3.Connection) -> Iterator[str]:
+    """Yield statements that make the same database, in `sqlite3` or through `raft sql load`."""
+    database.text_factory = lambda content: content.decode(errors="surrogateescape")
+    schema = database.execute(SCHEMA).fetchall()
+    tables = {name: sql for kind, name, sql in schema if kind == "table"}
+    yield "PRAGMA foreign_keys=OFF;"
+    if any(_OF_THE_LOG.search(sql) and "check" in tokens(sql) for sql in tables.values()):
+        # Such a CHECK held when its row was written.
+        yield "PRAGMA ignore_check_constraints=ON;"
+    yield "BEGIN TRANSACTION;"
+    for setting in ("user_version", "application_id"):
+        if value := database.execute(f"PRAGMA {setting}").fetchone()[0]:
+            yield f"PRAGMA {setting}={value};"
+    for name, sql in tables.items():
+        yield _terminated(sql)
+        yield from _inserts(database, name)
+    if any("autoincrement" in tokens(sql) for sql in tables.values()):
+        yield "DELETE FROM sqlite_sequence;"
+        yield from _inserts(database, "sqlite_sequence")
+    yield from (_terminated(sql) for kind, _, sql in schema if kind != "table")
+    yield "COMMIT;"
+
+
+def _terminated(sql: str) -> str:
+    """Return a statement with its semicolon; it may end within a comment."""
+    return next(sql + end for end in (";", "\n;", "*/;") if sqlite3.complete_statement(sql + end))
+
+
+def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
+    columns = database.execute(
+        "SELECT name, hidden FROM pragma_table_xinfo(?)", (table,)
+    ).fetchall()
+    names = ",".join(quoted(name) for name, is_generated in columns if not is_generated)
+    target = quoted(table)
+    if row_id := _own_row_ids(database, table, {name.lower() for name, _ in columns}):
+        names = f"{row_id},{names}"
+        target += f"({names})"
+    for row in database.execute(f"SELECT {names} FROM {quoted(table)} NOT INDEXED"):  # noqa: S608
+        values = ",".join([_literal(database, value) for value in row])
+        yield f"INSERT INTO {target} VALUES({values});"
+
+
+def _own_row_ids(database: sqlite3.Connection, table: str, columns: set[str]) -> str:
+    """Return a name of the row id, if inserting the columns alone would number the rows anew."""
+    name = next((each for each in ("rowid", "_rowid_", "oid") if each not in columns), "")
+    if not name or not has_row_ids(database, table):
+        return ""
+    # A primary key is the row id unless it has an index.
+    (is_named,) = database.execute(
+        "SELECT EXISTS (SELECT 1 FROM pragma_table_info(:table) WHERE pk)"
+        " AND NOT EXISTS (SELECT 1 FROM pragma_index_list(:table) WHERE origin = 'pk')",
+        {"table": table},
+    ).fetchone()
+    gaps = f"SELECT min({name}) != 1 OR max({name}) != count(*) FROM {quoted(table)}"  # noqa: S608
+    return name if not is_named and database.execute(gaps).fetchone()[0] else ""
+
+
+def _literal(database: sqlite3.Connection, value: Scalar) -> str:
+    if isinstance(value, str):
+        if _UNSAFE.search(value):
+            return f"CAST(X'{value.encode(errors='surrogateescape').hex()}' AS TEXT)"
+        return "'" + value.replace("'", "''") + "'"
+    if isinstance(value, bytes):
+        return f"X'{value.hex()}'"
+    if isinstance(value, float):
+        return _real(database, value)
+    return "NULL" if value is None else str(value)
+
+
+def _real(database: sqlite3.Connection, value: float) -> str:
+    """Return an expression of exactly `value`: SQLite reads some decimals a bit off."""
+    if math.isinf(value):
+        return "9e999" if value > 0 else "-9e999"
+    if database.execute("SELECT CAST(? AS REAL)", (repr(value),)).fetchone()[0] == value:
+        return repr(value)
+    fraction, exponent = math.frexp(value)
+    count, rest = divmod(abs(exponent - 53), _LARGEST_SHIFT)
+    factors = [f"CAST({int(fraction * 2**53)} AS REAL)", *[str(2**_LARGEST_SHIFT)] * count]
+    return ("*" if exponent > 53 else "/").join([*factors, str(2**rest)])

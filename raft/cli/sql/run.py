@@ -1,0 +1,152 @@
+"""raft sql run: statements in, a table or JSON out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+
+from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.json_output import to_json
+from raft.cli.kv import Context
+from raft.cli.sql.scripts import statements
+from raft.cli.tables import say
+from raft.cli.write_read import text_of
+from raft.errors import CommandError
+from raft.interfaces import CONSISTENCIES
+from raft.machines.sqlite.tokens import tokens
+
+WIDEST: Final = 60
+"""A longer value is printed whole, but does not widen its column."""
+
+_READING: Final = frozenset({"select", "values", "pragma", "explain"})
+_WRITING: Final = frozenset({"insert", "replace", "update", "delete"})
+_REMEDIES: Final = {
+    "too-large": "add a LIMIT, or get all rows with `raft sql dump`",
+    "too-long": "--timeout gives a query more time",
+}
+
+
+@click.command()
+@click.argument("statement")
+@click.argument("values", nargs=-1)
+@click.option(
+    "--consistency",
+    type=click.Choice(CONSISTENCIES),
+    help="How current the state of a query must be; linearizable by default.",
+)
+@click.option(
+    "--max-age", type=float, metavar="SECONDS", help="The largest age in seconds, for bounded."
+)
+@cluster_options
+def run(
+    cluster: Cluster,
+    as_json: bool,
+    statement: str,
+    values: tuple[str, ...],
+    consistency: str | None,
+    max_age: float | None,
+) -> int:
+    """Run STATEMENT, and print its rows as a table.
+
+    VALUES take the places of its question marks; they are text, or JSON with --json. Several
+    statements are one transaction. A STATEMENT of - is read from standard input.
+    """
+    if statement in ("load", "dump"):
+        raise click.UsageError(f"write the options behind {statement}: raft sql {statement} ...")
+    context = Context(cluster, as_json)
+    found = [each.sql for each in statements(iter([text_of(statement)]))]
+    if not found:
+        raise click.UsageError("STATEMENT is empty")
+    if values and len(found) > 1:
+        raise click.UsageError("VALUES need a single statement")
+    parameters = [context.value(each, "VALUES") for each in values]
+    results: list[Any]
+    with context.connect() as client, _plain_refusals():
+        if len(found) > 1:
+            answer: Any = client.write(["many", [[each] for each in _without_transaction(found)]])
+        elif is_query(found[0]):
+            query = ["query", found[0], parameters]
+            answer = client.read(query, consistency=consistency or "", max_age=max_age)
+        else:
+            answer = client.write(["execute", found[0], parameters])
+    results = answer if isinstance(answer, list) else [answer]
+    if not all(isinstance(each, dict) and "rows" in each for each in results):
+        raise not_sqlite()
+    if as_json:
+        click.echo(to_json(answer))
+    else:
+        _print(results)
+    return 0
+
+
+def is_query(sql: str) -> bool:
+    """Tell whether a statement only reads; WITH may lead to either kind."""
+    depth, before = 0, ""
+    for word in tokens(sql):
+        # A common table may have the name "replace", but a verb follows a parenthesis.
+        if not depth and before in ("", ")") and word in _READING | _WRITING:
+            return word in _READING
+        if not before and word != "with":
+            return False
+        depth, before = depth + (word == "(") - (word == ")"), word
+    return False
+
+
+def _without_transaction(found: list[str]) -> list[str]:
+    first, last = (next(tokens(each)) for each in (found[0], found[-1]))
+    return found[1:-1] if first == "begin" and last in ("commit", "end") else found
+
+
+def not_sqlite() -> click.ClickException:
+    """Return the error for a cluster with another state machine."""
+    return click.ClickException(
+        'this cluster has no SQLite database; its nodes need machine = "sqlite" in [node]'
+    )
+
+
+@contextmanager
+def _plain_refusals() -> Iterator[None]:
+    try:
+        yield
+    except CommandError as error:
+        if error.reason == "bad-command" and "statement" not in error.detail:
+            is_ours = error.detail.startswith("parameters")
+            raise (click.UsageError(error.detail) if is_ours else not_sqlite()) from error
+        remedy = _REMEDIES.get(error.reason)
+        text = error.detail or error.reason
+        raise click.ClickException(f"{text}; {remedy}" if remedy else text) from error
+
+
+def _print(results: list[Any]) -> None:
+    for result in results:
+        _print_rows(result.get("columns", []), result["rows"])
+    if changes := sum(result.get("changes", 0) for result in results):
+        click.echo(f"{changes} {'row' if changes == 1 else 'rows'} changed.", err=True)
+
+
+def _print_rows(heads: Sequence[str], rows: list[list[Any]]) -> None:
+    lines = [[_cell(value) for value in row] for row in ([heads, *rows] if heads else rows)]
+    widths = [min(WIDEST, max(map(len, column))) for column in zip(*lines, strict=True)]
+    is_number = [
+        bool(rows) and not any(isinstance(row[at], str | bytes) for row in rows)
+        for at in range(len(widths))
+    ]
+    for number, line in enumerate(lines):
+        cells = [
+            cell.rjust(width) if right else cell.ljust(width)
+            for cell, width, right in zip(line, widths, is_number, strict=True)
+        ]
+        say("  ".join(cells).rstrip(), bold=(bool(heads) and not number) or None)
+
+
+def _cell(value: object) -> str:
+    """Return a value on one line, and so that it cannot command a terminal."""
+    if isinstance(value, bytes):
+        return f"x'{value.hex()}'"
+    text = "NULL" if value is None else str(value)
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)

@@ -1,0 +1,86 @@
+"""SQL scripts of any size, such as the output of `.dump`: their text, and their statements."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import re
+import sqlite3
+from collections.abc import Iterator
+from itertools import islice
+from typing import BinaryIO, Final, NamedTuple
+
+from raft.machines.sqlite.tokens import COMMENT, QUOTED, SPACE, tokens
+
+CHUNK_CHARACTERS: Final = 1 << 20
+
+_NOTHING: Final = re.compile(rf"(?:{SPACE}|{COMMENT}|;)*", re.DOTALL)
+_TO_SEMICOLON: Final = re.compile(
+    rf"""(?>(?:[^;'"`\[/-]++|{QUOTED}|{COMMENT}|[/-])*);""", re.DOTALL
+)
+
+
+class ScriptStatement(NamedTuple):
+    """A statement without the comments before it, and the line in which it begins."""
+
+    line: int
+    sql: str
+
+
+def text_chunks(file: BinaryIO) -> Iterator[str]:
+    """Yield the text of a seekable file: UTF-8, or UTF-16 with a byte order mark.
+
+    Bytes that are no UTF-8 become surrogates, so that their statement fails. If the first line
+    ends with a carriage return, all line ends were converted, also those in literals.
+    """
+    head = file.read(CHUNK_CHARACTERS)
+    file.seek(0)
+    is_wide = head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    encoding = "utf-16" if is_wide else "utf-8-sig"
+    found = re.search(r"\r\n?|\n", head.decode(encoding, "replace"))
+    line_end = found[0] if found else "\n"
+    errors = "surrogatepass" if is_wide else "surrogateescape"
+    with io.TextIOWrapper(file, encoding, errors, newline=line_end) as text:
+        while lines := text.readlines(CHUNK_CHARACTERS):
+            yield "".join(lines).replace(line_end, "\n")
+
+
+def statements(chunks: Iterator[str]) -> Iterator[ScriptStatement]:
+    """Yield the statements of a text; the last one needs no semicolon."""
+    text, line, is_all = "", 1, False
+    while not is_all:
+        # The rest is searched again, so it at least doubles: a long statement takes linear time.
+        parts, missing = [text], len(text) + 1
+        while missing > 0 and not is_all:
+            parts.append(next(chunks, ""))
+            missing, is_all = missing - len(parts[-1]), not parts[-1]
+        text, done = "".join(parts), 0
+        while (start := _skip(text, done)) < len(text):
+            end = _end(text, start) or (len(text) if is_all else 0)
+            if not end:
+                break
+            yield ScriptStatement(line + text.count("\n", done, start), text[start:end])
+            line, done = line + text.count("\n", done, end), end
+        text = text[done:]
+
+
+def _skip(text: str, at: int) -> int:
+    found = _NOTHING.match(text, at)
+    return found.end() if found else at
+
+
+def _end(text: str, start: int) -> int:
+    """Return the end of the statement that begins at `start`; 0 if the text ends before."""
+    at = start
+    while found := _TO_SEMICOLON.match(text, at):
+        at = found.end()
+        # Only a trigger has semicolons of its own.
+        if text[start] not in "cC" or not _is_open_trigger(text[start:at]):
+            return at
+    return 0
+
+
+def _is_open_trigger(sql: str) -> bool:
+    if "trigger" not in islice(tokens(sql), 3):
+        return False
+    return not sqlite3.complete_statement(sql.encode(errors="replace").decode().replace("\0", " "))

@@ -1,0 +1,240 @@
+"""The private copy that `raft sql load` makes of a database or a dump, and checks.
+
+No node sees anything of a file that has an error, and the user's file is only read.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+import click
+
+from raft.cli.progress import progress
+from raft.cli.sql.scripts import ScriptStatement, statements, text_chunks
+from raft.machines.sqlite.commands import LARGEST_ID
+from raft.machines.sqlite.machine import MAKE_NOTES
+from raft.machines.sqlite.rules import LOG_FUNCTIONS
+from raft.machines.sqlite.tokens import deferrals, tokens
+
+SHOWN_CHARACTERS: Final = 160
+
+_DATABASE: Final = b"SQLite format 3\0"
+_OTHER_FORMATS: Final = {
+    b"RAFTBAK\n": "a backup; use `raft restore`",
+    b"\x1f\x8b": "compressed; use `gzip -dc FILE | raft sql load -`",
+    b"\xfd7zXZ": "compressed; use `xz -dc FILE | raft sql load -`",
+    b"\x28\xb5\x2f\xfd": "compressed; use `zstd -dc FILE | raft sql load -`",
+    b"PK\x03\x04": "a ZIP archive; unpack it",
+}
+_PAGES_AT_ONCE: Final = 1024
+_STEPS_BETWEEN_SIGNALS: Final = 100_000
+
+_KEPT_PRAGMAS: Final = frozenset(
+    """application_id defer_foreign_keys foreign_keys ignore_check_constraints user_version
+    writable_schema""".split()
+)
+"""All others are about how a file is stored or used, which the nodes decide."""
+
+_ESCAPE: Final = re.compile(r"\\(?:\\|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U([0-9a-fA-F]{8}))")
+
+SCHEMA: Final = r"""SELECT type, name, sql FROM sqlite_schema
+WHERE sql NOT NULL AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name != '_raft_notes'
+ORDER BY instr('table index view trigger', type), rowid"""
+"""The user's part of a schema, in an order in which it can be created."""
+
+
+def quoted(name: str) -> str:
+    """Return a name as it stands in a statement."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def shortened(sql: str) -> str:
+    """Return the beginning of a statement, on one line."""
+    text = " ".join(sql[: 20 * SHOWN_CHARACTERS].split())
+    return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."
+
+
+def not_loaded(reason: str) -> click.ClickException:
+    """Return the error of a load that has changed nothing."""
+    return click.ClickException(f"nothing is loaded: {reason}")
+
+
+@contextmanager
+def private_database(path: Path) -> Iterator[sqlite3.Connection]:
+    """Open a database that nobody else uses, and that need not survive a crash."""
+    with closing(sqlite3.connect(path, isolation_level=None)) as database:
+        # Python handles signals only when it runs.
+        database.set_progress_handler(lambda: False, _STEPS_BETWEEN_SIGNALS)
+        database.create_function("unistr", 1, _unistr, deterministic=True)
+        for name in LOG_FUNCTIONS:
+            database.create_function(name, 0, _only_in_the_cluster)
+        try:
+            database.execute("PRAGMA synchronous = OFF")
+            database.execute("PRAGMA journal_mode = MEMORY")
+            yield database
+        except sqlite3.Error as error:
+            _pass_on_local_error(error, path)
+            raise
+
+
+def _pass_on_local_error(error: Exception, path: Path) -> None:
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    if code == sqlite3.SQLITE_INTERRUPT:
+        raise click.Abort from error
+    if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
+        raise click.ClickException(
+            f"{path.parent}: {error}; TMPDIR names another place for temporary files"
+        ) from error
+
+
+def _unistr(text: str) -> str:
+    """Do as the function with which newer versions of SQLite dump control characters."""
+    return _ESCAPE.sub(lambda at: chr(int(at[at.lastindex], 16)) if at.lastindex else "\\", text)
+
+
+def _only_in_the_cluster() -> None:
+    raise ValueError("there is no log here")
+
+
+def stage(source: Path, name: str, copy: Path) -> None:
+    """Make the database `copy` from the database or script `source`, shown as `name`."""
+    with source.open("rb") as file:
+        head = file.read(len(_DATABASE))
+    for magic, what in _OTHER_FORMATS.items():
+        if head.startswith(magic):
+            raise not_loaded(f"{name} is {what}")
+    with private_database(copy) as database, progress("Reading", source.stat().st_size) as done:
+        if head == _DATABASE:
+            _copy_pages(source, database, done)
+        else:
+            _run_script(source, name, database, copy, done)
+
+
+def _copy_pages(source: Path, copy: sqlite3.Connection, done: Callable[[int], object]) -> None:
+    # In WAL mode a reader makes files beside the database, and one with mode=ro leaves them there.
+    source = source.resolve()
+    is_in_use = any(os.path.exists(f"{source}-{each}") for each in ("wal", "journal"))
+    how = "mode=rw" if is_in_use or os.access(source.parent, os.W_OK) else "immutable=1"
+    with closing(sqlite3.connect(f"{source.as_uri()}?{how}", uri=True)) as original:
+        # One moment, even if a program goes on writing.
+        original.execute("BEGIN")
+        original.execute("SELECT count(*) FROM sqlite_schema").fetchall()
+        (page_bytes,) = original.execute("PRAGMA page_size").fetchone()
+        original.backup(
+            copy,
+            pages=_PAGES_AT_ONCE,
+            progress=lambda _, left, count: done((count - left) * page_bytes),
+        )
+
+
+def _run_script(
+    source: Path, name: str, database: sqlite3.Connection, copy: Path, done: Callable[[int], object]
+) -> None:
+    # A script writes to no other file.
+    database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
+    cursor = database.cursor()
+    with source.open("rb") as file:
+
+        def chunks() -> Iterator[str]:
+            for chunk in text_chunks(file):
+                done(file.tell())
+                yield chunk
+
+        for statement in statements(chunks()):
+            try:
+                if statement.sql.startswith("INSERT") or _is_wanted(statement.sql):
+                    cursor.execute(statement.sql)
+            except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
+                _pass_on_local_error(error, copy)
+                raise _failed(name, statement, error) from error
+    if database.in_transaction:
+        raise not_loaded(f"{name} ends before its COMMIT, so it is incomplete; dump it again")
+
+
+def _is_wanted(sql: str) -> bool:
+    """Tell whether a statement of a script is to be run; raise `ValueError` if it must not be."""
+    words = [word.strip("\"'`[]") for word in islice(tokens(sql), 4)]
+    match words:
+        case ["pragma", _, ".", setting] | ["pragma", setting, *_]:
+            return setting in _KEPT_PRAGMAS
+        case ["vacuum", *rest] if "into" not in rest:
+            return False
+        case ["rollback", *rest] if "to" not in rest:
+            raise ValueError(
+                "the script takes back its own work, as the dump of a damaged file does"
+            )
+        case ["create", "temp" | "temporary", *_] | ["create", "virtual", *_]:
+            raise ValueError(f"what is {words[1]} cannot be replicated")
+        case [".", *_]:
+            raise ValueError("this is a command of the program sqlite3, and no SQL")
+    return True
+
+
+def _failed(name: str, statement: ScriptStatement, error: Exception) -> click.ClickException:
+    reason = str(error)
+    if isinstance(error, UnicodeError):
+        reason = "the text is not UTF-8; convert the script, or load the database file itself"
+    return not_loaded(f"{name}, line {statement.line}: {reason}, in: {shortened(statement.sql)}")
+
+
+def make_keys_immediate(database: sqlite3.Connection) -> None:
+    """Let each INITIALLY DEFERRED be INITIALLY IMMEDIATE; open the database anew afterwards."""
+    database.execute("PRAGMA writable_schema = ON")
+    for kind, name, sql in database.execute(SCHEMA).fetchall():
+        for start, end in reversed(deferrals(sql)):
+            sql = f"{sql[:start]}IMMEDIATE{sql[end:]}"
+        database.execute(
+            "UPDATE sqlite_schema SET sql = ? WHERE type = ? AND name = ?", (sql, kind, name)
+        )
+
+
+def prepare(database: sqlite3.Connection, name: str) -> list[str]:
+    """Check the rows, and give the database the form that nodes expect; return warnings."""
+    # Statistics would let plans differ between a node that has read them and one that has not.
+    ours = "name GLOB 'sqlite_stat[0-9]' OR name = '_raft_notes'"
+    for (table,) in database.execute(f"SELECT name FROM sqlite_schema WHERE {ours}").fetchall():  # noqa: S608
+        database.execute(f"DROP TABLE {table}")
+    database.execute(MAKE_NOTES)
+    # A CHECK may use the present time, and holds only when its row is written.
+    database.execute("PRAGMA ignore_check_constraints = ON")
+    ((verdict,),) = database.execute("PRAGMA integrity_check(1)").fetchall()
+    if verdict != "ok":
+        raise not_loaded(f"{name} is damaged: {verdict}; `.recover` of sqlite3 saves what is left")
+    warnings = []
+    for table in [each for kind, each, _ in database.execute(SCHEMA) if kind == "table"]:
+        if _has_the_largest_id(database, table):
+            raise not_loaded(f"{table} holds the id {LARGEST_ID}, behind which there is none")
+        if broken := _broken_keys(database, table):
+            warnings.append(f"table {table}: {broken}; the cluster enforces foreign keys on writes")
+    return warnings
+
+
+def _has_the_largest_id(database: sqlite3.Connection, table: str) -> bool:
+    if not has_row_ids(database, table):
+        return False
+    sql = f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = {LARGEST_ID}"  # noqa: S608 -- Quoted.
+    return bool(database.execute(sql).fetchall())
+
+
+def has_row_ids(database: sqlite3.Connection, table: str) -> bool:
+    """Tell whether a table has row ids: SQLite describes one without them as an index."""
+    return not database.execute("SELECT 1 FROM pragma_index_info(?)", (table,)).fetchall()
+
+
+def _broken_keys(database: sqlite3.Connection, table: str) -> str:
+    try:
+        count, parent = database.execute(
+            "SELECT count(*), min(parent) FROM pragma_foreign_key_check(?)", (table,)
+        ).fetchone()
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
+            raise
+        return str(error)
+    return f"{count} of its references lead to no row, for example in {parent}" if count else ""
