@@ -144,7 +144,9 @@ class NodeSearch(Generic[L]):
         Raises:
             ElectionInProgress, NotLeader: it knows none; the latter if it was removed.
         """
-        answer = await self.small(link, "Leader", seconds)
+        return self._leader_in(await self.small(link, "Leader", seconds), link)
+
+    def _leader_in(self, answer: dict[str, Any], link: Link) -> tuple[str, str]:
         leader, address = answer["leader"], answer["address"]
         if answer.get("members") and (leader or not self.members):
             self._learn(answer["members"])
@@ -175,22 +177,22 @@ class NodeSearch(Generic[L]):
         """Ask the node at `address`; tell whether its response is a reason to leave `silent`.
 
         A node that is busy with a slow call is as silent as a dead one. Sending its requests again
-        would multiply its work, so a leader is left only when another one is known.
+        would multiply its work, so a leader is left only when another one is known, and a
+        follower is not left while it is known to be in a query.
         """
         try:
             link = await self.links.reach(address, min(seconds, self.connect_seconds))
-            leader, _ = await self.leader_of(link, seconds)
+            answer = await self.small(link, "Leader", seconds)
+            leader, _ = self._leader_in(answer, link)
         except RaftError:
+            return False
+        if silent.server in _listed(answer.get("querying")):
             return False
         return leader != silent.server and (silent.leads or silent_seconds >= SUSPECT_SECONDS)
 
     def _learn(self, packed: bytes) -> None:
-        try:
-            told = unpack_plain(packed)
-        except BadValue:
-            return
-        listed = told[:MOST_MEMBERS] if isinstance(told, list) else []
-        self.members[:] = [each for each in listed if self._may_dial(each)]
+        if listed := _listed(packed):
+            self.members[:] = [each for each in listed if self._may_dial(each)]
 
     def _may_dial(self, address: object) -> bool:
         if not isinstance(address, str):
@@ -283,6 +285,15 @@ def as_mapping(packed: bytes) -> dict[str, object]:
     if not isinstance(value, dict):
         raise NotAppended("the answer makes no sense: it is no map")
     return value
+
+
+def _listed(packed: bytes | None) -> list[Any]:
+    """Return the items of a list of members in a response; none if it is missing or malformed."""
+    try:
+        told = unpack_plain(packed) if packed else None
+    except BadValue:
+        return []
+    return told[:MOST_MEMBERS] if isinstance(told, list) else []
 
 
 def _is_unanswered(error: RaftError) -> bool:

@@ -212,7 +212,7 @@ class Assembly(RequestCalls, NodeCalls):
         requests = ClientRequests(
             *(context, serving, pending, self.forwarder, self.codec), self.read_batch
         )
-        self.client_service = ClientService(requests, self)
+        self.client_service = ClientService(requests, self, self.self_check.reports.querying)
         self.listener = ClientListener(
             self.reactor,
             self.identity,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from attrs import asdict, define, field
 from twisted.internet.defer import Deferred
@@ -72,6 +72,8 @@ class ClientService:
 
     requests: ClientRequests
     node: NodeCalls
+    querying: Callable[[], list[str]] = list
+    """Returns the members that are in a slow query."""
 
     def on_behalf_of(self, name: Principal, tls: NodeTls) -> ClientService:
         """Return the same service for a client with a proven name."""
@@ -132,8 +134,8 @@ class ClientService:
         """Return the node's status."""
         return self.node.status()
 
-    def leader(self) -> tuple[str, str, list[str]]:
-        """Return the leader's id and client address, empty if not known, and all such addresses.
+    def leader(self) -> tuple[str, str, list[str], list[str]]:
+        """See `IClientService`.
 
         A server that was removed names the address of a member, and no leader. A leader that is no
         member of what has come here so far has no address for the client: it is better off with the
@@ -142,8 +144,8 @@ class ClientService:
         leader, server = self.node.leader(), self.requests.context.server
         members = [each.client_address for each in server.configuration.members]
         if leader is None or server.configuration.member(leader) is None:
-            return "", elsewhere(server), members
-        return leader, self.node.leader_address() or "", members
+            return "", elsewhere(server), members, []
+        return leader, self.node.leader_address() or "", members, self.querying()
 
     def set_configuration(
         self,

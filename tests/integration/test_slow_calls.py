@@ -2,15 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import os
+import subprocess
+import sys
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
 import pytest
+from twisted.internet.defer import gatherResults
+from twisted.internet.threads import deferToThread
 
+from raft.aio import AsyncClient
+from raft.blocking import BlockingClient
+from raft.config import read_tables
 from raft.coordination import Coordination
+from raft.tap import make_node
 from raft.testing.processes import ProcessCluster, twistd
+from tests.integration.busy_machines import Slow
 from tests.integration.test_releases import COMMIT, unpacked
+from tests.node.running import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
@@ -46,6 +59,69 @@ async def test_slow_calls_cost_neither_the_leader_nor_a_lease(make_cluster, conn
     for node in cluster.nodes.values():
         assert "apply() of the state machine took" in node.log
     await coordination.close()
+
+
+def work_done(cluster: ProcessCluster) -> dict[str, Counter[str]]:
+    """Return how often each node has carried out each slow request."""
+    paths = cluster.directory.glob("*.work")
+    return {path.stem: Counter(path.read_text().split()) for path in paths}
+
+
+def ask_blocking(addresses: list[str], method: str, request: Any, **terms: str) -> None:
+    with BlockingClient(addresses, timeout_seconds=SECONDS) as client:
+        getattr(client, method)(request, **terms)
+
+
+def ask_with_asyncio(addresses: list[str], method: str, request: Any) -> None:
+    async def ask() -> None:
+        async with AsyncClient(addresses, timeout_seconds=SECONDS) as client:
+            await getattr(client, method)(request)
+
+    asyncio.run(ask())
+
+
+def ask_from_shell(addresses: list[str], method: str, request: Any) -> None:
+    words = [method, json.dumps(request), f"-t{SECONDS}", *(f"-e{each}" for each in addresses)]
+    subprocess.run([Path(sys.executable).with_name("raft"), *words], check=True)
+
+
+async def test_no_client_repeats_a_slow_command_or_query(make_cluster, connect) -> None:
+    """They all ask at once, so the leader is silent for seconds, and each call is slow."""
+    from twisted.internet import reactor
+
+    cluster = make_cluster(machine="busy_machines:Slow", settings=TIMINGS)
+    embedded = make_node(read_tables(cluster.node("node3").config_path), reactor, Slow())
+    for id in ("node1", "node2"):
+        cluster.node(id).start()
+    embedded.startService()
+    try:
+        client = connect(cluster, timeout_seconds=SECONDS)
+        if (await client.leader())[0] != "node1":
+            await client.transfer_leadership("node1")
+        await client.write(["slow", 0, "first", "nobody"])
+        await until(
+            lambda: all(each["uptime_seconds"] for each in embedded.status()["members"]), 30
+        )
+        before, names = embedded.status()["term"], []
+
+        def slow(seconds: float, name: str) -> list[Any]:
+            names.append(name)
+            return ["slow", seconds, name, "node1"]
+
+        asked = [embedded.write_once(slow(2.5, "once"), SECONDS)]
+        follower, query = [cluster.node("node2").address], ["slow", 3.0, "local"]
+        asked.append(deferToThread(ask_blocking, follower, "read", query, consistency="local"))
+        for method in ("write", "read"):
+            asked.append(getattr(client, method)(slow(0.3, method)))
+            for ask in (ask_blocking, ask_with_asyncio, ask_from_shell):
+                request = slow(0.3, f"{ask.__name__}-{method}")
+                asked.append(deferToThread(ask, cluster.addresses, method, request))
+        await gatherResults(asked)
+        await client.read(["usage"])
+        assert work_done(cluster) == {"node1": Counter(names), "node2": {"local": 1}}
+        assert embedded.status()["term"] == before
+    finally:
+        await embedded.stopService()
 
 
 async def test_a_stuck_leader_is_named_and_replaced_after_the_bound(make_cluster, connect) -> None:

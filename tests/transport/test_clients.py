@@ -280,6 +280,7 @@ async def test_every_question_is_answered_by_its_declaration(place: Any) -> None
         "leader": "a",
         "address": "127.0.0.1:1",
         "members": None,
+        "querying": None,
     }
     members = (Member("a", "", "p", "c"), Member("b", voter=False))
     packed = pack_members(members)

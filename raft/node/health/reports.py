@@ -28,6 +28,8 @@ MISSED: Final = 3
 START_TICKS: Final = 2
 """Until then a member that is not connected may only not be dialled yet."""
 MARKS: Final = 3600
+BUSY_REPORT_SECONDS: Final = 1.0
+"""The interval at which a node in a slow call tells the other members of it."""
 
 
 class SlowCall(msgspec.Struct, frozen=True):
@@ -138,6 +140,18 @@ class Reports:
             seconds = max(MISSED, server.options.election_timeout_seconds)
             return server.now - server.state.progress[id].alive_at < seconds
         return id not in self._told or self.ticks - self._led_tick <= MISSED
+
+    def querying(self) -> list[str]:
+        """Return the members that are in a slow query, by a report that has just come."""
+        now = self.context.clock()
+        return [
+            id
+            for id, report in self.newest.items()
+            if (call := report.condition.slow_call) is not None
+            and call.is_running
+            and call.method == "query"
+            and now - self._heard[id][1] < 1.5 * BUSY_REPORT_SECONDS
+        ]
 
     def away(self) -> tuple[str, ...]:
         """Return the members of which this node does not hear, if it leads."""

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from raft.core import keepalives
 from raft.core.events import Resumed
 from raft.node.context import NodeContext
-from raft.node.health.reports import NodeReport, SlowCall
+from raft.node.health.reports import BUSY_REPORT_SECONDS, NodeReport, SlowCall
 from raft.node.health.slowness import SLOW, SlownessWatch
 from raft.node.watchdog.calls import Call
 from raft.transport.peers import PeerNetwork
@@ -23,10 +23,8 @@ _log = Logger()
 
 KEEPALIVES: Final = 10
 """The number of keepalives in an election timeout."""
-REPORT_SECONDS: Final = 1.0
-"""The interval at which a busy node tells the other members of its call."""
 RECENT_SECONDS: Final = 60.0
-"""How long its reports name the call afterwards."""
+"""How long a node's reports name a slow call after its end."""
 
 
 @define(eq=False)
@@ -56,7 +54,7 @@ class SlowCalls:
     )
     _ended_at: float = -math.inf
     _sent_at: float = -math.inf
-    _report_after: float = REPORT_SECONDS
+    _report_after: float = BUSY_REPORT_SECONDS
     _is_overdue: bool = False
 
     def __attrs_post_init__(self) -> None:
@@ -95,7 +93,7 @@ class SlowCalls:
         limit_seconds = self.context.settings.options.busy_timeout_seconds
         if call.seconds < limit_seconds:
             if call.seconds >= self._report_after and (report := self.own_report()) is not None:
-                self._report_after = call.seconds + REPORT_SECONDS
+                self._report_after = call.seconds + BUSY_REPORT_SECONDS
                 running = SlowCall(call.method, call.index, round(call.seconds, 3), True)
                 condition = msgspec.structs.replace(report.condition, slow_call=running)
                 report = msgspec.structs.replace(report, condition=condition)
@@ -119,7 +117,7 @@ class SlowCalls:
         """Give the connections back to the reactor, and record the call if it was slow."""
         context = self.context
         self.network.stalled.end()
-        self._report_after, self._is_overdue = REPORT_SECONDS, False
+        self._report_after, self._is_overdue = BUSY_REPORT_SECONDS, False
         if call.seconds <= SLOW * context.settings.options.election_timeout_seconds:
             return
         context.turns.post(Resumed(context.clock() - call.seconds))
