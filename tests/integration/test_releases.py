@@ -100,7 +100,7 @@ async def test_a_cluster_of_the_first_release_is_upgraded_under_writes(
     await cluster.start()
     client = connect(cluster, timeout_seconds=20.0)
     await client.write(first)
-    written, running = 0, True
+    written, running, began = 0, True, datetime.now(UTC)
 
     async def load() -> None:
         nonlocal written
@@ -121,6 +121,9 @@ async def test_a_cluster_of_the_first_release_is_upgraded_under_writes(
     assert {id: status and status["diverged"] for id, status in statuses.items()} == {
         id: {} for id in cluster.nodes
     }
+    if machine == "sqlite":
+        dated: Any = await client.write(["execute", "SELECT CURRENT_TIMESTAMP || 'Z'"])
+        assert began < datetime.fromisoformat(dated["rows"][0][0]) <= datetime.now(UTC)
 
 
 async def work(c: Coordination, number: int) -> None:

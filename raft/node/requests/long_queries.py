@@ -7,7 +7,7 @@ A batch that finds all threads busy waits without a view, and is checked anew wh
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from functools import partial
 from typing import Any, Final
 
@@ -52,7 +52,7 @@ class LongQueries:
 
     context: NodeContext
     reads: Reads
-    _waiting: dict[ReadBatch, None] = Factory(dict)
+    _waiting: OrderedDict[ReadBatch, None] = Factory(OrderedDict)
     _admitted: dict[ReadBatch, None] = Factory(dict)
     """Batches whose turn has come; a thread is reserved for each."""
     _running: dict[ReadBatch, _Job] = Factory(dict)
@@ -108,7 +108,8 @@ class LongQueries:
             return
         if view is None:
             self._is_draining = bool(self._running)
-            self._waiting = {batch: None, **self._waiting}
+            self._waiting[batch] = None
+            self._waiting.move_to_end(batch, last=False)
             self._admit()
             return
         job = self._running[batch] = _Job(batch, view, results, deque(queries))
@@ -162,10 +163,11 @@ class LongQueries:
         """Pass on the answer to a batch, whatever ended it: results, its deadline or its caller."""
         job = self._running.get(batch)
         if job is not None:
-            job.view.interrupt()
             if isinstance(result, Timeout):
                 self._encode(job)
                 result = [TOO_LONG if each is LONG else each for each in job.results]
+            # Last, because what an interrupted query gives is no answer.
+            job.view.interrupt()
         elif isinstance(result, Timeout) and batch in self._waiting:
             most = self.context.settings.bounds.long_queries
             result = Timeout(False, f"other long queries were running; {most} may run at once")
@@ -176,8 +178,7 @@ class LongQueries:
 
     def _admit(self) -> None:
         while self._waiting and self._has_room and self.context.turns.is_open:
-            batch = next(iter(self._waiting))
-            del self._waiting[batch]
+            batch, _ = self._waiting.popitem(last=False)
             if batch.is_abandoned:
                 self.reads.answers.put(batch, NotAppended("the caller has gone"))
             elif not batch.answered:

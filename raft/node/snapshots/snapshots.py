@@ -114,8 +114,8 @@ class Snapshots:
     # Taking.
 
     def consider(self, last_applied: int) -> None:
-        """Take a snapshot if the policy finds it due, and none is taken [RULES N3]."""
-        if self.is_taking:
+        """Take a snapshot if the policy finds it due, and one can be taken [RULES N3]."""
+        if self.is_taking or self.context.replica.restorations.current is not None:
             return
         if self.policy.is_due(self.context.server, last_applied, self.sending.is_busy):
             self._by_policy = True

@@ -26,6 +26,7 @@ from raft.errors import (
 from raft.formats.backup_file import BackupWriter, encode_meta
 from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.stack import Stack
+from raft.node.bounds import Bounds
 from raft.node.rescue import api, restorations
 from raft.node.rescue.restorations import Restorations
 from raft.node.service import RaftService
@@ -224,6 +225,20 @@ async def test_a_client_that_dies_midway_holds_up_snapshots_for_a_while_only(
     with pytest.raises(RestoreAbandoned):
         await own.end(b"1" * 16, 8, b"d" * 32, 3.0)
     assert await node.read(["get", "k"]) == "v"
+    await nodes.stop()
+
+
+@ensureDeferred
+async def test_a_snapshot_that_falls_due_waits_for_the_end_of_a_restoration(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    """A large backup fills the log. That is no failure, and the log is freed afterwards."""
+    (node,) = await nodes.found("a", bounds=Bounds(snapshot_entries=10))
+    await node.write(["set", "k", "v" * 30 * PIECE])
+    await node.backup(str(tmp_path / "x"))
+    index = await node.restore(str(tmp_path / "x"), replace=True)
+    await until(lambda: node.context.server.snapshot_index >= index)
+    assert node.snapshots.failed_count == 0
     await nodes.stop()
 
 
