@@ -58,7 +58,7 @@ LOOKS = (
     *("raft status", "raft member list", "raft read"),
     *("raft kv get", "raft kv scan", "raft kv count"),
 )
-WRITES = ("raft write", "raft kv set")
+WRITES = ("raft write", "raft kv set", "raft sql")
 SETTING = re.compile(r"export (?P<name>\w+)=(?P<value>\S*)$")
 KILL = re.compile(r"kill -9 %(?P<job>\d)$")
 NODE = re.compile(r"twistd (?P<options>.*--config (?P<file>\S+).*)&$")
