@@ -62,6 +62,9 @@ _INSPECTING_PRAGMAS = frozenset(
     table_xinfo""".split()
 )
 
+_INTERNAL_TABLES = frozenset({"dbstat", "sqlite_dbpage", "sqlite_stmt"})
+"""These show the node's own table and statements; newer versions of SQLite make them unasked."""
+
 _WRITING = frozenset(
     (
         sqlite3.SQLITE_CREATE_INDEX,
@@ -96,6 +99,8 @@ def may_query(action: int, first: str | None, second: str | None) -> bool:
         return (second or "").lower() != "load_extension"
     if action == sqlite3.SQLITE_PRAGMA:
         return (first or "").lower() in _INSPECTING_PRAGMAS
+    if action == sqlite3.SQLITE_READ and (first or "").lower() in _INTERNAL_TABLES:
+        return False
     return action in _READING and not _is_ours(first, second)
 
 
