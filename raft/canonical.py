@@ -8,10 +8,11 @@ members are put in ascending order of their own bytes, and every NaN has the sam
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import chain
 from typing import Any, Final
 
 import msgspec
+
+from raft.scanning import header
 
 Encoder = Callable[[object], bytes]
 
@@ -21,8 +22,9 @@ _NEGATIVE_NAN_BYTES: Final = bytes.fromhex("cbfff8000000000000")
 NAN: Final[float] = msgspec.msgpack.decode(_NAN_BYTES)
 """The one that stands for all."""
 
-_FEW: Final = 16
-"""The number of elements that a header of one byte can count, plus one."""
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_LISTS: Final = (list, tuple)
+_SETS: Final = (set, frozenset)
 
 
 def canonical_encoder(hook: Callable[[Any], Any] | None) -> Encoder:
@@ -41,13 +43,19 @@ def canonical_encoder(hook: Callable[[Any], Any] | None) -> Encoder:
         return content.replace(_NEGATIVE_NAN_BYTES, _NAN_BYTES)
 
     def ordered(value: Any) -> bytes:
+        if type(value) in _SCALARS:
+            return quick(value)
         if isinstance(value, dict):
-            pairs = sorted([(ordered(key), ordered(value[key])) for key in value])
-            return _headed(0x80, 0xDE, len(pairs), chain.from_iterable(pairs))
-        if isinstance(value, set | frozenset):
-            return _headed(0x90, 0xDC, len(value), sorted(map(ordered, value)))
-        if isinstance(value, list | tuple):
-            return _headed(0x90, 0xDC, len(value), map(ordered, value))
+            pairs = [ordered(key) + ordered(value[key]) for key in value]
+            # No encoded key is the beginning of another, so this orders by keys, then by values.
+            pairs.sort()
+            return header(len(pairs), True) + b"".join(pairs)
+        if isinstance(value, _LISTS):
+            if _SCALARS.issuperset(map(type, value)):
+                return quick([*value])
+            return header(len(value)) + b"".join(map(ordered, value))
+        if isinstance(value, _SETS):
+            return header(len(value)) + b"".join(sorted(map(ordered, value)))
         if (names := _field_names(type(value))) is not None:
             return ordered({name: getattr(value, name, None) for name in names})
         try:
@@ -58,17 +66,6 @@ def canonical_encoder(hook: Callable[[Any], Any] | None) -> Encoder:
             return ordered(hook(value))
 
     return encode
-
-
-def _headed(few: int, many: int, count: int, parts: Any) -> bytes:
-    """Return a MessagePack array or map of `count` elements, whose bytes are `parts`."""
-    if count < _FEW:
-        header = bytes((few | count,))
-    elif count < 1 << 16:
-        header = bytes((many,)) + count.to_bytes(2, "big")
-    else:
-        header = bytes((many + 1,)) + count.to_bytes(4, "big")
-    return header + b"".join(parts)
 
 
 def _field_names(kind: type) -> list[str] | None:

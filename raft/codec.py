@@ -13,18 +13,26 @@ Limits are checked where bytes enter the system (`Codec.check`, `decode`, `encod
 before anything is decoded. Bytes in the log have passed this check, and are decoded without
 another one. Otherwise deep nesting could exhaust the stack on one server and not
 on another; one check before the log protects all of them.
+
+A payload of a few megabytes can hold millions of lists. One call of msgspec would hold the GIL for
+a second with it, so that no keepalive could leave. Such a payload is *wide*, and is decoded a run
+of values at a time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import gc
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final, cast
 
 import msgspec
 
+from raft import scanning
 from raft.canonical import canonical_encoder
 from raft.errors import BadCommand, CommandTooLarge
 from raft.interfaces import Value
+from raft.scanning import CONTAINERS, Cursor, header
 
 COMMAND_LIMIT_BYTES: Final = 4 * 1024 * 1024
 """The longest encoded command or query, unless configured otherwise."""
@@ -68,10 +76,10 @@ LONG_BYTES: Final = 16 << 10
 FEW_VALUES: Final = 16
 """In a longer command, this number of values is walked over before its bytes are counted."""
 
-# Every byte that can begin a list or a dict. A value nests at most as deep as its bytes
-# hold such bytes, wherever they stand: counting them is one pass in C and settles nearly
-# every command without looking at its structure.
-_CONTAINERS = bytes([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
+WIDE_BYTES: Final = 32 << 10
+"""A longer payload is wide if it has more than `FEW_VALUES`."""
+
+_FIRST_BUFFER_BYTES: Final = 2 << 10
 
 
 class Codec:
@@ -97,7 +105,7 @@ class Codec:
 
     __slots__ = (
         *("_decode_result", "decode_trusted", "depth_limit", "encode_canonical", "encode_result"),
-        *("has_result_type", "keeps_nothing", "limit_bytes"),
+        *("_encode_into", "has_result_type", "keeps_nothing", "limit_bytes"),
     )
 
     def __init__(
@@ -116,9 +124,9 @@ class Codec:
         self.has_result_type = result_type is not None
         self.keeps_nothing = command_type is None
         """Whether decoded values never refer to the bytes they came from, as `msgspec.Raw` does."""
-        self.encode_result: Callable[[object], bytes] = msgspec.msgpack.Encoder(
-            enc_hook=encode_hook
-        ).encode
+        encoder = msgspec.msgpack.Encoder(enc_hook=encode_hook)
+        self.encode_result: Callable[[object], bytes] = encoder.encode
+        self._encode_into = encoder.encode_into
         self.encode_canonical = canonical_encoder(encode_hook)
         self.decode_trusted: Callable[[bytes | memoryview], Value] = _decoder(
             command_type, decode_hook
@@ -128,30 +136,52 @@ class Codec:
     def encode(self, value: object) -> bytes:
         """Return the bytes of a command or query.
 
-        A plain value that is too large is refused before it is encoded; one of an application's
-        own types is measured by its bytes.
+        A plain value that is far too large is not encoded to its end, and the error then has a
+        lower bound of its size.
 
         Raises:
             BadCommand: it is no plain value, or too deeply nested.
             CommandTooLarge: its bytes exceed `limit_bytes`.
         """
-        size = 0
+        size, encode = 0, self.encode_result
         # By hand for nearly every command: a list of a few texts and numbers.
-        for each in value if type(value) is list else (value,):
+        for each in value if type(value) is list and len(value) <= FEW_VALUES else (value,):
             kind = type(each)
             if kind is str or kind is bytes:
                 size += len(each)  # type: ignore[arg-type]
             elif kind in _HOLDERS:
-                size = least_bytes(value, self.limit_bytes, self.depth_limit)
-                break
+                encode = self._encode_bounded
         if size > self.limit_bytes:
             raise CommandTooLarge(size, self.limit_bytes)
         try:
-            payload = self.encode_result(value)
+            payload = encode(value)
         except ENCODE_ERRORS as error:
             raise BadCommand(_reason("cannot be encoded", error)) from error
         self.check(payload)
         return payload
+
+    def _encode_bounded(self, value: object) -> bytes:
+        """Encode into twice the limit at most: a value may hold one large thing many times."""
+        size, most = _FIRST_BUFFER_BYTES, 2 * self.limit_bytes
+        while (payload := self._encode_within(value, size)) is None:
+            if size < most:
+                size = min(8 * size, most)
+            elif self._encode_within(None, _FIRST_BUFFER_BYTES) is None:
+                # This release of msgspec cannot write into a buffer of a fixed size at all.
+                return self.encode_result(value)
+            else:
+                raise CommandTooLarge(size, self.limit_bytes)
+        return payload
+
+    def _encode_within(self, value: object, size: int) -> bytes | None:
+        buffer = bytearray(size)
+        try:
+            # A buffer cannot grow while there is a view of it.
+            with memoryview(buffer):
+                self._encode_into(value, buffer)
+        except BufferError:
+            return None
+        return bytes(buffer)
 
     def check(self, payload: bytes) -> None:
         """Refuse a command or query that is too large or too deeply nested to be decoded.
@@ -180,13 +210,23 @@ class Codec:
         """
         self.check(payload)
         try:
+            if len(payload) > WIDE_BYTES:
+                return self.decode_long(payload)
             return self.decode_trusted(payload)
         except (*DECODE_ERRORS, RecursionError) as error:
             raise BadCommand(_reason("cannot be decoded", error)) from error
 
+    def decode_long(self, payload: bytes | memoryview) -> Value:
+        """Do as `decode_trusted` does; other threads can run while plain values are decoded."""
+        if self.keeps_nothing and is_wide(payload):
+            return _decoded_in_runs(payload, self.decode_trusted)
+        return self.decode_trusted(payload)
+
     def decode_result(self, payload: bytes) -> Value:
         """Return the result in `payload`; raise `BadCommand` if there is none."""
         try:
+            if len(payload) > WIDE_BYTES and not self.has_result_type and is_wide(payload):
+                return _decoded_in_runs(payload, self._decode_result)
             return self._decode_result(payload)
         except (*DECODE_ERRORS, RecursionError) as error:
             raise BadCommand(_reason("the result cannot be decoded", error)) from error
@@ -195,31 +235,54 @@ class Codec:
 _HOLDERS: Final = frozenset({list, tuple, dict, bytearray})
 
 
-def least_bytes(value: object, limit_bytes: int, depth: int) -> int:
-    """Return the least number of bytes that `value` takes; stop measuring past the limit.
+def is_wide(payload: bytes | memoryview) -> bool:
+    """Tell whether `payload` may have too many values to decode them in one call."""
+    return (
+        len(payload) > WIDE_BYTES
+        and is_deeper(payload, FEW_VALUES, FEW_VALUES) is None
+        and scanning.is_compiled()
+    )
 
-    A value that holds itself, or one thing many times, would be written out each time. Measures
-    `depth` levels of lists and dicts: deeper nesting is refused elsewhere.
+
+@contextmanager
+def collector_paused() -> Iterator[None]:
+    """Collect no garbage while a wide value lives.
+
+    Its lists would start one full collection after the other, and each holds the GIL. They have no
+    cycles, so reference counts free them.
     """
-    size = 0
-    level: list[object] = [value]
-    for _ in range(depth + 2):
-        inner: list[object] = []
-        for each in level:
-            kind = type(each)
-            if kind is str or kind is bytes or kind is bytearray:
-                size += len(each)  # type: ignore[arg-type]
-            elif kind is list or kind is tuple or kind is dict:
-                size += len(each)  # type: ignore[arg-type]
-                if size > limit_bytes:
-                    break
-                inner.extend(each)  # type: ignore[arg-type]
-                if kind is dict:
-                    inner += each.values()  # type: ignore[attr-defined]
-        if not inner or size > limit_bytes:
-            break
-        level = inner
-    return size
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def _decoded_in_runs(payload: bytes | memoryview, decode: Callable[[Any], Any]) -> Value:
+    cursor = Cursor(payload)
+    value: Value = _next_value(cursor, decode)
+    cursor.check_end()
+    return value
+
+
+def _next_value(cursor: Cursor, decode: Callable[[Any], Any]) -> Any:
+    if (entered := cursor.enter()) is None:
+        return decode(cursor.value())
+    left, is_dict = entered
+    found = decode(header(0, is_dict))
+    while left:
+        count, run = cursor.run(left, is_dict)
+        if count:
+            (found.update if is_dict else found.extend)(decode(run))
+        elif is_dict:
+            (key,) = decode(cursor.key())
+            found[key] = _next_value(cursor, decode)
+        else:
+            found.append(_next_value(cursor, decode))
+        left -= count or 1
+    return found
 
 
 def _decoder(kind: object, hook: DecodeHook | None) -> Callable[[bytes | memoryview], Value]:
@@ -271,12 +334,14 @@ def nests_deeper(payload: bytes, limit: int) -> bool:
     # Nearly all of a long command is one text, which can be passed over unread.
     deeper = is_deeper(payload, limit, FEW_VALUES) if size > LONG_BYTES else None
     if deeper is None:
-        containers = size - len(payload.translate(None, _CONTAINERS))
-        deeper = containers > limit and is_deeper(payload, limit)
+        # A value nests no deeper than it has bytes that can begin a list or a dict.
+        if size <= LONG_BYTES and size - len(payload.translate(None, CONTAINERS)) <= limit:
+            return False
+        deeper = (scanning.overflows if scanning.is_compiled() else is_deeper)(payload, limit)
     return bool(deeper)
 
 
-def is_deeper(payload: bytes, limit: int, most_values: int = -1) -> bool | None:
+def is_deeper(payload: bytes | memoryview, limit: int, most_values: int = -1) -> bool | None:
     """Tell whether lists and dicts in `payload` nest deeper than `limit`.
 
     Walks over first bytes only, without recursion, and never past the end: bytes that are

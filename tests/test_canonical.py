@@ -66,6 +66,14 @@ def test_what_is_put_in_order_is_message_pack(count: int) -> None:
     assert msgspec.msgpack.decode(encode([{1: None}] * count)) == [{1: None}] * count
 
 
+def test_the_bytes_are_those_of_earlier_releases() -> None:
+    """Digests cover them. With a key that is no text, shorter texts come first in every dict."""
+    value = [{"b": 1, "aa": [2.5, None]}, {300: (), -1: {b"z", b""}, (1,): [[True]]}]
+    assert encode(value).hex() == (
+        "9282a16201a2616192cb4004000000000000c08391019191c3cd012c90ff92c400c4017a"
+    )
+
+
 @pytest.mark.parametrize("kind", [dict, Seats, Rows, Boats])
 def test_an_applications_own_types_are_put_in_order_too(kind: Any) -> None:
     one, other = {3: "ann", 1: "bob"}, {1: "bob", 3: "ann"}

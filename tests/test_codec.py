@@ -21,7 +21,6 @@ from raft.codec import (
     PLAIN,
     Codec,
     is_deeper,
-    least_bytes,
 )
 from raft.errors import BadCommand, CommandTooLarge
 
@@ -114,8 +113,7 @@ def test_what_is_too_large_is_refused_before_it_is_encoded(value: object) -> Non
     _, most_bytes = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert caught.value.size_bytes > caught.value.limit_bytes == PLAIN.limit_bytes
-    # Lists are looked into by references, 8 bytes each, never more of them than the limit.
-    assert most_bytes < 12 * PLAIN.limit_bytes
+    assert most_bytes < 4 * PLAIN.limit_bytes
 
 
 def test_what_is_near_the_limit_is_measured_by_its_bytes() -> None:
@@ -128,10 +126,10 @@ def test_what_is_near_the_limit_is_measured_by_its_bytes() -> None:
     assert codec.encode([[], {}, ["a" * 30], {"k": (b"v",)}])
 
 
-@settings(max_examples=100, deadline=None)
-@given(VALUES)
-def test_no_value_is_taken_for_larger_than_it_is(value: object) -> None:
-    assert least_bytes(value, 1 << 40, 100) <= len(msgspec.msgpack.encode(value))
+@pytest.mark.parametrize("size", [0, 2040, 2043, 2044, 20_000, PLAIN.limit_bytes - 8])
+def test_a_nested_value_of_any_legal_size_has_the_bytes_of_message_pack(size: int) -> None:
+    value = [{1: "x" * size}]
+    assert PLAIN.encode(value) == msgspec.msgpack.encode(value)
 
 
 @pytest.mark.parametrize(

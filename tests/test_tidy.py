@@ -35,14 +35,15 @@ ARROWS = """
 errors
 clock
 release
-canonical
+scanning
+canonical           scanning
 core                errors
 numbering           errors
 security            errors
 interfaces          core errors numbering
-codec               canonical errors interfaces
+codec               canonical errors interfaces scanning
 formats             codec core errors security
-replica             canonical clock codec core errors formats interfaces
+replica             canonical clock codec core errors formats interfaces scanning
 transport           clock codec core errors formats interfaces numbering security
 ordered             transport
 ops                 core errors interfaces release transport security
@@ -84,7 +85,7 @@ service             node.service
 config              codec core errors interfaces transport security
 tap                 clock codec config core errors formats node.bounds node.service
 tap                 node.settings ops transport
-machines            codec errors interfaces
+machines            codec errors interfaces scanning
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security

@@ -197,7 +197,7 @@ class Assembly(RequestCalls, NodeCalls):
         """Make the parts that take what callers ask."""
         context, serving, pending, log = self.context, self.serving, self.pending, self.turn.log
         self.writes = LocalWrites(context, pending, self.codec)
-        self.reads = LocalReads(self.codec)
+        self.reads = LocalReads(context)
         self.ticks, self.parked = Ticks.of(self.turn, self.date), ParkedQueries.of(self.turn)
         self.forwarder = Forwarder(context, self.connections.client_address, self.tls)
         self.session_entries = SessionEntries(context, pending, self.forwarder, log.encoding.now_us)

@@ -193,12 +193,13 @@ class ParkedQueries:
 
     def _awaited(self, payload: bytes) -> Topics:
         try:
-            query = self.context.replica.codec.decode(payload)
-            topics = self.context.calls.run("awaits", self.machine.awaits, query)
-            return tuple(dict.fromkeys(topics))
+            return tuple(dict.fromkeys(self.context.calls.run("awaits", self._awaits, payload)))
         except Exception:
             # The query itself will report the error.
             return ()
+
+    def _awaits(self, payload: bytes) -> Topics:
+        return self.machine.awaits(self.context.replica.codec.decode(payload))
 
     def _park(self, batch: ReadBatch, topics: Topics) -> None:
         self._topics[batch] = topics

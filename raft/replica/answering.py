@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Final
 
+from raft.codec import WIDE_BYTES, collector_paused
 from raft.errors import CommandError, CommandFailed, Overloaded, Refused
 from raft.interfaces import (
     ILongQueryStateMachine,
@@ -72,7 +73,11 @@ class AnsweringReplica(ReplicaState):
             if size_bytes >= ANSWERS_BYTES or self._clock() >= deadline:
                 found.append(LATER)
                 continue
-            answer = self._answer(payload, prepare, may_work, ask)
+            if len(payload) > WIDE_BYTES:
+                with collector_paused():
+                    answer = self._answer(payload, prepare, may_work, ask)
+            else:
+                answer = self._answer(payload, prepare, may_work, ask)
             if answer is None:
                 return None
             size_bytes += len(answer[1])

@@ -12,6 +12,7 @@ import struct
 from collections.abc import Callable
 from typing import Any, Final
 
+from raft.codec import WIDE_BYTES, collector_paused, is_wide
 from raft.core.values import value
 from raft.errors import BadCommand, InvariantViolated, NodeFailed, SessionExpired
 from raft.formats.records import (
@@ -161,7 +162,9 @@ class ApplyingReplica(RestorableReplica):
                 kind = records[offset + _KIND_AT]
                 if self.versions.is_behind and kind in _COMMAND_KINDS:
                     self.versions.refuse_command(self.last_applied + 1)
-                if kind == 1:
+                if kind in _COMMAND_KINDS and _unpack_header(records, offset)[0] > WIDE_BYTES:
+                    offset = self._apply_long(records, offset, results)
+                elif kind == 1:
                     offset = self._apply_commands(records, offset, stop, results)
                 elif kind == 4:
                     offset = self._apply_session_commands(records, offset, stop, results)
@@ -180,6 +183,23 @@ class ApplyingReplica(RestorableReplica):
             raise InvariantViolated(f"truncated record where {following} must follow") from error
         return offset
 
+    def _apply_long(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+        """Apply one long command, which may be wide."""
+        length, _, _, _, kind = _unpack_header(records, offset)
+        is_plain = kind == Kind.COMMAND
+        start = offset + (HEADER_BYTES if is_plain else _SESSION_COMMAND_AT)
+        apply = self._apply_commands if is_plain else self._apply_session_commands
+        stop = self.last_applied + 2
+        if not is_wide(memoryview(records)[start : offset + HEADER_BYTES + length]):
+            return apply(records, offset, stop, results)
+        # The clock is not read after every command, and this one has taken long enough.
+        self._slice_ends, self._decode = True, self.codec.decode_long
+        try:
+            with collector_paused():
+                return apply(records, offset, stop, results)
+        finally:
+            self._decode = self.codec.decode_trusted
+
     def _source(self, records: bytes, offset: int) -> bytes | memoryview:
         """Return the bytes to take commands from: small ones are copied, long ones read in place.
 
@@ -192,11 +212,11 @@ class ApplyingReplica(RestorableReplica):
     def _apply_commands(
         self, records: bytes, offset: int, stop: int, results: list[Result] | None
     ) -> int:
-        """Apply commands below index `stop` until an entry of another kind.
+        """Apply commands below index `stop` until an entry of another kind, or a long one.
 
         The hot path: a cost that can be paid once for a call is not paid here.
         """
-        unpack, decode, apply = _unpack_header, self.codec.decode_trusted, self.machine.apply
+        unpack, decode, apply, first = _unpack_header, self._decode, self.machine.apply, offset
         context, last_time_us, end = self._context, self.last_time_us, len(records)
         outcomes, source = self._outcomes, self._source(records, offset)
         tell = outcomes.digest.told.append
@@ -204,7 +224,7 @@ class ApplyingReplica(RestorableReplica):
         try:
             while offset < end and following < stop:
                 length, index, term, time_us, kind = unpack(records, offset)
-                if kind != 1:
+                if kind != 1 or (length > WIDE_BYTES and offset > first):
                     break
                 payload_at = offset + HEADER_BYTES
                 after = payload_at + length
@@ -245,7 +265,7 @@ class ApplyingReplica(RestorableReplica):
     def _apply_session_commands(
         self, records: bytes, offset: int, stop: int, results: list[Result] | None
     ) -> int:
-        """Apply commands of sessions below index `stop` until an entry of another kind.
+        """Do as `_apply_commands` does, with commands of sessions.
 
         A hot path too, made for many commands of one session, with one time, after each other.
         """
@@ -253,7 +273,7 @@ class ApplyingReplica(RestorableReplica):
         last_time_us, end, source = self.last_time_us, len(records), self._source(records, offset)
         following, applied_term = self.last_applied + 1, self.last_applied_term
         execute: _Execute = self._refuse_skipped if following == self.skips.next else self._execute
-        session, session_id, touched_us = None, b"", -1
+        session, session_id, touched_us, first = None, b"", -1, offset
         try:
             while offset < end and following < stop:
                 start = offset + _SESSION_COMMAND_AT
@@ -261,7 +281,7 @@ class ApplyingReplica(RestorableReplica):
                 length, index, term, time_us, kind, named, sequence, low_mark = unpack(
                     records, offset
                 )
-                if kind != 4:
+                if kind != 4 or (length > WIDE_BYTES and offset > first):
                     break
                 after = offset + HEADER_BYTES + length
                 if index != following or after > end:
@@ -307,7 +327,7 @@ class ApplyingReplica(RestorableReplica):
         context.time_us = time_us
         context.appended_us = appended_us
         try:
-            result = self.machine.apply(self.codec.decode_trusted(payload), context)
+            result = self.machine.apply(self._decode(payload), context)
         except BaseException as error:
             return outcomes.failed(error, index, bytes(payload))
         if result is None:

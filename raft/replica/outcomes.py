@@ -161,7 +161,7 @@ class Outcomes:
     def _is_unreadable(self, payload: bytes) -> bool:
         # The hot path has one try for decoding and applying; this tells the two apart.
         try:
-            self._codec.decode_trusted(payload)
+            self._codec.decode_long(payload)
         except DECODE_ERRORS:
             return True
         return False

@@ -73,6 +73,8 @@ class ReplicaState:
         self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
         self.versions = Versions.of(self.machine)
         self.codec = codec
+        self._decode = codec.decode_trusted
+        """Decodes the next command of the log."""
         self.last_applied = 0
         self.last_applied_term = 0
         self.last_time_us = 0

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from attrs import define
 from twisted.internet.defer import Deferred, fail
 
-from raft.codec import PLAIN, Codec
+from raft.codec import WIDE_BYTES, Codec
 from raft.errors import (
     BadCommand,
     NodeStopped,
@@ -19,7 +19,7 @@ from raft.errors import (
     ResultDropped,
 )
 from raft.formats.records import HEADER_BYTES, Kind, session_payloads
-from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswer
+from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswer, Value
 from raft.node.callers.joined_boxes import JoinedWrites
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome, error_of, nobody
@@ -27,11 +27,14 @@ from raft.node.requests.batches import BATCH_BYTES, Batch, Place
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
 from raft.numbering import SessionCall
-from raft.transport.arguments import unpack_results
+from raft.transport.arguments import pack_array, pack_result, unpack_results
+
+_ONE_RESULT: Final = pack_array([pack_result(b"")])
+"""The bytes before the value in the answer to a single command that succeeded."""
 
 
 def tell(
-    codec: Codec,
+    context: NodeContext,
     deferred: Deferred[Any],
     outcome: Outcome,
     index: int | None = None,
@@ -42,8 +45,16 @@ def tell(
 
     With `index` it fires with an `Indexed`.
     """
+    (code, content), decode = outcome, context.replica.codec.decode_result
+    value: Value | RaftError
     try:
-        value = error_of(outcome) if outcome[0] else codec.decode_result(outcome[1])
+        if code:
+            value = error_of(outcome)
+        elif len(content) > WIDE_BYTES:
+            # Millions of values take long enough to need keepalives.
+            value = context.calls.run("decode", decode, content)
+        else:
+            value = decode(content)
     except Exception as error:
         # The application's result type or decode hook may raise anything.
         said = error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
@@ -65,8 +76,8 @@ class LocalWrites:
         self.context = context
         self.pending = pending
         self.codec = codec
-        self._plain = JoinedWrites(context, pending, partial(_tell_each, codec))
-        self._indexed = JoinedWrites(context, pending, partial(_tell_each_index, codec))
+        self._plain = JoinedWrites(context, pending, partial(_tell_each, context))
+        self._indexed = JoinedWrites(context, pending, partial(_tell_each_index, context))
         self._open: Batch | None = None
         """The last batch of a session."""
         self._open_for = (0.0, False, b"")
@@ -135,7 +146,7 @@ class LocalWrites:
         waiting: list[Deferred[Any]] = []
         tell = _tell_each_index if indexed else _tell_each
         batch = Batch([], self.context.clock() + timeout_seconds, nobody, Kind.SESSION_COMMAND)
-        batch.answer = lambda result: tell(self.codec, waiting, batch.start, result)
+        batch.answer = lambda result: tell(self.context, waiting, batch.start, result)
         self._open, self._open_for, self._open_bytes = batch, open_for, 0
         self._waiting = waiting
         return batch
@@ -179,13 +190,16 @@ class LocalWrites:
             if isinstance(packed, Stated):
                 index = packed.index
                 packed = packed.results
-            result = packed if isinstance(packed, RaftError) else unpack_results(packed)[0]
+            result: Any = packed
+            if isinstance(packed, bytes):
+                is_result = packed.startswith(_ONE_RESULT)
+                result = packed[len(_ONE_RESULT) :] if is_result else unpack_results(packed)[0]
             if indexed and index is None and not isinstance(result, RaftError):
                 result = OutcomeUnknown("written, but the leader's older release tells no index")
             if isinstance(result, RaftError):
                 deferred.errback(result)
             else:
-                tell(self.codec, deferred, ("", PLAIN.encode_result(result)), index)
+                tell(self.context, deferred, ("", result), index)
 
         write_batch(payload, answer)
         return deferred
@@ -202,7 +216,10 @@ def _goes_on(batch: Batch, session: SessionCall) -> bool:
 
 
 def _tell_each(
-    codec: Codec, waiting: Sequence[Deferred[Any]], _: int, result: list[Outcome] | RaftError
+    context: NodeContext,
+    waiting: Sequence[Deferred[Any]],
+    _: int,
+    result: list[Outcome] | RaftError,
 ) -> None:
     if isinstance(result, RaftError):
         for deferred in waiting:
@@ -211,25 +228,28 @@ def _tell_each(
         return
     for deferred, outcome in zip(waiting, result, strict=True):
         if not deferred.called:
-            tell(codec, deferred, outcome)
+            tell(context, deferred, outcome)
 
 
 def _tell_each_index(
-    codec: Codec, waiting: Sequence[Deferred[Any]], start: int, result: list[Outcome] | RaftError
+    context: NodeContext,
+    waiting: Sequence[Deferred[Any]],
+    start: int,
+    result: list[Outcome] | RaftError,
 ) -> None:
     if isinstance(result, RaftError):
-        _tell_each(codec, waiting, start, result)
+        _tell_each(context, waiting, start, result)
         return
     for index, (deferred, outcome) in enumerate(zip(waiting, result, strict=True), start):
         if not deferred.called:
-            tell(codec, deferred, outcome, index)
+            tell(context, deferred, outcome, index)
 
 
 @define(eq=False)
 class LocalReads:
     """Reads of this process: each a batch of one; the core joins those of a turn anyway."""
 
-    codec: Codec
+    context: NodeContext
 
     def read(
         self,
@@ -241,7 +261,7 @@ class LocalReads:
     ) -> Deferred[Any]:
         """Ask `query`; fires with its answer (an `Indexed`). Cancelling forgets it."""
         try:
-            payload = self.codec.encode(query)
+            payload = self.context.replica.codec.encode(query)
         except RaftError as error:
             return fail(error)
         deferred: Deferred[Any] = Deferred(lambda _: batch.finish(NotAppended("cancelled")))
@@ -251,7 +271,7 @@ class LocalReads:
                 deferred.errback(result)
             else:
                 index = batch.index if indexed else None
-                tell(self.codec, deferred, result[0], index, batch.age_seconds, BadCommand)
+                tell(self.context, deferred, result[0], index, batch.age_seconds, BadCommand)
 
         batch = ReadBatch([payload], deadline, answer, terms)
         read_batch(batch)

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import Final, NoReturn
 
-from raft.codec import Codec
+from raft.codec import WIDE_BYTES, Codec, collector_paused
 from raft.errors import CommandError, Unauthorized
 from raft.formats.records import NONCE_BYTES
 from raft.node.requests.answers import as_received
@@ -39,22 +38,30 @@ class NamedCaller:
         self.check: Callable[[bytes], None] = codec.check
         machine = calls.replica.machine
         if name.role != "admin" and hasattr(machine, "role_of"):
-            self._role_of: Callable[[object], str] = partial(calls.run, "role_of", machine.role_of)
+            self._role_of: Callable[[object], str] = machine.role_of
+            self._calls = calls
             self.check = self._check_role
 
     def _check_role(self, payload: bytes) -> None:
+        if len(payload) > WIDE_BYTES:
+            with collector_paused():
+                is_allowed = self._calls.run("role_of", self._is_allowed, payload)
+        else:
+            is_allowed = self._calls.run("role_of", self._is_allowed, payload)
+        if not is_allowed:
+            self._refuse("Write", f"the command needs the role admin; {self.name} has writer")
+
+    def _is_allowed(self, payload: bytes) -> bool:
         try:
             command = self._codec.decode(payload)
         except CommandError as error:
             # The application's command type refused, perhaps with a subclass of its own.
             raise as_received(error) from error
         try:
-            is_allowed = RANKS[self._role_of(command)] <= RANKS[self.name.role]
+            return RANKS[self._role_of(command)] <= RANKS[self.name.role]
         except Exception:
             # A command that the machine cannot judge is left to admins.
-            is_allowed = False
-        if not is_allowed:
-            self._refuse("Write", f"the command needs the role admin; {self.name} has writer")
+            return False
 
     def marked(self, nonce: bytes) -> bytes:
         """Return the nonce of a session that is this caller's; a second time changes nothing."""

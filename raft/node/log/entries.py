@@ -55,7 +55,7 @@ def entry_at(context: NodeContext, log: NodeLog, codec: Codec, index: int) -> di
         record = log.record(index)
     except KeyError:
         raise NotFound(f"entry {index} is compacted into a snapshot") from None
-    return entry_of(record, codec)
+    return context.calls.run("decode", entry_of, record, codec)
 
 
 def entry_of(record: Record, codec: Codec) -> dict[str, object]:
@@ -72,7 +72,7 @@ def entry_of(record: Record, codec: Codec) -> dict[str, object]:
     elif record.kind in _COMMANDS:
         begin = SESSION_HEADER_BYTES if record.kind == Kind.SESSION_COMMAND else 0
         try:
-            command = codec.decode_trusted(record.payload[begin:])
+            command = codec.decode_long(record.payload[begin:])
         except (*DECODE_ERRORS, RecursionError) as error:
             raise BadCommand(f"the command of entry {record.index} cannot be decoded") from error
     return {

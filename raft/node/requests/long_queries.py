@@ -97,7 +97,7 @@ class LongQueries:
         replica = self.context.replica
         try:
             queries = [
-                (at, replica.codec.decode(batch.queries[at]))
+                (at, self.context.calls.run("decode", replica.codec.decode, batch.queries[at]))
                 for at, result in enumerate(results)
                 if result is LONG
             ]

@@ -97,7 +97,8 @@ class WholeNode:
             self.context, found, self._changed, self.turned, self.failures.append
         )
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
-        self.writes, self.reads = LocalWrites(self.context, self.pending, codec), LocalReads(codec)
+        self.writes = LocalWrites(self.context, self.pending, codec)
+        self.reads = LocalReads(self.context)
         self.divergence = (
             DivergenceWatch(self.context, self.port, self._set_aside) if guarded else None
         )

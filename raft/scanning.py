@@ -1,0 +1,153 @@
+"""Passing over MessagePack without decoding it, in C.
+
+msgspec can neither count the depth of a value nor tell where one ends. The package msgpack does
+both at about 4 ns for each value, where a loop in Python takes 400. Nothing is decoded with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import cache
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""Work that can be interrupted every few milliseconds, and its result."""
+
+RUN_BYTES: Final = 16 << 10
+"""The most bytes of a run. Decoding takes a few milliseconds, whatever they hold."""
+
+CONTAINERS: Final = bytes([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
+"""Every byte that can begin a list or a dict."""
+
+_STACK_LEVELS: Final = 1024
+"""The compiled parser of msgpack refuses deeper values, on every host and at any call depth."""
+
+
+def finish(steps: Steps[T]) -> T:
+    """Take all steps, and return the result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+
+
+def header(count: int, is_dict: bool = False) -> bytes:
+    """Return the shortest header of a list of `count` values, or of a dict of as many pairs."""
+    if count < 16:
+        return bytes(((0x80 if is_dict else 0x90) | count,))
+    if count < 1 << 16:
+        return (b"\xde" if is_dict else b"\xdc") + count.to_bytes(2, "big")
+    return (b"\xdf" if is_dict else b"\xdd") + count.to_bytes(4, "big")
+
+
+def _fed(prefix: bytes, content: bytes | memoryview) -> Any:
+    # Few programs get here, and the others start sooner without the import.
+    from msgpack import Unpacker
+
+    unpacker = Unpacker(max_buffer_size=len(prefix) + len(content) + 1)
+    unpacker.feed(prefix)
+    unpacker.feed(content)
+    return unpacker
+
+
+@cache
+def is_compiled() -> bool:
+    """Tell whether msgpack has its compiled parser, with the stack that `overflows` counts on."""
+    try:
+        return overflows(b"\x91\x80", 1) and not overflows(b"\x91\x80", 2)
+    except ImportError:
+        return False
+
+
+def overflows(content: bytes, levels: int) -> bool:
+    """Tell whether lists and dicts nest deeper than `levels`, which count as 1,024 at most.
+
+    Bytes that are truncated or malformed are for the decoder to refuse.
+    """
+    from msgpack import StackError, UnpackException
+
+    try:
+        # Lists around the value leave just `levels` of the parser's stack.
+        _fed(b"\x91" * (_STACK_LEVELS - levels), content).skip()
+    except UnpackException as error:
+        return isinstance(error, StackError)
+    return False
+
+
+def _size(prefix: bytes, content: memoryview) -> int:
+    """Return the bytes of `content` that complete the value after `prefix`; 0 if none do."""
+    from msgpack import UnpackException
+
+    unpacker = _fed(prefix, content)
+    try:
+        unpacker.skip()
+    except UnpackException:
+        return 0
+    return int(unpacker.tell()) - len(prefix)
+
+
+class Cursor:
+    """Reads encoded values from front to back. It hands malformed bytes on to the decoder.
+
+    Attributes:
+        rest: the bytes that are not read yet.
+    """
+
+    __slots__ = ("_guess", "rest")
+
+    def __init__(self, content: Any) -> None:
+        self.rest = memoryview(content)
+        self._guess = 64
+
+    def enter(self) -> tuple[int, bool] | None:
+        """Read the header of a list or dict, and return its length and whether it is a dict.
+
+        Returns None, and reads nothing, if something else follows.
+        """
+        if not self.rest or (first := self.rest[0]) not in CONTAINERS:
+            return None
+        if first < 0xA0:
+            self._take(1)
+            return first & 15, first < 0x90
+        size = 5 if first & 1 else 3
+        if len(self.rest) < size:
+            return None
+        return int.from_bytes(self._take(size)[1:], "big"), first >= 0xDE
+
+    def run(self, most: int, is_dict: bool) -> tuple[int, bytes]:
+        """Read up to `most` values or pairs; return their number, and a list or dict of them.
+
+        The number is 0 if the next one has more than `RUN_BYTES`, or is malformed.
+        """
+        count = min(most, self._guess)
+        while count:
+            head = header(count, is_dict)
+            if size := _size(head, self.rest[:RUN_BYTES]):
+                self._guess = 2 * count if 2 * size <= RUN_BYTES else count
+                return count, head + self._take(size)
+            count //= 2
+        self._guess = 1
+        return 0, b""
+
+    def value(self) -> memoryview:
+        """Read one value of any size; all the rest if it is malformed."""
+        window = RUN_BYTES
+        while not (size := _size(b"", self.rest[:window])) and window < len(self.rest):
+            window *= 16
+        return self._take(size or len(self.rest))
+
+    def key(self) -> bytes:
+        """Read a key of any size, and return a dict that has None under it."""
+        return b"\x81" + self.value() + b"\xc0"
+
+    def check_end(self) -> None:
+        """Raise ValueError unless all is read."""
+        if self.rest:
+            raise ValueError("MessagePack data is malformed: trailing characters")
+
+    def _take(self, size: int) -> memoryview:
+        taken, self.rest = self.rest[:size], self.rest[size:]
+        return taken
