@@ -201,8 +201,9 @@ class Assembly(RequestCalls, NodeCalls):
         self.ticks, self.parked = Ticks.of(self.turn, self.date), ParkedQueries.of(self.turn)
         self.forwarder = Forwarder(context, self.connections.client_address, self.tls)
         self.session_entries = SessionEntries(context, pending, self.forwarder, log.encoding.now_us)
+        write_batch = partial(self.writes.write_numbered, self.forwarder)
         self._once = WriteOnce(
-            *(context, serving, self.forwarder, self.session_entries), self.write_anywhere
+            context, serving, self.forwarder, self.session_entries, self.codec, write_batch
         )
         self.backups = Backups(context, serving, pending, self.snapshots)
         self.restorations = Restorations(

@@ -6,10 +6,11 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import pytest_twisted
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import CancelledError, gatherResults
 
 from raft.errors import NodeStopped, NotApplied, Timeout
 from raft.testing.processes import ProcessCluster
@@ -90,3 +91,18 @@ def test_the_tests_of_the_example_pass():
 
 def test_the_example_is_short():
     assert len(list(filter(None, (BOOKING / "hall.py").read_text().splitlines()))) <= 30
+
+
+def test_requests_do_not_retry_without_a_leader(raft_cluster):
+    node = without_leader(raft_cluster)
+    other = next(id for id, it in raft_cluster.nodes.items() if it is not node)
+    raft_cluster.crash(other)
+    raft_cluster.until(lambda: node.leader() is None)
+    read, tries = node.reads.read, []
+    node.reads = SimpleNamespace(read=lambda *terms: tries.append(1) or read(*terms))
+    reads = [node.read(["page"], 60, retry=True) for _ in range(1000)]
+    raft_cluster.advance(5)
+    reads.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    assert len(tries) == 1000
+    raft_cluster.restart(other)
+    assert raft_cluster.run(gatherResults(reads)) == [{}] * 999

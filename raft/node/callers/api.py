@@ -9,10 +9,9 @@ from twisted.internet.defer import Deferred, fail
 
 from raft.core import outputs as out
 from raft.errors import RaftError, Refused
-from raft.interfaces import Indexed, ReadTerms, Value
+from raft.interfaces import Indexed, ReadTerms
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.local_calls import LocalReads, LocalWrites
-from raft.node.callers.retried_reads import retried
 from raft.node.callers.write_once import WriteOnce
 from raft.node.context import NodeContext, Serving
 from raft.node.parked_queries import ParkedQueries
@@ -50,7 +49,7 @@ class RequestCalls:
         timeout: float | None = None,
         *,
         session: SessionCall | None = None,
-    ) -> Deferred[Value]:
+    ) -> Deferred[Any]:
         """Replicate and apply `command`; fires with the machine's result.
 
         It has then been saved by a majority and applied here. Writes are appended in the
@@ -121,7 +120,7 @@ class RequestCalls:
         """Whether writes go on to the leader: set so, and another server leads."""
         return self.forwarder.is_needed
 
-    def write_once(self, command: object, timeout: float | None = None) -> Deferred[Value]:
+    def write_once(self, command: object, timeout: float | None = None) -> Deferred[Any]:
         """Apply `command` once, whatever happens to leaders and answers; fires with its result.
 
         It is written again until there is an answer or its time is over, within a session that this
@@ -145,7 +144,7 @@ class RequestCalls:
 
     def write_anywhere(
         self, command: object, seconds: float, session: SessionCall
-    ) -> Deferred[Value]:
+    ) -> Deferred[Any]:
         """Write here, or pass it on to the leader that is known, whatever the settings say."""
         if self.forwarder.follows:
             return self._forward(command, seconds, session, False)
@@ -160,7 +159,7 @@ class RequestCalls:
         min_index: int = 0,
         max_age: float | None = None,
         retry: bool = False,
-    ) -> Deferred[Value]:
+    ) -> Deferred[Any]:
         """Answer `query` from applied state that is as current as `consistency` says.
 
         Always safe to retry. Without `consistency` it is `linearizable`, and a follower
@@ -212,9 +211,7 @@ class RequestCalls:
                 query, seconds, "linearizable" if is_for_leader else consistency, *terms
             )
 
-        return self.serving.call(
-            timeout, lambda seconds: retried(self.context, self.serving, read, seconds)
-        )
+        return self.serving.call(timeout, lambda left: self._once.retries.retried(read, left))
 
     def _read(
         self,
@@ -232,7 +229,7 @@ class RequestCalls:
             return fail(error)
         return self.reads.read(query, deadline, self.read_batch, terms, indexed)
 
-    def wait(self, query: object, timeout: float = 10.0, *, min_index: int = 0) -> Deferred[Value]:
+    def wait(self, query: object, timeout: float = 10.0, *, min_index: int = 0) -> Deferred[Any]:
         """Answer `query` from this node's state, once an `IWaitingStateMachine` has an answer.
 
         After `timeout` seconds, 60 at most, it fires with the answer as it is then.

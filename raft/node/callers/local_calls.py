@@ -6,8 +6,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+import msgspec
 from attrs import define
 from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
 
 from raft.codec import WIDE_BYTES, Codec
 from raft.errors import (
@@ -20,6 +22,7 @@ from raft.errors import (
 )
 from raft.formats.records import HEADER_BYTES, Kind, session_payloads
 from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswer, Value
+from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.joined_boxes import JoinedWrites
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome, error_of, nobody
@@ -31,6 +34,8 @@ from raft.transport.arguments import pack_array, pack_result, unpack_results
 
 _ONE_RESULT: Final = pack_array([pack_result(b"")])
 """The bytes before the value in the answer to a single command that succeeded."""
+
+_decode_outcomes = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
 
 
 def tell(
@@ -140,6 +145,31 @@ class LocalWrites:
         if begins:
             self.pending.write(batch)
         return deferred
+
+    def write_numbered(
+        self, forwarder: Forwarder, commands: list[bytes], session: SessionCall, seconds: float
+    ) -> Deferred[list[Outcome]]:
+        """Write encoded commands with consecutive numbers, here or through the leader."""
+        written: Deferred[list[Outcome]] = Deferred()
+
+        def answer(result: list[Outcome] | bytes | Stated | RaftError) -> None:
+            result = result.results if isinstance(result, Stated) else result
+            if isinstance(result, bytes):
+                result = [(code, bytes(content)) for code, content in _decode_outcomes(result)]
+            if not written.called:
+                written.callback(Failure(result) if isinstance(result, RaftError) else result)
+
+        if forwarder.follows:
+            forwarder.write_batch(commands, seconds, answer, False, session)
+        elif (overloaded := self.pending.backlog.refusal(seconds, len(commands))) is not None:
+            answer(overloaded)
+        else:
+            id, first, low_mark = session.id, session.sequence, session.low_mark
+            place = Place(id, first, first + len(commands), low_mark)
+            payloads = session_payloads(id, first, low_mark, commands)
+            deadline = self.context.clock() + seconds
+            self.pending.write(Batch(payloads, deadline, answer, Kind.SESSION_COMMAND, place))
+        return written
 
     def _begin(self, open_for: tuple[float, bool, bytes]) -> Batch:
         timeout_seconds, indexed, _ = open_for

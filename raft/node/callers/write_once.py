@@ -1,22 +1,26 @@
-"""Writes of an application that embeds a node: each takes effect once, whatever happens meanwhile.
+"""Exactly-once writes of an application that embeds a node.
 
-They go within a session of this node, which the first one opens. What has no answer is written
-again with the same number, by this node or through the present leader, until there is one.
+They go within a session of this node, which the first one opens. The calls of one turn get
+consecutive numbers and are sent as batches, to this node's log or to the leader. What has no answer
+is sent again with the same number, the lowest first.
 """
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from heapq import heappop, heappush
+from itertools import count
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 from attrs import Factory, define
-from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.task import deferLater
-from twisted.python.failure import Failure
+from twisted.internet.defer import CancelledError, Deferred, fail
 
+from raft.codec import Codec
 from raft.errors import (
     NotAppended,
     NotLeader,
@@ -26,15 +30,14 @@ from raft.errors import (
     Timeout,
 )
 from raft.formats.records import NONCE_BYTES
-from raft.interfaces import Value
 from raft.node.callers.forwarding import Forwarder
+from raft.node.callers.local_calls import tell
+from raft.node.callers.retries import PAUSE_SECONDS, Retries
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.context import NodeContext, Serving
+from raft.node.requests.answers import Outcome, error_of
 from raft.numbering import Numbering, SessionCall
 from raft.transport.retry_rules import Meaning, final_error, meaning, outcome
-
-PAUSE_SECONDS: Final = 0.05
-"""How long to wait before a command is written again."""
 
 LEAST_SECONDS: Final = 0.5
 """A try has half of the time that is left, so that there is a second one; and at least this."""
@@ -42,11 +45,36 @@ LEAST_SECONDS: Final = 0.5
 OPEN_SECONDS: Final = 3.0
 """The time of one try to open a session."""
 
-T = TypeVar("T")
-Numbered = tuple[Numbering, SessionCall]
+BATCH_COMMANDS: Final = 256
+BATCH_BYTES: Final = 256 << 10
+FLIGHT_BYTES: Final = 16 << 20
+"""No further command is sent while this many bytes have no answer."""
 
-WriteAnywhere = Callable[[object, float, SessionCall], Deferred[Value]]
-"""Writes a command within some seconds, here or through the leader."""
+T = TypeVar("T")
+
+WriteBatch = Callable[[list[bytes], SessionCall, float], Deferred[list[Outcome]]]
+"""Writes encoded commands within some seconds, here or through the leader."""
+
+
+@define(eq=False)
+class Call:
+    """One command without an answer.
+
+    Attributes:
+        order: its position among all calls.
+        numbering: the session in which it has the number `sequence`, once it was sent.
+        in_doubt: whether an earlier copy may be in the log.
+        trouble: the error of its last try.
+    """
+
+    order: int
+    payload: bytes
+    deadline: float
+    numbering: Numbering | None = None
+    sequence: int = 0
+    is_in_flight: bool = False
+    in_doubt: bool = False
+    trouble: RaftError | None = None
 
 
 @define(eq=False)
@@ -57,132 +85,238 @@ class WriteOnce:
     serving: Serving
     forwarder: Forwarder
     sessions: SessionEntries
-    write_anywhere: WriteAnywhere
+    codec: Codec
+    write_batch: WriteBatch
+    retries: Retries = Factory(lambda self: Retries(self.context, self.serving), takes_self=True)
+    _calls: dict[Call, Deferred[Any]] = Factory(dict)
+    """All that have no answer. The two queues may hold others, which are passed over."""
+    _new: deque[Call] = Factory(deque)
+    _again: list[Call] = Factory(list)
+    _orders: Iterator[int] = Factory(count)
+    _gaps: list[int] = Factory(list)
+    _numbered_bytes: int = 0
     _numbering: Numbering | None = None
-    _queue: deque[Deferred[Numbered]] = Factory(deque)
-    """Calls that wait for a number. They get them in their order, also while a session opens."""
-    _opening: Deferred[None] | None = None
     _trouble: RaftError | None = None
-    _is_numbering: bool = False
+    _next_flush: Any = None
+    _hindrance: Deferred[None] | None = None
+    """The opening of the session, or the backoff after a failure. Nothing is sent meanwhile."""
+    _expiry: Any = None
+    _expires_at: float = math.inf
     _forwarded: dict[Deferred[Any], str | None] = Factory(dict)
     """Tries that were passed on, and to which leader."""
 
-    def write(self, command: object, seconds: float) -> Deferred[Value]:
-        """See `RequestCalls.write_once`."""
-        call = Call(self, command, self.context.clock() + seconds)
-
-        def cancel(_: object) -> None:
-            call.is_cancelled = True
-            writing.cancel()
-
-        told: Deferred[Value] = Deferred(cancel)
-        writing = Deferred.fromCoroutine(self._write(call))
-        writing.chainDeferred(told)
-        return told
-
-    async def _write(self, call: Call) -> Value:
+    def write(self, command: object, seconds: float) -> Deferred[Any]:
+        """See `RaftService.write_once`."""
         try:
-            return await self._answer(call)
-        except CancelledError:
-            raise outcome(NotAppended("cancelled"), call.in_doubt) from None
+            payload = self.codec.encode(command)
+        except RaftError as error:
+            return fail(error)
+        call = Call(next(self._orders), payload, self.context.clock() + seconds)
+        answer: Deferred[Any] = Deferred(partial(self._cancel, call))
+        self._calls[call] = answer
+        self._new.append(call)
+        if call.deadline < self._expires_at:
+            self._expire_at(call.deadline)
+        if self._next_flush is None:
+            self._flush_soon()
+        return answer
 
-    async def _answer(self, call: Call) -> Value:
-        while True:
-            numbering, number = await self._number(call)
-            try:
-                return await call.answer(numbering, number)
-            except SessionExpired:
-                # This command was not applied: it gets a number of the next session.
-                if self._numbering is numbering:
-                    self._numbering = None
-            finally:
-                numbering.answered(number.sequence)
-                self._give_numbers()
+    def _cancel(self, call: Call, _: object) -> None:
+        if call.is_in_flight:
+            self._fail(call, OutcomeUnknown("cancelled after it was handed to the log"))
+        else:
+            self._fail(call, outcome(NotAppended("cancelled"), call.in_doubt))
 
-    def _number(self, call: Call) -> Deferred[Numbered]:
-        numbering = self._numbering
-        if numbering is not None and numbering.room and not self._queue:
-            return succeed((numbering, numbering.next()))
+    def _flush_soon(self) -> None:
+        if self._next_flush is None and (self._new or self._again):
+            self._next_flush = self.context.reactor.callLater(0, self.flush)
 
-        def too_late(result: Any, _: float) -> Any:
-            if isinstance(result, Failure) and result.check(CancelledError):
-                why = "earlier writes have no answer" if self._numbering else "there is no session"
-                raise Timeout(False, str(self._trouble or why)) from self._trouble
-            return result
-
-        waiting: Deferred[Numbered] = Deferred()
-        self._queue.append(waiting)
-        waiting.addTimeout(call.seconds_left, self.context.reactor, too_late)
-        waiting.addErrback(self._left_queue)
-        self._give_numbers()
-        return waiting
-
-    def _left_queue(self, failure: Failure) -> Failure:
-        self._give_numbers()
-        return failure
-
-    def _give_numbers(self) -> None:
-        """Wake the waiting calls in a loop. A call that ends at once must not wake the next."""
-        if self._is_numbering:
+    def flush(self) -> None:
+        """Send what can be sent now."""
+        if self._next_flush is not None and self._next_flush.active():
+            self._next_flush.cancel()
+        self._next_flush = None
+        if self._hindrance is not None:
             return
-        self._is_numbering, queue = True, self._queue
-        try:
-            while queue:
-                if queue[0].called:
-                    queue.popleft()
-                elif self._numbering is None:
-                    if self._opening is not None:
-                        return
-                    opening = self._opening = Deferred.fromCoroutine(self._open())
-                    opening.addErrback(self._not_opened).addCallback(self._open_ended)
-                elif self._numbering.room:
-                    queue.popleft().callback((self._numbering, self._numbering.next()))
-                else:
-                    return
-            if self._opening is not None:
-                self._opening.cancel()
-        finally:
-            self._is_numbering = False
+        if not self.serving.is_on:
+            self._fail_queued(self.serving.refusal())
+            return
+        again = sorted(filter(self._calls.__contains__, self._again), key=attrgetter("order"))
+        self._new.extendleft(call for call in reversed(again) if call.numbering is None)
+        gap, calls, self._again = self._first_gap(), list[Call](), []
+        for call in again:
+            if call.numbering is not None:
+                is_held = call.numbering is self._numbering and call.sequence > gap
+                (self._again if is_held else calls).append(call)
+        for batch in list(_batches(calls + self._number() if gap == math.inf else calls)):
+            Deferred.fromCoroutine(self._try(batch))
+        if self._new and self._numbering is None and self._hindrance is None:
+            self._hinder(Deferred.fromCoroutine(self._open()))
+
+    def _first_gap(self) -> float:
+        """Return the lowest number that was given up while an earlier one has no answer.
+
+        The leader would wait for it, so what follows is held back until the low mark has passed it.
+        """
+        gaps, numbering = self._gaps, self._numbering
+        while gaps and numbering is not None and gaps[0] < numbering.low_mark:
+            heappop(gaps)
+        return gaps[0] if gaps else math.inf
+
+    def _number(self) -> list[Call]:
+        """Give numbers to as many new calls as there is room for."""
+        numbering, new, calls = self._numbering, self._new, list[Call]()
+        if numbering is None:
+            return calls
+        room = numbering.room
+        while new and len(calls) < room and self._numbered_bytes < FLIGHT_BYTES:
+            if (call := new.popleft()) in self._calls:
+                call.numbering, call.sequence = numbering, numbering.next_sequence + len(calls)
+                self._numbered_bytes += len(call.payload)
+                calls.append(call)
+        numbering.next(len(calls))
+        return calls
+
+    def _hinder(self, hindrance: Deferred[None]) -> None:
+        def go_on(_: object) -> None:
+            self._hindrance = None
+            self._flush_soon()
+
+        self._hindrance = hindrance
+        hindrance.addErrback(lambda failure: failure.trap(CancelledError)).addCallback(go_on)
 
     async def _open(self) -> None:
         """Open a session, for as long as a call waits for it."""
         nonce = secrets.token_bytes(NONCE_BYTES)
-        while self._queue:
+        while self._calls and self._numbering is None:
             try:
                 seconds = self.serving.seconds_of(OPEN_SECONDS)
                 opened = await self.attempt(
                     partial(self.sessions.open, anywhere=True), seconds, nonce
                 )
+                self._numbering, self._trouble, self._gaps = Numbering(opened), None, []
             except RaftError as error:
-                if not self._queue:
+                if meaning(error) is Meaning.FINAL or self._is_hopeless(error):
+                    self._fail_queued(error if self.serving.is_on else self.serving.refusal())
                     return
-                if meaning(error) is Meaning.FINAL or self.is_hopeless(error):
-                    raise
                 self._trouble = error
-                await deferLater(self.context.reactor, PAUSE_SECONDS)
-            else:
-                self._numbering, self._trouble = Numbering(opened), None
-                return
+                if self._calls:
+                    await self.retries.pause(math.inf)
 
-    def _not_opened(self, failure: Failure) -> None:
-        if failure.check(CancelledError):
+    async def _try(self, batch: list[Call]) -> None:
+        """Send consecutive commands once, and answer or queue each of them."""
+        first, deadline = batch[0], min(call.deadline for call in batch)
+        # A caller who heard of the batch before may have cancelled some of this one.
+        if first.numbering is None or not all(map(self._calls.__contains__, batch)):
+            self._again += batch
+            self._flush_soon()
             return
-        if not self.serving.is_on:
-            failure = Failure(self.serving.refusal())
-        waiting = list(self._queue)
-        self._queue.clear()
-        for each in waiting:
-            if not each.called:
-                each.errback(failure)
+        session = SessionCall(first.numbering.opened.id, first.sequence, first.numbering.low_mark)
+        left = max(0.0, deadline - self.context.clock())
+        for call in batch:
+            call.is_in_flight = True
+        try:
+            outcomes = await self.attempt(
+                partial(self.write_batch, [call.payload for call in batch], session),
+                min(left, max(left / 2, LEAST_SECONDS)),
+            )
+        except RaftError as error:
+            for call in batch:
+                self._failed(call, error)
+        else:
+            for call, result in zip(batch, outcomes, strict=True):
+                if result[0]:
+                    self._failed(call, error_of(result))
+                elif call in self._calls:
+                    tell(self.context, self._end(call), result)
+        self._flush_soon()
 
-    def _open_ended(self, _: None) -> None:
-        self._opening = None
-        self._give_numbers()
+    def _failed(self, call: Call, error: RaftError) -> None:
+        """End a call after a failed try, or queue it for the next one."""
+        if call not in self._calls:
+            return
+        call.is_in_flight, final = False, final_error(error, call.in_doubt)
+        if isinstance(final, SessionExpired):
+            # It was not applied, so it gets a number of the next session.
+            if self._numbering is call.numbering:
+                self._numbering = None
+            self._release(call)
+            self._again.append(call)
+            return
+        call.in_doubt, call.trouble = call.in_doubt or meaning(error) is Meaning.DOUBT, error
+        if final is not None:
+            self._fail(call, final)
+        elif self._is_hopeless(error):
+            cause = error if self.serving.is_on else self.serving.refusal()
+            self._fail(call, outcome(cause, call.in_doubt))
+        elif call.deadline - self.context.clock() <= PAUSE_SECONDS:
+            self._time_out(call)
+        else:
+            self._again.append(call)
+            if self._hindrance is None:
+                self._hinder(self.retries.pause(math.inf))
 
-    def is_hopeless(self, error: RaftError) -> bool:
+    def _is_hopeless(self, error: RaftError) -> bool:
         """Tell whether trying again cannot help: the node stopped, or cannot reach any leader."""
         is_unlisted = isinstance(error, NotLeader) and bool(error.leader) and not error.address
         return is_unlisted or not self.serving.is_on
+
+    def _release(self, call: Call) -> None:
+        if call.numbering is not None:
+            call.numbering.answered(call.sequence)
+            self._numbered_bytes -= len(call.payload)
+            call.numbering = None
+
+    def _end(self, call: Call) -> Deferred[Any]:
+        """Forget a call, and with the last one all timers; return the Deferred of its caller."""
+        answer = self._calls.pop(call)
+        self._release(call)
+        call.payload = b""
+        if not self._calls:
+            self._new.clear()
+            self._again = []
+            self._expire_at(math.inf)
+            if self._next_flush is not None:
+                self._next_flush.cancel()
+                self._next_flush = None
+            if self._hindrance is not None:
+                self._hindrance.cancel()
+        return answer
+
+    def _fail(self, call: Call, error: BaseException) -> None:
+        if call in self._calls:
+            if call.numbering is not None and call.numbering is self._numbering:
+                heappush(self._gaps, call.sequence)
+            answer = self._end(call)
+            self._flush_soon()
+            answer.errback(error)
+
+    def _fail_queued(self, error: RaftError) -> None:
+        for call in [each for each in self._calls if not each.is_in_flight]:
+            self._fail(call, outcome(error, call.in_doubt))
+
+    def _time_out(self, call: Call) -> None:
+        cause = call.trouble or self._trouble
+        why = "earlier writes have no answer" if self._numbering else "there is no session"
+        error = Timeout(call.in_doubt, str(cause or why))
+        error.__cause__ = cause
+        self._fail(call, error)
+
+    def _expire_at(self, deadline: float) -> None:
+        if self._expiry is not None and self._expiry.active():
+            self._expiry.cancel()
+        self._expires_at = deadline
+        if deadline < math.inf:
+            delay = max(deadline - self.context.clock(), PAUSE_SECONDS / 2)
+            self._expiry = self.context.reactor.callLater(delay, self._expire)
+
+    def _expire(self) -> None:
+        """End the calls whose time is over. A try ends by itself, and knows more."""
+        now = self.context.clock()
+        for call in [each for each in self._calls if each.deadline <= now]:
+            if not call.is_in_flight:
+                self._time_out(call)
+        self._expire_at(min((call.deadline for call in self._calls), default=math.inf))
 
     async def attempt(self, send: Callable[..., Deferred[T]], *arguments: object) -> T:
         """Try once. A try at another node ends as soon as this node knows the next leader."""
@@ -210,52 +344,20 @@ class WriteOnce:
                 sent.cancel()
 
 
-@define(eq=False)
-class Call:
-    """One command on its way: until when it is tried, and whether a copy may be in the log."""
-
-    writes: WriteOnce
-    command: object
-    deadline: float
-    in_doubt: bool = False
-    is_cancelled: bool = False
-
-    @property
-    def seconds_left(self) -> float:
-        """How much time it has."""
-        return max(0.0, self.deadline - self.writes.context.clock())
-
-    @property
-    def _try_seconds(self) -> float:
-        return min(self.seconds_left, max(self.seconds_left / 2, LEAST_SECONDS))
-
-    async def answer(self, numbering: Numbering, number: SessionCall) -> Value:
-        """Write the command until it has an answer; return or raise that.
-
-        Raises:
-            SessionExpired: it was certainly not applied, and may have a number of another session.
-        """
-        writes = self.writes
-        while True:
-            try:
-                again = numbering.again(number)
-                return await writes.attempt(
-                    writes.write_anywhere, self.command, self._try_seconds, again
-                )
-            except RaftError as error:
-                if (final := final_error(error, self.in_doubt)) is not None:
-                    raise final from final.__cause__
-                self.in_doubt = self.in_doubt or meaning(error) is Meaning.DOUBT
-                await self.pause(error)
-
-    async def pause(self, error: RaftError) -> None:
-        """Wait a moment after `error`; raise what is known if there is no use in going on."""
-        if self.is_cancelled:
-            raise CancelledError()
-        if not self.writes.serving.is_on:
-            raise outcome(self.writes.serving.refusal(), self.in_doubt) from error
-        if self.writes.is_hopeless(error):
-            raise outcome(error, self.in_doubt) from error
-        if self.seconds_left <= PAUSE_SECONDS:
-            raise Timeout(self.in_doubt, str(error)) from error
-        await deferLater(self.writes.context.reactor, PAUSE_SECONDS)
+def _batches(calls: list[Call]) -> Iterator[list[Call]]:
+    """Yield runs of consecutive numbers, of bounded size."""
+    batch: list[Call] = []
+    size_bytes = 0
+    for call in calls:
+        size_bytes += len(call.payload)
+        if batch and (
+            call.sequence != batch[-1].sequence + 1
+            or call.numbering is not batch[-1].numbering
+            or len(batch) == BATCH_COMMANDS
+            or size_bytes > BATCH_BYTES
+        ):
+            yield batch
+            batch, size_bytes = [], len(call.payload)
+        batch.append(call)
+    if batch:
+        yield batch

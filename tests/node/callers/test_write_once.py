@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -16,6 +17,7 @@ from twisted.internet.defer import Deferred, fail, gatherResults, succeed
 from twisted.internet.task import Clock
 
 from raft import RaftClient
+from raft.codec import PLAIN
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -30,12 +32,14 @@ from raft.errors import (
     WrongThread,
 )
 from raft.formats.records import SessionLimits
+from raft.machines.kv import KeyValueStore
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.callers.write_once import WriteOnce
 from raft.node.context import Serving
 from raft.node.requests.pending import PendingRequests
 from raft.numbering import OpenedSession
+from raft.testing import InProcessCluster
 from raft.transport.ports import address_of
 from tests.core.cluster import leader
 from tests.node.running import Nodes, outcome, until
@@ -195,8 +199,7 @@ def test_what_the_last_copy_came_to_says_nothing_of_those_before(
     forwarder = Forwarder(context, lambda _: "")
     entries = AlwaysOpening(context, PendingRequests(context), forwarder, lambda: 0)
     writes = WriteOnce(
-        *(context, serving, forwarder, entries),
-        lambda *_: fail(next(answers, told[-1])),
+        context, serving, forwarder, entries, PLAIN, lambda *_: fail(next(answers, told[-1]))
     )
     seen: list[Any] = []
     writes.write(["x"], 1.0).addErrback(lambda failure: seen.append(failure.value))
@@ -226,16 +229,16 @@ def test_a_try_at_a_leader_that_hangs_ends_when_the_next_one_is_known(monkeypatc
         def open(self, *_: object, anywhere: bool) -> Deferred[OpenedSession]:
             return succeed(OpenedSession(bytes(16), 60.0, 10, 1000))
 
-    def hanging(command: object, seconds: float, session: Any) -> Deferred[Any]:
-        tries.append(session.sequence)
-        return Deferred() if len(tries) < 3 else succeed(command)
+    def hanging(commands: list[bytes], session: Any, seconds: float) -> Deferred[Any]:
+        tries.extend(range(session.sequence, session.sequence + len(commands)))
+        return Deferred() if len(tries) < 3 else succeed([("", each) for each in commands])
 
     context = a_context(leader(), clock)
     monkeypatch.setattr(type(context.server), "leader_id", "b")
     forwarder = Forwarder(context, lambda _: "127.0.0.1:1")
     entries = Opening(context, PendingRequests(context), forwarder, lambda: 0)
     serving = Serving(context.turns, 1.0, is_begun=True)
-    writes, results = WriteOnce(context, serving, forwarder, entries, hanging), []
+    writes, results = WriteOnce(context, serving, forwarder, entries, PLAIN, hanging), []
     for command in "xy":
         writes.write(command, 60.0).addBoth(results.append)
     for known in ("b", None):
@@ -263,3 +266,38 @@ async def test_a_call_from_another_thread_raises(nodes: Nodes) -> None:
     assert "blockingCallFromThread" in str(errors[0])
     assert await client.read(["count"]) == 0
     await client.close()
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None:
+    rng, ends = random.Random(seed), {}
+    limits = SessionLimits(results=rng.choice([3, 50, 4096]))
+    with InProcessCluster(KeyValueStore, session_limits=limits) as cluster:
+        node, calls = cluster.nodes["n1"], []
+        for _ in range(25):
+            for _ in range(rng.choice([0, 1, 5, 300])):
+                seconds = 60 if rng.random() < 0.9 else rng.choice([0.01, 0.4])
+                call = node.write_once(["append", "n", len(calls)], seconds)
+                calls.append(call.addBoth(partial(ends.__setitem__, len(calls))))
+            cluster.advance(rng.choice([0, 0.0001, 0.001, 0.1, 1]))
+            for call in rng.sample(calls[-50:], min(3, len(calls))):
+                call.cancel()
+            if rng.random() < 0.3:
+                gone = rng.sample(["n2", "n3"], rng.choice([1, 2]))
+                for id in gone:
+                    cluster.crash(id)
+                cluster.advance(rng.choice([0, 1]))
+                for id in gone:
+                    cluster.restart(id)
+        cluster.until(lambda: len(ends) == len(calls), 70)
+        applied = cluster.run(node.read(["get", "n"], 30, retry=True))
+        assert (node._once._calls, node._once._numbered_bytes) == ({}, 0)
+    assert applied == sorted(set(applied))
+    positions = {number: at for at, number in enumerate(applied, 1)}
+    for number, end in ends.items():
+        if isinstance(end, int):
+            assert positions[number] == end
+        elif not (end.check(OutcomeUnknown) or getattr(end.value, "appended", False)):
+            assert end.check(Timeout, NotAppended)
+            assert number not in positions
+    assert len(applied) > len(calls) * 0.7
