@@ -10,13 +10,11 @@ from twisted.application.service import Application
 from twisted.internet import reactor
 from twisted.logger import Logger
 
-from raft.config import read_config
-from raft.errors import RaftError
-from raft.tap import make_node
+from raft import RaftError, make_node
 
 log = Logger(namespace="visits")
 application = Application("visits")
-node = make_node(read_config(os.environ.get("RAFT_CONFIG", "node.toml")), reactor, Counter())
+node = make_node(os.environ.get("RAFT_CONFIG", "node.toml"), machine=Counter())
 node.setServiceParent(application)
 
 

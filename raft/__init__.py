@@ -3,7 +3,7 @@
 The public names; nothing else is promised. Three doors, each complete on its own:
 
 - run it: `twistd raft --config node.toml` (`raft.tap`);
-- embed it: `RaftService` with an `IStateMachine`, or the nine functions by node name;
+- embed it: `make_node`, `RaftService`, or the nine functions by node name;
 - call it: `RaftClient`, or any AMP client with `raft.transport.commands`.
 
 Names are imported when they are first used, so that the command line starts at once.
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from raft.ordered import OrderedServices
     from raft.security.credentials import Credentials, NodeCredentials
     from raft.security.keys import Keyring
+    from raft.tap import make_node
 
 __all__ = [
     "CommandError",
@@ -94,6 +95,7 @@ __all__ = [
     "get_entry",
     "keep_sessions",
     "leader",
+    "make_node",
     "open_session",
     "read",
     "set_configuration",
@@ -122,6 +124,7 @@ _ROOMS = {
     "raft.security.credentials": ("Credentials", "NodeCredentials"),
     "raft.security.keys": ("Keyring",),
     "raft.node.service": ("RaftService",),
+    "raft.tap": ("make_node",),
 }
 _ROOM_OF = {name: room for room, names in _ROOMS.items() for name in names}
 

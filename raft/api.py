@@ -131,7 +131,7 @@ def write(
     timeout: float = TIMEOUT_SECONDS,
     *,
     session: SessionCall | None = None,
-) -> Deferred[Value]:
+) -> Deferred[Any]:
     """Replicate and apply `command`; fires with its result once it is committed and applied.
 
     `timeout` is in seconds. With `session` the command has that number, and may be written
@@ -217,7 +217,7 @@ def read(
     consistency: str = "",
     min_index: int = 0,
     max_age: float | None = None,
-) -> Deferred[Value]:
+) -> Deferred[Any]:
     """Answer `query` from a state as current as `consistency` says; see `RaftService.read`."""
     try:
         terms = ReadTerms(consistency, min_index, max_age)
@@ -421,7 +421,7 @@ async def _batch_of_one(
     timeout: float,
     value: object,
     ask: Callable[[ClientConnection, bytes, Left], Deferred[Any]],
-) -> Value:
+) -> Any:
     payload = ANY_SIZE.encode(value)
     (result,) = await _elsewhere(peer, timeout, lambda to, left: ask(to, payload, left))
     if isinstance(result, RaftError):

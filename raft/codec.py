@@ -390,3 +390,11 @@ PLAIN: Final = Codec()
 
 ANY_SIZE: Final = Codec(limit_bytes=LARGEST_COMMAND_BYTES)
 """The codec of clients without one of their own: each node tells its limit."""
+
+
+def codec_of(machine: object, given: Codec | None = None) -> Codec:
+    """Return `given`, unless it is None or `PLAIN` and a machine or its class has a `codec`."""
+    if given is not None and given is not PLAIN:
+        return given
+    declared = getattr(machine, "codec", None)
+    return declared if isinstance(declared, Codec) else PLAIN

@@ -11,7 +11,7 @@ import random
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import field, frozen
 from zope.interface import Attribute, Interface
@@ -26,8 +26,12 @@ if TYPE_CHECKING:
     from raft.core.messages import Run
     from raft.core.outputs import HardState
 
-Value = None | bool | int | float | str | bytes | list["Value"] | dict["Value", "Value"]
-"""A plain value, as MessagePack carries it. Tuples are accepted and arrive as lists."""
+Value = None | bool | int | float | str | bytes | list[Any] | tuple[Any, ...] | dict[Any, Any]
+"""A plain value, as MessagePack carries it. Tuples are accepted and arrive as lists.
+
+Its containers hold `Any`, because a `list[str]` would be no `list[Value]` to a type checker. What a
+call returns is `Any`, as with `json.loads`: only the state machine and the codec know its type.
+"""
 
 
 class Context(Protocol):
@@ -512,7 +516,7 @@ class Indexed:
             if a quorum or a lease confirmed it, infinity if the node never knew.
     """
 
-    value: Value
+    value: Any
     index: int
     age_seconds: float = 0.0
 

@@ -29,7 +29,7 @@ from twisted.python import usage
 from twisted.python.components import Componentized
 
 from raft.clock import elapsed_seconds
-from raft.codec import Codec
+from raft.codec import Codec, codec_of
 from raft.config import LimitsTable, NodeConfig, make_machine, read_config
 from raft.config.own_names import check_own_names
 from raft.core.server import Options as ServerOptions
@@ -113,6 +113,8 @@ class NodeProcess(MultiService):
         if config.listen.http:
             # After --uid or --chroot, Python's files may be out of reach.
             importlib.import_module("raft.ops.http")
+        if config.listen.http_api:
+            importlib.import_module("raft.ops.api.server")
         self.node.setServiceParent(self)  # type: ignore[no-untyped-call]
         self.node.ended.addCallback(self._ended)
         self.log: ProcessLog | None = None
@@ -204,6 +206,7 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
         client_endpoint=listen.clients,
         http_endpoint=listen.http or "",
         http_hosts=listen.http_hosts,
+        http_api=listen.http_api,
         peer_address=config.advertise.peers,
         first_members=config.first_configuration.members,
         cluster_id=config.cluster_id or "",
@@ -241,20 +244,42 @@ def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
 
 
 def make_node(
-    config: NodeConfig, reactor: Any, machine: object = None, *, hold: bool = False
+    config: NodeConfig | str | os.PathLike[str],
+    reactor: Any = None,
+    machine: object = None,
+    *,
+    hold: bool = False,
+    codec: Codec | None = None,
 ) -> RaftService:
-    """Assemble the node that `config` describes; start and open nothing.
+    """Assemble the node of a configuration file. It opens nothing until its service starts.
 
-    `machine` stands in for the one that the file names: for applications that make theirs. With
-    `hold` it applies nothing (`NodeSettings.hold`).
+    Args:
+        config: the file's path, or what `raft.config.read_config` made of it.
+        reactor: the global one by default.
+        machine: a state machine in its initial state, in place of the class that the file names.
+        hold: apply nothing; see `NodeSettings.hold`.
+        codec: by default the machine's `codec`, or plain values. If both it and the file set a
+            limit for commands, the smaller one applies.
 
     Raises:
-        BadConfiguration: the machine is none.
+        BadConfiguration: the file or the machine is wrong.
     """
+    if reactor is not None and not hasattr(reactor, "callLater"):
+        raise BadConfiguration(
+            f"the second argument is the reactor; write machine={type(reactor).__name__}(...)"
+        )
+    if not isinstance(config, NodeConfig):
+        config = read_config(config)
+        for warning in config.warnings:
+            _log.warn("{path}: {warning}", path=str(config.path), warning=warning)
     if machine is None:
         machine = make_machine(config)
-    codec = Codec(limit_bytes=config.limits.command_bytes)
-    return RaftService(settings_of(config, hold), machine, reactor=reactor, codec=codec)
+    return RaftService(
+        settings_of(config, hold),
+        machine,
+        reactor=reactor,
+        codec=config.limited(codec_of(machine, codec)),
+    )
 
 
 def makeService(options: Options) -> IService:

@@ -36,6 +36,7 @@ from raft.machines.sqlite import rules as sqlite_rules
 from raft.node import status
 from raft.node.bounds import Bounds
 from raft.node.log import entries
+from raft.ops.api.routes import STATUSES
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.problems import KINDS
@@ -108,7 +109,7 @@ def default(field: attrs.Attribute[Any]) -> str:
     if isinstance(field.default, int | float) and not isinstance(field.default, bool):
         whole = field.default == int(field.default)
         return f"`{int(field.default):_}`" if whole else f"`{field.default}`"
-    return f"`{json.dumps(field.default)}`"
+    return f"`{json.dumps(field.default, default=str)}`"
 
 
 def bounds(field: attrs.Attribute[Any]) -> str:
@@ -429,6 +430,9 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "listen": lambda: keys_of(config.ListenTable),
     "tls": lambda: keys_of(config.TlsTable),
     "encryption": lambda: keys_of(config.EncryptionTable),
+    "http-statuses": lambda: table(
+        ("status", "meaning"), ((str(k), v) for k, v in STATUSES.items())
+    ),
     "roles": roles,
     "advertise": lambda: keys_of(config.AdvertiseTable),
     "members": lambda: keys_of(config.MemberTable),

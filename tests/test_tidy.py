@@ -46,7 +46,9 @@ formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
 transport           clock codec core errors formats interfaces numbering security
 ordered             transport
-ops                 core errors interfaces release transport security
+machines            codec errors interfaces scanning
+objects             errors interfaces machines
+ops                 codec core errors interfaces numbering objects release transport security
 storage             codec core errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
@@ -80,22 +82,20 @@ node.assembly       node.self_check node.settings node.status node.ticks node.tu
 node.assembly       node.log node.watchdog replica storage transport
 node.service        clock codec core errors interfaces node.assembly node.context node.health
 node.service        node.log node.requests node.settings node.status ops replica storage transport
-node.service        node.watchdog
+node.service        node.callers node.watchdog
 service             node.service
 config              codec core errors interfaces transport security
 tap                 clock codec config core errors formats node.bounds node.service
 tap                 node.settings ops transport
-machines            codec errors interfaces scanning
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security
 client              codec core errors formats interfaces numbering transport security
 coordination        client clock errors interfaces machines transport
 bridge              client clock codec coordination errors numbering security
 aio                 bridge client codec coordination errors formats interfaces machines numbering
-aio                 security
+aio                 clock config node.service security tap transport
 blocking            bridge client clock codec coordination errors formats interfaces numbering
 blocking            machines security transport
-objects             errors interfaces machines
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings

@@ -15,6 +15,7 @@ has to type:
     <!-- transcript: lead node1 -->        the leadership goes to this node
     <!-- transcript: run raft kv set a 1 -->  a command that must succeed, whatever it prints
     <!-- transcript: file notes.toml -->   the next block is the content of this file
+    <!-- transcript: example counter.py -->  this file of `examples` is in the directory
     <!-- transcript: plain -->             the next block is not executed
 
 `twistd ... raft --config FILE &` starts a node that runs until the document ends, and `kill -9 %1`
@@ -29,6 +30,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -174,7 +176,7 @@ class Running:
 class Session:
     """One document's commands, nodes and ports; nothing of it outlives `close`."""
 
-    VERBS = ("cluster", "lead", "kill", "stop", "start", "run", "file", "plain")
+    VERBS = ("cluster", "lead", "kill", "stop", "start", "run", "file", "example", "plain")
 
     directory: Path
     base_port: int = Factory(lambda: free_base_port(NODES_MOST, PORTS_ABOVE))
@@ -303,6 +305,8 @@ class Session:
                     self.to_ports(directive.text) if is_configuration else directive.text
                 )
                 path.chmod(0o644)
+            case "example", (name,):
+                shutil.copy(Path(__file__).parents[1] / "examples" / name, self.directory)
             case "run", _:
                 text = " ".join(directive.words)
                 printed, code = await self.run(text)

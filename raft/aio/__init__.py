@@ -9,6 +9,8 @@ For example::
 They have the calls of `raft.RaftClient` and `raft.coordination`. A method that returns a Deferred
 there is a coroutine here, and cancelling a task cancels its request. Connections live in one
 background thread, which renews leases also while the loop is blocked.
+
+`AsyncNode` runs a node of the cluster on the program's own loop.
 """
 
 from raft.aio.client import AsyncClient
@@ -24,6 +26,7 @@ from raft.aio.coordination import (
     AsyncSuccession,
     AsyncWatch,
 )
+from raft.aio.node import AsyncNode
 
 __all__ = [
     "AsyncClient",
@@ -34,6 +37,7 @@ __all__ = [
     "AsyncItem",
     "AsyncLease",
     "AsyncLock",
+    "AsyncNode",
     "AsyncQueue",
     "AsyncSuccession",
     "AsyncWatch",

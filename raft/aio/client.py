@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from raft.bridge.remote import ClientOptions, RemoteClient
 from raft.client.cluster_requests import (
@@ -17,7 +17,7 @@ from raft.client.cluster_requests import (
 )
 from raft.client.member_changes import CHANGE_SECONDS, MemberLike
 from raft.coordination.blocks import GRACE_SECONDS, ErrorType
-from raft.interfaces import Indexed, Value
+from raft.interfaces import Indexed
 from raft.numbering import SavedSession
 from raft.security.keys import NO_KEYS, Keyring
 
@@ -52,7 +52,7 @@ class AsyncClient:
 
     # -- Commands and queries ------------------------------------------------------------
 
-    async def write(self, command: object, timeout: float | None = None) -> Value:
+    async def write(self, command: object, timeout: float | None = None) -> Any:
         """Replicate and apply `command` exactly once; return the machine's result.
 
         Raises:
@@ -81,7 +81,7 @@ class AsyncClient:
         consistency: str = "",
         min_index: int = 0,
         max_age: float | None = None,
-    ) -> Value:
+    ) -> Any:
         """Answer `query`; by default from a state with every write that had ended before."""
         remote = self._remote
         plain = remote.plain(query)
@@ -113,7 +113,7 @@ class AsyncClient:
 
     async def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
-    ) -> Value:
+    ) -> Any:
         """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
         remote = self._remote
         plain = remote.plain(query)

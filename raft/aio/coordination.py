@@ -123,13 +123,13 @@ class AsyncCoordination:
 
     async def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
-    ) -> list[list[Value]]:
+    ) -> list[list[Any]]:
         """Return a page of `[key, value, revision]`; go on `after` its last key until empty."""
         return await self._remote.call(lambda c: c.scan(prefix, limit, after)).wait_async()
 
     async def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
-    ) -> tuple[bool, list[Value]]:
+    ) -> tuple[bool, list[Any]]:
         """Do `then` if all conditions are true, else `otherwise`; return which, and results."""
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return await self._remote.call(lambda c: c.commit(*clauses)).wait_async()
@@ -485,7 +485,7 @@ class AsyncQueue:
         """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
         return await self._ask(WorkQueue.counts)
 
-    async def failed(self, limit: int = 1000, after: int = 0) -> list[list[Value]]:
+    async def failed(self, limit: int = 1000, after: int = 0) -> list[list[Any]]:
         """Return `[id, value]` of the items that have no attempt left, after an id."""
         return await self._ask(lambda queue: queue.failed(limit, after))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from attrs import evolve, frozen
 
@@ -108,7 +108,7 @@ class BlockingClient:
 
     # -- Commands and queries ------------------------------------------------------------
 
-    def write(self, command: object, timeout: float | None = None) -> Value:
+    def write(self, command: object, timeout: float | None = None) -> Any:
         """Replicate and apply `command`; return the machine's result.
 
         Raises:
@@ -138,7 +138,7 @@ class BlockingClient:
         consistency: str = "",
         min_index: int = 0,
         max_age: float | None = None,
-    ) -> Value:
+    ) -> Any:
         """Answer `query`; by default from a state with every write that had ended before.
 
         With a `consistency` other than `lease`, the first node that can answers.
@@ -174,7 +174,7 @@ class BlockingClient:
 
     def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
-    ) -> Value:
+    ) -> Any:
         """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
         payload, remaining = self._codec.encode(query), self._time(checked_wait(timeout, min_index))
         found = run(batches.wait(self._state.channels, payload, min_index, anywhere, remaining))

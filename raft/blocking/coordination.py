@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from datetime import datetime
 from functools import partial
-from typing import ParamSpec, Self, TypeVar, Unpack
+from typing import Any, ParamSpec, Self, TypeVar, Unpack
 from zoneinfo import ZoneInfo
 
 from raft.blocking.futures import as_future, done_future
@@ -160,13 +160,13 @@ class BlockingCoordination:
 
     def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
-    ) -> list[list[Value]]:
+    ) -> list[list[Any]]:
         """Return a page of `[key, value, revision]`; go on `after` its last key until empty."""
         return self._remote.call(lambda c: c.scan(prefix, limit, after)).wait()
 
     def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
-    ) -> tuple[bool, list[Value]]:
+    ) -> tuple[bool, list[Any]]:
         """Do `then` if all conditions are true, else `otherwise`; return which, and results."""
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return self._remote.call(lambda c: c.commit(*clauses)).wait()
@@ -531,7 +531,7 @@ class BlockingQueue:
         """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
         return self._ask(WorkQueue.counts)
 
-    def failed(self, limit: int = 1000, after: int = 0) -> list[list[Value]]:
+    def failed(self, limit: int = 1000, after: int = 0) -> list[list[Any]]:
         """Return `[id, value]` of the items that have no attempt left, after an id."""
         return self._ask(lambda queue: queue.failed(limit, after))
 

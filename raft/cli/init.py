@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from raft.cli.certs import authority_in
 from raft.cli.cluster_options import json_option
 from raft.cli.json_output import tell
 from raft.config import NodeConfig, parse_config, read_tables
+from raft.config.machines import directory_with
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
 from raft.errors import BadConfiguration
 from raft.security.authority import AUTHORITY_FILE, TLS_DIRECTORY, found_directory
@@ -115,8 +117,9 @@ def init(
         if os.path.lexists(path):
             raise click.ClickException(f"{path} is there already; choose another directory")
     starts = [f"twistd -n --pidfile= raft --config {shlex.quote(str(path))}" for path in paths]
+    code = _machine_path(machine, directory)
     texts = [
-        content(place, founders, cluster, machine, start, tls)
+        content(place, founders, cluster, machine, start, tls, code)
         for place, start in zip(everyone, starts, strict=True)
     ]
     for path, text in zip(paths, texts, strict=True):
@@ -135,6 +138,16 @@ def init(
     if joining is not None:
         join = f"raft join --config {shlex.quote(str(paths[0]))} -e ADDRESS"
         click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
+
+
+def _machine_path(machine: str, directory: Path) -> str:
+    """Return the way from `directory` to the machine's module, if nodes would not find it."""
+    here, others = Path(os.path.abspath(directory)), [Path.cwd()]
+    for path in sorted(directory.glob("node*.toml")):
+        with suppress(BadConfiguration):
+            others.append(read_tables(path).node.machine_path)
+    found = directory_with(machine, [here, *others])
+    return "" if found in (None, here) else os.path.relpath(str(found), here)
 
 
 def _like_the_others(directory: Path, **options: Any) -> list[Any]:

@@ -49,7 +49,7 @@ from raft.errors import (
     RaftError,
     Timeout,
 )
-from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Value
+from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms
 from raft.security.credentials import Credentials
 from raft.security.keys import NO_KEYS, Keyring
 from raft.transport.steady_reactor import check_thread, steady
@@ -210,7 +210,7 @@ class RaftClient:
 
     # -- Commands and queries ------------------------------------------------------------
 
-    def write(self, command: object, timeout: float | None = None) -> Deferred[Value]:
+    def write(self, command: object, timeout: float | None = None) -> Deferred[Any]:
         """Replicate and apply `command`, a plain value; fire with the machine's result.
 
         Args:
@@ -258,7 +258,7 @@ class RaftClient:
         consistency: str = "",
         min_index: int = 0,
         max_age: float | None = None,
-    ) -> Deferred[Value]:
+    ) -> Deferred[Any]:
         """Answer `query` from a state that includes every write that had ended before.
 
         The leader is asked, or with `spread_reads` one member after the other; it may answer
@@ -317,7 +317,7 @@ class RaftClient:
 
     def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
-    ) -> Deferred[Value]:
+    ) -> Deferred[Any]:
         """Answer `query` once an `IWaitingStateMachine` has an answer, from one node's state.
 
         Look at the answer, and ask again if nothing has changed. A node that cannot hold queries is

@@ -13,31 +13,33 @@ fields, so this module is long.
 
 from __future__ import annotations
 
+import copy
 import hashlib
-import importlib
 import json
 import os
-import re
 import stat
 import tomllib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import attrs
 from attrs import field, frozen
 
-from raft.codec import LARGEST_COMMAND_BYTES
+from raft.codec import COMMAND_LIMIT_BYTES, LARGEST_COMMAND_BYTES, Codec
 from raft.config import addresses
+from raft.config.machines import MACHINES as MACHINES
+from raft.config.machines import as_machine
+from raft.config.machines import load_machine as load_machine
 from raft.config.security_tables import EncryptionTable, TlsTable
 from raft.config.tables import (
     as_dialled,
     as_flag,
     as_listening,
     as_name,
+    as_path,
     as_seconds,
-    as_text,
     as_whole,
-    keyed,
     nearest,
     read_by,
     read_section,
@@ -49,7 +51,7 @@ from raft.config.text_files import decode_text
 from raft.config.toml_faults import explain
 from raft.core.configuration import Configuration, Member
 from raft.errors import BadConfiguration
-from raft.interfaces import IOnDiskStateMachine, IStateMachine
+from raft.interfaces import IOnDiskStateMachine
 from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
 from raft.transport.endpoints import UNCHECKED_TLS, parse_dial, parse_listen
@@ -69,27 +71,6 @@ LARGEST_FACTOR = 1000.0
 """Past this the size of the last snapshot would mean nothing."""
 
 SLOWEST_RATE = 65_536
-
-MACHINES: Mapping[str, str] = {
-    "kv": "raft.machines.kv:KeyValueStore",
-    "coordination": "raft.machines.coordination:CoordinationMachine",
-    "echo": "raft.machines.echo:Echo",
-    "sqlite": "raft.machines.sqlite:SQLiteDatabase",
-    "stack": "raft.machines.stack:Stack",
-}
-"""The built-in state machines, by the name that `node.machine` gives them."""
-
-_CLASS = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*", re.ASCII)
-
-
-def _machine(value: object) -> str:
-    text = as_text(value)
-    if text in MACHINES or _CLASS.fullmatch(text):
-        return text
-    raise ValueError(
-        f"expected {', '.join(sorted(MACHINES))} or package.module:ClassName, got {shown(value)}"
-        f"{nearest(text, MACHINES)}"
-    )
 
 
 def _drift(value: object) -> float:
@@ -130,15 +111,18 @@ class NodeTable:
     """This node's name, unique in the cluster: at most 64 letters, digits, `.`, `_`, `-`."""
     cluster: str = field(metadata=read_by(as_name))
     """The cluster's name, by the same rule; the same on all nodes."""
-    data_directory: Path = field(metadata=read_by(lambda value: Path(as_text(value))))
+    data_directory: Path = field(metadata=read_by(as_path))
     """Holds the log and the snapshots; a relative path starts at the file's directory."""
-    machine: str = field(default="kv", metadata=read_by(_machine))
-    """The state machine, the same on all nodes: `"kv"`, `"sqlite"`, `"echo"`, `"stack"`, or a class
-    of yours as `"package.module:ClassName"`."""
+    machine: str = field(default="kv", metadata=read_by(as_machine))
+    """The state machine, the same on all nodes: `"kv"`, `"coordination"`, `"sqlite"`, `"echo"`,
+    `"stack"`, or a class of yours as `"package.module:ClassName"`. Its module is looked for on
+    Python's path, then in `machine_path`, and then beside this file."""
     forward: bool = field(default=False, metadata=read_by(as_flag))
     """Pass writes on to the leader; `false` names the leader to the client."""
     repair: bool = field(default=False, metadata=read_by(as_flag))
     """Fetch from the other nodes what a damaged log lacks; `false` refuses to start."""
+    machine_path: Path = field(default=Path(), metadata=read_by(as_path))
+    """A directory with the module of `machine`; a relative path starts at the file's directory."""
 
 
 @frozen
@@ -158,6 +142,8 @@ class ListenTable:
     """More names and addresses under which `http` answers, for probes and proxies, such as
     `["raft.example.com"]`; other hosts get 421. `*.example.com` stands for any first label. `*`
     allows every host, and so gives up the defence against DNS rebinding."""
+    http_api: bool = field(default=False, metadata=read_by(as_flag))
+    """Take writes and reads as JSON under `/v1/` of `http`, from those who may use `clients`."""
 
 
 @frozen
@@ -215,7 +201,7 @@ class LimitsTable:
     """`[limits]`: past these, a node refuses, pauses or cuts."""
 
     command_bytes: int = field(
-        default=4 << 20, metadata=read_by(as_whole(1, LARGEST_COMMAND_BYTES))
+        default=COMMAND_LIMIT_BYTES, metadata=read_by(as_whole(1, LARGEST_COMMAND_BYTES))
     )
     """The largest command, encoded."""
     uncommitted_bytes: int = field(default=64 << 20, metadata=read_by(as_whole(1024, 16 << 30)))
@@ -292,6 +278,23 @@ class NodeConfig:
         """Where a machine that is durable by itself lives; nothing else uses it."""
         return self.node.data_directory / MACHINE_DIRECTORY
 
+    def limited(self, codec: Codec) -> Codec:
+        """Return a copy of `codec` with the smaller limit that it or the file has set."""
+        chosen = {codec.limit_bytes, self.limits.command_bytes} - {COMMAND_LIMIT_BYTES}
+        limited = copy.copy(codec)
+        limited.limit_bytes = min(*(chosen or {COMMAND_LIMIT_BYTES}), self.limits.uncommitted_bytes)
+        return limited
+
+    def machine_class(self) -> Callable[..., object]:
+        """Import the class that `node.machine` names; raise ValueError, which names the key."""
+        added, beside = self.node.machine_path, Path(os.path.abspath(self.path.parent))
+        if added != beside and not os.path.isdir(added):
+            raise ValueError(f"node.machine_path: {added} is no directory; correct or remove it")
+        try:
+            return load_machine(self.node.machine, [added, beside])
+        except ValueError as error:
+            raise ValueError(f"node.machine: {error}") from error
+
     @property
     def first_configuration(self) -> Configuration:
         """The configuration of the first entry, the same on every first member."""
@@ -333,43 +336,10 @@ def parse_config(text: str, path: str | os.PathLike[str]) -> NodeConfig:
     path = Path(path)
     try:
         config = _config(_toml(text), path)
-        keyed("node.machine", load_machine, config.node.machine)
+        config.machine_class()
         return attrs.evolve(config, warnings=tuple(_warnings(config)))
     except ValueError as error:
         raise BadConfiguration(f"{path}: {error}") from error
-
-
-def load_machine(name: str) -> Callable[..., object]:
-    """Return the class that `node.machine` names; its instances provide `IStateMachine`.
-
-    Raises:
-        ValueError: It cannot be imported, or it does not implement `IStateMachine`.
-    """
-    module_name, _, class_name = MACHINES.get(name, name).partition(":")
-    try:
-        module = importlib.import_module(module_name)
-    except Exception as error:
-        reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
-        raise ValueError(
-            f"cannot import {module_name} ({reason}); install it for the "
-            "Python that runs this node, or set PYTHONPATH"
-        ) from error
-    found = getattr(module, class_name, None)
-    if found is None:
-        classes = [each for each in vars(module) if not each.startswith("_")]
-        raise ValueError(
-            f"the module {module_name} has no {class_name}{nearest(class_name, classes)}"
-        )
-    is_machine = isinstance(found, type) and (
-        IStateMachine.implementedBy(found) or hasattr(found, "__conform__")
-    )
-    if not isinstance(found, type) or not is_machine:
-        raise ValueError(
-            f"{module_name}:{class_name} does not implement raft.interfaces.IStateMachine; "
-            "write @implementer(IStateMachine) above the class, or derive it from "
-            "raft.objects.Replicated"
-        )
-    return found
 
 
 def make_machine(config: NodeConfig) -> object:
@@ -384,7 +354,7 @@ def make_machine(config: NodeConfig) -> object:
     """
     name = config.node.machine
     try:
-        kind = load_machine(name)
+        kind = config.machine_class()
         if IOnDiskStateMachine.implementedBy(kind):
             return kind(str(config.machine_directory))
         return kind()
@@ -433,8 +403,9 @@ def _config(toml: dict[str, object], path: Path) -> NodeConfig:
         "",
     )
     node = read_section(NodeTable, toml, "node")
-    directory = Path(os.path.abspath(path.parent / node.data_directory.expanduser()))
-    node = attrs.evolve(node, data_directory=directory)
+    for key in ("data_directory", "machine_path"):
+        absolute: Any = Path(os.path.abspath(path.parent / os.path.expanduser(getattr(node, key))))
+        node = attrs.evolve(node, **{key: absolute})
     listen = read_section(ListenTable, toml, "listen")
     given = read_section(AdvertiseTable, toml, "advertise", {})
     members = tuple(_members(toml.get("members", [])))
@@ -526,6 +497,8 @@ def _check_together(config: NodeConfig) -> None:
         parse_listen(listen.peers).port or "unix" in listen.peers
     ):
         raise ValueError(f"listen.clients: the same as listen.peers, {listen.peers!r}")
+    if listen.http_api and not listen.http:
+        raise ValueError('listen.http_api: it needs a port; add http = "tcp:PORT" to [listen]')
     if not listen.allow_plaintext and config.credentials is None:
         _refuse_plaintext(config)
 
@@ -539,7 +512,7 @@ def _refuse_plaintext(config: NodeConfig) -> None:
     for place, member in enumerate(config.members, start=1):
         used.append((f"members[{place}].peers", member.peers, parse_dial(member.peers)))
     for key, endpoint, address in used:
-        if address.is_encrypted and key != "listen.http":
+        if address.is_encrypted and (listen.http_api or key != "listen.http"):
             raise ValueError(f"{key}: {endpoint!r} {UNCHECKED_TLS}")
         if not address.is_encrypted and not address.is_private:
             raise ValueError(
@@ -553,7 +526,7 @@ def _refuse_plaintext(config: NodeConfig) -> None:
 def _warnings(config: NodeConfig) -> Iterator[str]:
     if config.credentials is not None and config.listen.allow_plaintext:
         yield "with listen.allow_plaintext, anybody may do anything without a certificate"
-    if config.encryption and IOnDiskStateMachine.implementedBy(load_machine(config.node.machine)):
+    if config.encryption and IOnDiskStateMachine.implementedBy(config.machine_class()):
         yield f"[encryption] does not cover the state machine's own {config.machine_directory}"
     count = len(config.members)
     if count and count % 2 == 0:

@@ -31,9 +31,11 @@ id = "$id"
 cluster = "$cluster"
 # Holds the log and the snapshots; relative to this file. Never shared by two nodes.
 data_directory = "$id-data"
-# The state machine: "kv", "sqlite", "echo", "stack", or a class of yours as
+# The state machine: "kv", "coordination", "sqlite", "echo", "stack", or a class of yours as
 # "package.module:ClassName".
 machine = "$machine"
+# A directory with its module, if that is neither installed nor beside this file.
+${has_path}machine_path = "$machine_path"
 # Pass writes on to the leader, instead of naming the leader to the client.
 # forward = false
 # Fetch from the other nodes what a damaged log lacks, instead of refusing to start.
@@ -48,6 +50,8 @@ clients = "$listen_clients"
 http = "$listen_http"
 # More host names under which the web page answers, for probes and proxies.
 # http_hosts = []
+# Take writes and reads as JSON under /v1/ of the web server.
+# http_api = false
 # Without encryption, anyone on the way can read and change what is sent. It is refused on
 # anything but this machine itself unless you allow it, for a network that you trust.
 ${plaintext}allow_plaintext = ${allowed}
@@ -198,6 +202,7 @@ def content(
     machine: str,
     start: str,
     tls: bool = False,
+    machine_path: str = "",
 ) -> str:
     """Return the text of one node's file; `everyone` are the first members, or none of them."""
     beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
@@ -205,6 +210,8 @@ def content(
         id=place.id,
         cluster=cluster,
         machine=machine,
+        has_path="" if machine_path else "# ",
+        machine_path=_toml(machine_path or "."),
         start=start,
         listen_peers=_toml(place.listen(0)),
         listen_clients=_toml(place.listen(CLIENTS_ABOVE_PEERS)),

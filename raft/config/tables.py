@@ -11,6 +11,7 @@ import difflib
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
 from typing import TypeVar
 
 import attrs
@@ -37,6 +38,11 @@ def as_text(value: object) -> str:
         # "C:\\raft" holds a carriage return.
         raise ValueError(f"{shown(value)} holds a control character; write \\\\ for a \\")
     return value
+
+
+def as_path(value: object) -> Path:
+    """Read a path."""
+    return Path(as_text(value))
 
 
 def as_name(value: object) -> str:

@@ -22,10 +22,9 @@ from raft.coordination.locks import READERS, Lock
 from raft.coordination.queues import Item, WorkQueue
 from raft.coordination.watches import Watch
 from raft.errors import BadConfiguration
-from raft.interfaces import Value
 from raft.transport.steady_reactor import steady
 
-Clauses = Sequence[Sequence[object]]
+Clauses = Sequence[Any]
 
 
 class Coordination:
@@ -149,19 +148,19 @@ class Coordination:
 
     def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
-    ) -> Deferred[list[list[Value]]]:
+    ) -> Deferred[list[list[Any]]]:
         """Fire with a page of `[key, value, revision]`; go on `after` its last key until empty."""
         return self._access.read("scan", prefix, limit, after)
 
     def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
-    ) -> Deferred[tuple[bool, list[Value]]]:
+    ) -> Deferred[tuple[bool, list[Any]]]:
         """Do `then` if all conditions are true, else `otherwise`; fire with which, and results.
 
         It fails with `LeaseLost`, and changes nothing, if it would `finish` an item too late.
         """
 
-        def committed(answer: Any) -> tuple[bool, list[Value]]:
+        def committed(answer: Any) -> tuple[bool, list[Any]]:
             is_true, results = answer
             operations: Any = then if is_true else otherwise
             for (verb, _, *words), result in zip(operations, results, strict=False):

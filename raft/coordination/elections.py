@@ -11,7 +11,6 @@ from twisted.internet.defer import Deferred
 from raft.coordination.access import Access
 from raft.coordination.leases import Lease
 from raft.coordination.locks import Lock
-from raft.interfaces import Value
 
 
 @frozen
@@ -19,7 +18,7 @@ class Elected:
     """The leader of an election: the token of its term, and the value that it told."""
 
     token: int
-    value: Value
+    value: Any
 
 
 @define(eq=False)

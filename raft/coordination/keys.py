@@ -9,14 +9,13 @@ from twisted.internet.defer import Deferred
 
 from raft.coordination.access import Access
 from raft.errors import CommandError
-from raft.interfaces import Value
 
 
 @frozen
 class KeyEntry:
     """A key's value, the revisions of its last change and of its creation, and its lease."""
 
-    value: Value
+    value: Any
     revision: int
     created: int
     lease: int | None

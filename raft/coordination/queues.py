@@ -37,7 +37,7 @@ class Item:
 
     queue: str
     id: int
-    value: Value
+    value: Any
     token: int
     attempt: int
     due: datetime | None
@@ -132,7 +132,7 @@ class WorkQueue:
         """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
         return self._access.read("queue", self.name)
 
-    def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Value]]]:
+    def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Any]]]:
         """Fire with `[id, value]` of the items that have no attempt left, after an id."""
         return self._access.read("failed", self.name, limit, after)
 

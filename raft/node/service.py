@@ -28,11 +28,12 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
 from raft.clock import elapsed_seconds
-from raft.codec import Codec
+from raft.codec import Codec, codec_of
 from raft.core import outputs as out
 from raft.errors import Diverged, NodeStopped, RaftError
 from raft.interfaces import IStorage
 from raft.node.assembly import Assembly, StorageFactory
+from raft.node.callers.http_calls import HttpCalls
 from raft.node.context import Serving, TurnQueue
 from raft.node.health.divergence import Judgement
 from raft.node.health.observers import Observer, Observers, ServingEnded
@@ -53,6 +54,7 @@ from raft.transport.steady_reactor import SteadyReactor, steady
 from raft.transport.tls.node_side import NodeTls
 
 if TYPE_CHECKING:
+    from raft.ops.api.server import Api
     from raft.ops.http import OpsDoor
 
 _log = Logger()
@@ -114,7 +116,8 @@ class RaftService(Service, Assembly):
             settings: see `NodeSettings`.
             machine: provides `raft.interfaces.IStateMachine`, in its initial state.
             reactor: the global one by default.
-            codec: for an application's own command types; plain values by default.
+            codec: for an application's own command types; by default the machine's `codec`, or
+                plain values.
             clock: seconds that no wall clock moves. `time.monotonic` stands for the default:
                 it may stand still while the computer sleeps, and a lease would outlast its time.
             make_storage: what to keep the log in.
@@ -128,7 +131,7 @@ class RaftService(Service, Assembly):
         self.settings = settings
         clock = elapsed_seconds if clock is time.monotonic else clock
         self.clock = clock
-        self.codec = codec or Codec()
+        self.codec = codec_of(machine, codec)
         self.reactor: Any = steady(reactor)
         self.replica = Replica(machine, self.codec, clock=clock)
         self.machine_calls = MachineCalls(self.replica, clock)
@@ -199,9 +202,15 @@ class RaftService(Service, Assembly):
             # Without it, nothing pays for importing a web server.
             from raft.ops.http import OpsDoor
 
-            self.ops = OpsDoor(self, self.reactor)
+            self.ops = OpsDoor(self, self.reactor, self._api() if settings.http_api else None)
             self.self_check.has_news = self.ops.look_soon
             at_once(self.ops.listen(settings.http_endpoint, self.tls), "listen.http")
+
+    def _api(self) -> Api:
+        from raft.ops.api.server import Api
+
+        calls = HttpCalls(self, self._once, self.codec, self.tls)
+        return Api(calls, self.replica.machine, self.codec)
 
     def _found_address(self, address: str) -> None:
         self.network.identity = evolve(self.identity, address=address)
@@ -225,6 +234,7 @@ class RaftService(Service, Assembly):
         self.serving.check_thread()
         if self._has_run and self._stopping is None:
             super().stopService()  # type: ignore[no-untyped-call]
+            self._once.flush()
             self.serving.is_begun = False
             if self.failure is None:
                 self._observers.tell(ServingEnded(None))

@@ -66,6 +66,7 @@ class NodeSettings:
         slow_reactor_seconds: the same if its process keeps standing still for longer.
         http_hosts: more names and addresses under which `http_endpoint` answers, for probes and
             proxies. `*.example.com` stands for any first label, and `*` for every host.
+        http_api: take writes and reads as JSON at `http_endpoint`.
     """
 
     id: str
@@ -93,6 +94,7 @@ class NodeSettings:
     slow_disk_seconds: float | None = None
     slow_reactor_seconds: float | None = None
     http_hosts: tuple[str, ...] = field(default=(), kw_only=True)
+    http_api: bool = field(default=False, kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -108,6 +110,8 @@ def check_settings(settings: NodeSettings) -> None:
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)
+    if settings.http_api and not settings.http_endpoint:
+        raise BadConfiguration("http_api needs an http_endpoint")
     try:
         host_patterns(settings.http_hosts)
     except ValueError as error:
@@ -130,7 +134,7 @@ def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:
         if address.kind not in ("tcp", "tcp6", "unix", "systemd"):
             raise BadConfiguration(f"{endpoint!r} does not go with [tls]; write tcp:PORT")
     elif not settings.allow_plaintext:
-        if address.is_encrypted and endpoint != settings.http_endpoint:
+        if address.is_encrypted and (settings.http_api or endpoint != settings.http_endpoint):
             raise BadConfiguration(f"{endpoint!r} {UNCHECKED_TLS}")
         require_private(endpoint, False, listen=True)
 

@@ -28,6 +28,7 @@ from raft.errors import (
     ResultDropped,
     Timeout,
 )
+from raft.interfaces import Value
 from raft.objects.changes import QUERY, Change
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
 from raft.objects.plan import Operation, Plan, plan_of
@@ -41,12 +42,18 @@ PAUSE_SECONDS: Final = 0.1
 class DeferredCluster(Protocol):
     """A `RaftService` or a `RaftClient`."""
 
+    @property
+    def reactor(self) -> Any:
+        """The reactor that it runs in."""
+
     def write(self, command: object, timeout: float | None = None, /) -> Deferred[Any]:
         """Apply a command."""
 
 
 class AsyncCluster(Protocol):
     """An `AsyncClient`, or a node that is embedded in an asyncio program."""
+
+    async def __aenter__(self) -> object: ...
 
     async def write(self, command: object, timeout: float | None = None, /) -> Any:
         """Apply a command."""
@@ -55,11 +62,8 @@ class AsyncCluster(Protocol):
 class BlockingCluster(Protocol):
     """A `BlockingClient` or a `SimCluster`."""
 
-    def write(self, command: object, timeout: float = ..., /) -> Plain:
+    def write(self, command: object, timeout: float = ..., /) -> Value:
         """Apply a command."""
-
-
-Plain = None | bool | int | float | str | bytes | list[Any] | dict[Any, Any]
 
 
 class _Proxy(Remote):

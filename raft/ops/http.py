@@ -1,8 +1,8 @@
 """The HTTP door: a page, health, status and metrics, for people, load balancers and Prometheus.
 
-Read-only, and safe to leave open on a machine where browsers run: only GET and HEAD are
-answered, only under names that are this node's own (a page elsewhere whose name is made to
-point here, DNS rebinding, gets nothing), and no answer holds a command or a traceback.
+It is safe to leave open on a host where browsers run. Unless the JSON API (`raft.ops.api`) is on,
+only GET and HEAD are answered. It answers only under this node's own names, against DNS rebinding.
+No answer holds a traceback, and no page a command.
 Requests, connections and silence are bounded.
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from functools import cache, partial
 from importlib.resources import files
 from io import BytesIO
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -27,15 +27,23 @@ from raft.ops.events import MOST_STREAMS, EventStreams
 from raft.ops.https import SecuredVisit, needs_https
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
+from raft.security.names import Principal
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
 from raft.transport.host_names import is_among
 from raft.transport.strangers import pace_accepts
 from raft.transport.tls.node_side import NodeTls
 
+if TYPE_CHECKING:
+    from raft.ops.api.server import Api
+
 MOST_CONNECTIONS = 64
+MOST_API_CONNECTIONS = 320
+"""With the JSON API: its requests in flight, and as many others as without it."""
 IDLE_SECONDS = 10
 MOST_BODY_BYTES = 4096
 """What a request may send after its headers, all of it unread; more ends the connection."""
+MOST_API_BODY_BYTES = 128 << 20
+"""The same with the JSON API. A body that is too large is discarded, so that it can be answered."""
 
 LOOPBACK_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 MISDIRECTED = (
@@ -84,26 +92,27 @@ class OpsDoor:
         port: what it listens on, or None.
     """
 
-    def __init__(self, node: ShownNode, reactor: Any) -> None:
+    def __init__(self, node: ShownNode, reactor: Any, api: Api | None = None) -> None:
         """Serve `node`; open nothing."""
+        self._api = api
         self.port: IListeningPort | None = None
         self._reactor = reactor
         self._metrics = Metrics(node)
         self._events = EventStreams(node, reactor)
-        self._door = _Limited(
-            _QuietSite(_Pages(node, self._metrics, self._events), reactor), self._events
-        )
+        pages = _Pages(node, self._metrics, self._events, api)
+        self._door = _Limited(_QuietSite(pages, reactor, api), self._events, api)
 
     def listen(self, endpoint: str, tls: NodeTls | None = None) -> Deferred[IListeningPort]:
         """Listen on an endpoint string; fails where the port is taken.
 
-        With `tls` it speaks HTTPS, unless only this computer reaches it.
+        With `tls` it speaks HTTPS, unless only this host reaches it. The JSON API needs HTTPS even
+        then, as the port for clients does.
 
         Raises:
             BadConfiguration: `endpoint` is none.
         """
-        if tls is not None and needs_https(endpoint):
-            self._door.secure(tls)
+        if tls is not None and (needs_https(endpoint) or self._api is not None):
+            self._door.secure(tls, has_open_pages=not needs_https(endpoint))
         self._metrics.start()
         self._events.start()
         listening = server_endpoint(self._reactor, endpoint).listen(self._door)
@@ -132,8 +141,11 @@ class _Pages(Resource):
 
     isLeaf = True
 
-    def __init__(self, node: ShownNode, metrics: Metrics, events: EventStreams) -> None:
+    def __init__(
+        self, node: ShownNode, metrics: Metrics, events: EventStreams, api: Api | None
+    ) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
+        self._api = api
         self._node = node
         self._events = events
         self._pages: dict[bytes, Callable[[], tuple[int, str, bytes]]] = {
@@ -154,6 +166,8 @@ class _Pages(Resource):
         # First, so that Twisted's own page for an unforeseen error carries them too.
         for name, value in HEADERS.items():
             request.setHeader(name, value)
+        if self._api is not None and request.path.startswith(b"/v1/") and self._is_named(request):
+            return _render_later(request, self._api)
         status, kind, body = self._answer(request)
         request.setResponseCode(status)
         request.setHeader("Content-Type", kind)
@@ -177,6 +191,8 @@ class _Pages(Resource):
         visit: object = request.transport
         if isinstance(visit, SecuredVisit) and (refusal := visit.refusal(request)):
             return refusal[0], TEXT, refusal[1].encode()
+        if request.path.startswith(b"/v1/"):
+            return 404, TEXT, b"The JSON API is off; see listen.http_api.\n"
         if request.method not in (b"GET", b"HEAD"):
             return 405, TEXT, b"Only GET and HEAD are answered here.\n"
         if request.path == b"/" and b"text/html" in (request.getHeader(b"Accept") or b""):
@@ -243,6 +259,26 @@ class _Pages(Resource):
         return self._verdict("healthy", reason)
 
 
+def _caller(request: Request, logs: bool) -> Principal | None:
+    visit: object = request.transport
+    return visit.caller(request, logs) if isinstance(visit, SecuredVisit) else None
+
+
+def _render_later(request: Request, api: Api) -> int:
+    def respond(answer: tuple[int, bytes]) -> None:
+        if not gone.called:
+            request.setResponseCode(answer[0])
+            request.setHeader("Content-Type", JSON)
+            request.setHeader("Content-Length", str(len(answer[1])))
+            request.write(answer[1])
+            request.finish()
+
+    gone = request.notifyFinish().addErrback(lambda _: None)
+    answering = api.answer(request, partial(_caller, request, logs=True))
+    Deferred.fromCoroutine(answering).addCallback(respond)
+    return NOT_DONE_YET
+
+
 @cache
 def _file(name: str, kind: str) -> tuple[int, str, bytes]:
     return 200, kind, files("raft.ops.page").joinpath(name).read_bytes()
@@ -272,18 +308,27 @@ def as_json(value: object) -> bytes:
 
 
 class _Request(Request):
-    """A request whose body is never kept."""
+    """A request whose body only the JSON API sees."""
 
     _body_bytes = 0
+
+    def __init__(self, api: Api | None, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)  # type: ignore[no-untyped-call]
+        self._api = api
 
     def gotLength(self, length: int | None) -> None:
         """Keep nothing: Twisted would make a file of a large body."""
         self.content = BytesIO()
+        if self._api is not None:
+            self._api.begin(self, partial(_caller, self, logs=False))
 
     def handleContentChunk(self, chunk: bytes) -> None:
-        """Drop what arrives, and a client that sends much of it."""
+        """Pass on or drop what arrives, and drop a client that sends much of it."""
         self._body_bytes += len(chunk)
-        if self._body_bytes > MOST_BODY_BYTES and self.channel is not None:
+        if self._api is not None:
+            self._api.receive(self, chunk)
+        most = MOST_BODY_BYTES if self._api is None else MOST_API_BODY_BYTES
+        if self._body_bytes > most and self.channel is not None:
             self.channel.forceAbortClient()
 
 
@@ -292,9 +337,9 @@ class _QuietSite(Site):
 
     displayTracebacks = False
 
-    def __init__(self, pages: Resource, reactor: Any) -> None:
+    def __init__(self, pages: Resource, reactor: Any, api: Api | None) -> None:
         super().__init__(  # type: ignore[no-untyped-call]
-            pages, requestFactory=_Request, timeout=IDLE_SECONDS, reactor=reactor
+            pages, requestFactory=partial(_Request, api), timeout=IDLE_SECONDS, reactor=reactor
         )
 
     def startFactory(self) -> None:
@@ -313,29 +358,31 @@ class _Limited(WrappingFactory):
 
     noisy = False
 
-    def __init__(self, site: Site, events: EventStreams) -> None:
-        self._events = events
+    def __init__(self, site: Site, events: EventStreams, api: Api | None) -> None:
+        self._events, self._api = events, api
         super().__init__(site)  # type: ignore[no-untyped-call]
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         """Take one more connection; if there are too many the oldest goes.
 
         An answer takes one turn: the oldest connection has asked nothing, or is done.
-        Streams are counted apart.
+        Streams are counted apart, and a request to the JSON API keeps its connection.
         """
         streams = [each.transport for each in self._events.streams]
         staying: list[Any] = [
             each for each in self.protocols if not each.disconnecting and each not in streams
         ]
-        if len(staying) >= MOST_CONNECTIONS:
+        if len(staying) >= (MOST_CONNECTIONS if self._api is None else MOST_API_CONNECTIONS):
+            busy = {each.transport for each in self._api.busy} if self._api else ()
+            oldest = next(each for each in staying if each not in busy)
             # It is lost in a later turn, and must not be counted, or cut, once more until then.
-            staying[0].disconnecting = True
-            staying[0].transport.abortConnection()
+            oldest.disconnecting = True
+            oldest.transport.abortConnection()
         return super().buildProtocol(addr)
 
-    def secure(self, tls: NodeTls) -> None:
+    def secure(self, tls: NodeTls, has_open_pages: bool) -> None:
         """Speak HTTPS, and ask visitors for their names."""
-        self.protocol = partial(SecuredVisit, tls)
+        self.protocol = partial(SecuredVisit, tls, has_open_pages)
         tls.reviews.append(lambda: [visit.review() for visit in list(self.protocols)])
 
     def abort(self) -> None:

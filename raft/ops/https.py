@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.interfaces import IHandshakeListener
+from twisted.internet.interfaces import IHandshakeListener, IUNIXTransport
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper
 from twisted.python.failure import Failure
@@ -13,6 +13,7 @@ from zope.interface import implementer
 
 from raft.errors import Unauthorized
 from raft.security.access import hashed
+from raft.security.names import Principal
 from raft.transport.endpoints import parse_listen
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.tls.session import FIRST_BYTE, TlsSession
@@ -23,15 +24,23 @@ def needs_https(endpoint: str) -> bool:
     return not parse_listen(endpoint).is_private
 
 
+def _token_hash(request: Request) -> str:
+    scheme, _, given = (request.getHeader(b"Authorization") or b"").partition(b" ")
+    # A browser asks for a password, and the token is that.
+    token = given.strip() if scheme.lower() == b"bearer" else request.getPassword()
+    return hashed(token) if token else ""
+
+
 @implementer(IHandshakeListener)
 class SecuredVisit(ProtocolWrapper):
     """One connection to the door. Its handshake shares the time of all others of the node."""
 
     transport: Any
 
-    def __init__(self, tls: NodeTls, factory: Any, wrapped: Any) -> None:
+    def __init__(self, tls: NodeTls, has_open_pages: bool, factory: Any, wrapped: Any) -> None:
         super().__init__(factory, wrapped)
         self._tls = tls
+        self._has_open_pages = has_open_pages
         self._session: TlsSession | None = None
         self._is_new = True
         self._proved_by: str | None = None
@@ -58,14 +67,13 @@ class SecuredVisit(ProtocolWrapper):
 
     def refusal(self, request: Request) -> tuple[int, str] | None:
         """Return the status and the text that refuse `request`, or None."""
+        if self._has_open_pages:
+            return None
         if self._session is None:
             return None if self._tls.allow_plaintext else (400, "This port takes HTTPS alone.\n")
         if request.path == b"/health" or request.path.startswith(b"/health/"):
             return None
-        scheme, _, given = (request.getHeader(b"Authorization") or b"").partition(b" ")
-        # A browser asks for a password, and the token is that.
-        token = given.strip() if scheme.lower() == b"bearer" else request.getPassword()
-        token_hash = hashed(token) if token else ""
+        token_hash = _token_hash(request)
         try:
             self._tls.identify(self._session, token_hash)
         except Unauthorized as error:
@@ -76,6 +84,24 @@ class SecuredVisit(ProtocolWrapper):
             return 401, f"This page needs the role reader: {error.args[0]}.\n"
         self._proved_by = token_hash
         return None
+
+    def caller(self, request: Request, logs: bool) -> Principal | None:
+        """Return who calls the JSON API, by the rules of the port for clients; None is an admin.
+
+        Raises:
+            Unauthorized: it has no name that counts. With `logs`, that is logged and counted.
+        """
+        token_hash = _token_hash(request)
+        may_be_plain = self._tls.allow_plaintext or IUNIXTransport.providedBy(self.transport)
+        try:
+            if self._session is None and not may_be_plain:
+                raise Unauthorized("this node has TLS, so use https://")
+            is_named = self._session is not None or token_hash
+            return self._tls.identify(self._session, token_hash) if is_named else None
+        except Unauthorized as error:
+            if logs:
+                self._tls.note_refusal("HTTP", error)
+            raise
 
     def review(self) -> None:
         """End a stream of events whose reader counts no longer."""

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raft.codec import PLAIN, Codec
+from raft.codec import PLAIN, Codec, codec_of
 from raft.errors import BadConfiguration
 from raft.replica.machine import adapted
 from raft.replica.outcomes import is_refusal
@@ -86,8 +86,9 @@ def check_determinism(
     if is_importing():
         # A script that is imported by a fresh process does not do again what it did.
         return
-    payloads = [codec.encode(command) for command in commands]
     names = _names(machine_factory, codec, state) if processes else None
+    codec = codec_of(machine_factory, codec)
+    payloads = [codec.encode(command) for command in commands]
     words, states = Words(codec), States(state)
     for switches in _histories(machine_factory, version, len(payloads)):
 

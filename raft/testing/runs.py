@@ -10,7 +10,7 @@ from zlib import crc32
 
 import msgspec
 
-from raft.codec import PLAIN, Codec
+from raft.codec import Codec, codec_of
 from raft.errors import BadCommand, NodeFailed
 from raft.formats.records import NO_OP_PAYLOAD, Kind, encode, encode_version
 from raft.replica import Replica
@@ -126,7 +126,7 @@ def main(answer: str) -> None:
     asked = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=Asked)
     sys.path[:] = asked.path
     factory, codec, state = load([asked.factory, asked.codec, asked.state])
-    ran = run(asked.run, factory, codec or PLAIN, States(state))
+    ran = run(asked.run, factory, codec_of(factory, codec), States(state))
     Path(answer).write_bytes(msgspec.msgpack.encode(ran))
 
 

@@ -102,6 +102,14 @@ class SteadyReactor:
             self._pool.start()
         return self._pool
 
+    def close(self) -> None:
+        """End its threads and delayed calls; for a reactor that serves one node and no more."""
+        for call in self.reactor.getDelayedCalls():
+            call.cancel()
+        if self._pool is not None:
+            # `stop` waits for the threads, of which one may hang in a disk.
+            _daemon(target=self._pool.stop).start()
+
     def _watch(self) -> None:
         """Check from a thread whether the reactor's clock was set: it may sleep too long then."""
         while True:

@@ -606,7 +606,8 @@ def test_the_reference_has_every_key_with_its_default(
         if attribute.default is attrs.NOTHING:
             assert said[name] == ""
         elif attribute.default:
-            assert tomllib.loads(f"x = {said[name]}") == {"x": attribute.default}
+            written = attribute.metadata["read"](tomllib.loads(f"x = {said[name]}")["x"])
+            assert written == attribute.default
 
 
 def test_the_smallest_file_of_the_reference_is_one() -> None:

@@ -59,7 +59,7 @@ def test_each_call_is_there_with_its_arguments(module: Any, prefix: str, name: s
 
 
 def test_every_exported_class_is_compared() -> None:
-    assert set(aio.__all__) == {f"Async{name}" for name in ORIGINALS}
+    assert set(aio.__all__) == {f"Async{name}" for name in (*ORIGINALS, "Node")}
     assert set(blocking.__all__) == {f"Blocking{name}" for name in ORIGINALS}
 
 

@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 HERE = Path(__file__).parent
-FILES = [path for path in sorted(HERE.glob("*.py")) if path.name != "check.py"]
+FILES = [path for path in sorted(HERE.glob("*.py")) if path.stem not in ("check", "snippets")]
 
 
 def output(directory: str, *words: str) -> str:

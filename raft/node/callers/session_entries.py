@@ -147,7 +147,11 @@ class SessionEntries:
         )
 
     def close(
-        self, sessions: Sequence[bytes], seconds: float, caller: NamedCaller | None = None
+        self,
+        sessions: Sequence[bytes],
+        seconds: float,
+        caller: NamedCaller | None = None,
+        anywhere: bool = False,
     ) -> Deferred[list[bool]]:
         """See `SessionCalls.close_sessions`."""
         return self._name(
@@ -156,6 +160,7 @@ class SessionEntries:
             seconds,
             lambda to, left: to.close_sessions(sessions, left),
             caller,
+            anywhere,
         )
 
     def _name(
@@ -165,6 +170,7 @@ class SessionEntries:
         seconds: float,
         ask: Callable[[ClientConnection, int], Deferred[list[bool]]],
         caller: NamedCaller | None,
+        anywhere: bool = False,
     ) -> Deferred[list[bool]]:
         try:
             if len(sessions) > SESSION_IDS_LIMIT:
@@ -172,7 +178,7 @@ class SessionEntries:
             payload = encode_sessions([checked_session(each) for each in sessions])
         except RaftError as error:
             return fail(error)
-        if self.forwarder.is_needed:
+        if self.forwarder.is_needed or (anywhere and self.forwarder.follows):
             return self.forwarder.question(seconds, ask, caller)
         return self._append(kind, payload, seconds, _decode_present)
 

@@ -91,7 +91,7 @@ def error_of(outcome: Outcome) -> RaftError:
     """
     code, encoded = outcome
     facts = PLAIN.decode_trusted(encoded)
-    return from_wire(code, facts if isinstance(facts, dict) else {})  # type: ignore[arg-type]
+    return from_wire(code, facts if isinstance(facts, dict) else {})
 
 
 def as_received(error: RaftError) -> RaftError:

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from raft.client import RaftClient
-from raft.codec import PLAIN, Codec
+from raft.codec import PLAIN, Codec, codec_of
 from raft.coordination import Coordination, CoordinationMachine
 from raft.core.configuration import Member
 from raft.errors import BadConfiguration
@@ -58,7 +58,7 @@ class InProcessCluster:
         if not 1 <= nodes <= 9:
             raise BadConfiguration(f"nodes is {nodes}; give 1 to 9")
         self.nodes: dict[str, RaftService] = {}
-        self._machine, self._codec, self._settings = machine, codec, settings
+        self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
         self._room = Room()
         self._epoch = datetime.now(UTC).timestamp()
         self._members = tuple(

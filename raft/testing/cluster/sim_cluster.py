@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
-from raft.codec import PLAIN, Codec
+from raft.codec import PLAIN, Codec, codec_of
 from raft.errors import BadConfiguration, NodeFailed
 from raft.interfaces import IOnDiskStateMachine
 from raft.node.bounds import Bounds
@@ -79,6 +79,7 @@ class SimCluster(Generic[M]):
         """
         if not 1 <= nodes <= 9:
             raise BadConfiguration(f"nodes is {nodes}; a simulated cluster has from 1 to 9")
+        codec = codec_of(machine_factory, codec)
         self.machine_factory, self.seed, self.codec = machine_factory, seed, codec
         self.chance = random.Random(seed)
         self.world = LeapingWorld()
@@ -409,7 +410,7 @@ class SimCluster(Generic[M]):
             more.append(f"nodes={len(self.ids)}")
         if self._bounds.snapshot_entries != SNAPSHOT_ENTRIES:
             more.append(f"snapshot_entries={self._bounds.snapshot_entries}")
-        if self.codec is not PLAIN:
+        if self.codec is not codec_of(self.machine_factory):
             more.append("codec=...")
         if (read := self._auditor.states.read) is not None:
             more.append(f"state={_named(read)}")

@@ -1,0 +1,144 @@
+"""`AsyncNode`: a node inside an asyncio program, on that program's event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+from twisted.internet.asyncioreactor import AsyncioSelectorReactor
+from twisted.internet.defer import Deferred
+from twisted.logger import ILogObserver, LogEvent, STDLibLogObserver, globalLogPublisher
+from zope.interface import provider
+
+from raft.clock import elapsed_seconds
+from raft.codec import Codec
+from raft.errors import NodeStopped
+from raft.transport.steady_reactor import SteadyReactor
+
+if TYPE_CHECKING:
+    from raft.config import NodeConfig
+    from raft.node.service import RaftService
+
+T = TypeVar("T")
+
+
+class _LoopReactor(AsyncioSelectorReactor):
+    """A reactor that is never installed, and that neither runs nor stops its loop."""
+
+    seconds = staticmethod(elapsed_seconds)
+
+    def installWaker(self) -> None:
+        """Do nothing: the loop has its own."""
+
+
+@provider(ILogObserver)
+def _to_logging(event: LogEvent) -> None:
+    if (namespace := event.get("log_namespace", "")).startswith("raft."):
+        STDLibLogObserver(namespace)(event)
+
+
+class AsyncNode:
+    """A node that runs while an `async with` block does, with the calls of a client.
+
+    The state machine runs in the loop's thread, so the program may look at its state. A loop that
+    is blocked for longer than the election timeout loses its node the leadership. The node logs to
+    the `logging` module, below the name `raft`.
+
+    Attributes:
+        service: the `raft.RaftService`, inside the block. `run` awaits its other calls.
+    """
+
+    service: RaftService
+
+    def __init__(
+        self,
+        config: NodeConfig | str | os.PathLike[str],
+        machine: object = None,
+        *,
+        codec: Codec | None = None,
+    ) -> None:
+        """Take the arguments of `raft.make_node`; nothing is read or opened yet."""
+        self._config, self._machine, self._codec = config, machine, codec
+        self._reactor: Any = None
+
+    async def __aenter__(self) -> Self:
+        """Recover the data directory and listen; raise `RaftError` if the node cannot start."""
+        # Programs that are only clients do not pay for this import.
+        from raft.tap import make_node
+
+        if self._reactor is not None:
+            raise NodeStopped("a node runs once; make a new AsyncNode and a new state machine")
+        globalLogPublisher.addObserver(_to_logging)
+        self._reactor = SteadyReactor(_LoopReactor(asyncio.get_running_loop()))
+        self._reactor.startRunning(installSignalHandlers=False)
+        try:
+            self.service = make_node(self._config, self._reactor, self._machine, codec=self._codec)
+            self.service.startService()
+        except BaseException:
+            self._reactor.close()
+            raise
+        return self
+
+    async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
+        """Transfer the leadership, and close all files and ports."""
+        stopped = self.service.stopService().addCallback(lambda _: self._reactor.close())
+        await asyncio.shield(stopped.asFuture(asyncio.get_running_loop()))
+
+    def _running(self) -> RaftService:
+        if not hasattr(self, "service"):
+            raise NodeStopped("the node has not started; use `async with`")
+        return self.service
+
+    async def run(self, call: Deferred[T]) -> T:
+        """Await a call of `service`, as in `await node.run(node.service.take_snapshot())`."""
+        return await call.asFuture(asyncio.get_running_loop())
+
+    async def write(self, command: object, timeout: float | None = None) -> Any:
+        """Replicate and apply `command` exactly once; see `RaftService.write_once`."""
+        node = self._running()
+        return await self.run(
+            node.write_once(command) if timeout is None else node.write_once(command, timeout)
+        )
+
+    async def read(
+        self,
+        query: object,
+        timeout: float | None = None,
+        *,
+        consistency: str = "",
+        min_index: int = 0,
+        max_age: float | None = None,
+    ) -> Any:
+        """Answer `query`, waiting through an election; see `RaftService.read`."""
+        read = self._running().read
+        return await self.run(
+            read(
+                query,
+                timeout,
+                consistency=consistency,
+                min_index=min_index,
+                max_age=max_age,
+                retry=True,
+            )
+        )
+
+    async def wait(self, query: object, timeout: float = 10.0, *, min_index: int = 0) -> Any:
+        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
+        return await self.run(self._running().wait(query, timeout, min_index=min_index))
+
+    def status(self) -> dict[str, object]:
+        """Return what this node knows of itself and its cluster."""
+        return self._running().status()
+
+    async def ended(self) -> BaseException | None:
+        """Wait until the node no longer runs; return the failure that stopped it, if any."""
+        node, done = self._running(), asyncio.Event()
+
+        def passed(result: BaseException | None) -> BaseException | None:
+            done.set()
+            return result
+
+        node.ended.addCallback(passed)
+        await done.wait()
+        return node.failure

@@ -1,0 +1,93 @@
+"""The state machine that `node.machine` names: finding, importing and checking its class."""
+
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import re
+import stat
+import sys
+from collections.abc import Callable, Iterable, Mapping
+from importlib.machinery import PathFinder
+from pathlib import Path
+
+from raft.config.tables import as_text, nearest, shown
+from raft.interfaces import IStateMachine
+
+MACHINES: Mapping[str, str] = {
+    "kv": "raft.machines.kv:KeyValueStore",
+    "coordination": "raft.machines.coordination:CoordinationMachine",
+    "echo": "raft.machines.echo:Echo",
+    "sqlite": "raft.machines.sqlite:SQLiteDatabase",
+    "stack": "raft.machines.stack:Stack",
+}
+"""The built-in state machines, by the name that `node.machine` gives them."""
+
+_CLASS = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*", re.ASCII)
+
+
+def as_machine(value: object) -> str:
+    """Read the name of a built-in machine, or of a class."""
+    text = as_text(value)
+    if text in MACHINES or _CLASS.fullmatch(text):
+        return text
+    raise ValueError(
+        f"expected {', '.join(sorted(MACHINES))} or package.module:ClassName, got {shown(value)}"
+        f"{nearest(text, MACHINES)}"
+    )
+
+
+def directory_with(name: str, directories: Iterable[Path]) -> Path | None:
+    """Return the first directory that has the module of a machine; None if Python has it anyway."""
+    top = re.split("[.:]", MACHINES.get(name, name))[0]
+    if top in sys.modules:
+        return None
+    # A directory without `__init__.py` counts as a package, but only if there is no module.
+    usual = importlib.util.find_spec(top) if top.isidentifier() else None
+    if usual is not None and usual.origin is not None:
+        return None
+    specs = [(each, PathFinder.find_spec(top, [str(each)])) for each in directories]
+    found = [(spec.origin is None, each) for each, spec in specs if spec is not None]
+    return min(found, key=lambda pair: pair[0])[1] if found else None
+
+
+def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., object]:
+    """Return the class that `node.machine` names; its instances provide `IStateMachine`.
+
+    If Python's path lacks its module, the first of `directories` that has it is appended.
+
+    Raises:
+        ValueError: It cannot be imported, or it does not implement `IStateMachine`.
+    """
+    module_name, _, class_name = MACHINES.get(name, name).partition(":")
+    if (directory := directory_with(name, directories)) is not None:
+        if directory.stat().st_mode & stat.S_IWOTH:
+            raise ValueError(
+                f"anyone may write to {directory}, which has the module {module_name}; move the "
+                "module into a directory of your own, and name that in node.machine_path"
+            )
+        if str(directory) not in sys.path:
+            sys.path.append(str(directory))
+    try:
+        module = importlib.import_module(module_name)
+    except Exception as error:
+        reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
+        raise ValueError(
+            f"cannot import {module_name} ({reason}); install it for the Python that runs this "
+            "node, put it beside this file, or name its directory in node.machine_path"
+        ) from error
+    found = getattr(module, class_name, None)
+    if found is None:
+        classes = [each for each in vars(module) if not each.startswith("_")]
+        hint = nearest(class_name, classes) or f"; it is {getattr(module, '__file__', module)}"
+        raise ValueError(f"the module {module_name} has no {class_name}{hint}")
+    is_machine = isinstance(found, type) and (
+        IStateMachine.implementedBy(found) or hasattr(found, "__conform__")
+    )
+    if not isinstance(found, type) or not is_machine:
+        raise ValueError(
+            f"{module_name}:{class_name} does not implement raft.interfaces.IStateMachine; "
+            "write @implementer(IStateMachine) above the class, or derive it from "
+            "raft.objects.Replicated"
+        )
+    return found

@@ -1,0 +1,186 @@
+"""The routes of the JSON API, their options, and the translation of bodies and errors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from attrs import frozen
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from raft import errors
+from raft.codec import UNREADABLE, Codec
+from raft.numbering import SEQUENCE_END, SessionCall
+from raft.objects.machine import ObjectMachine
+from raft.objects.plan import Operation, Plan
+from raft.objects.shapes import from_plain
+from raft.transport.retry_rules import Meaning, meaning
+
+_Seconds = Annotated[float, Meta(gt=0, le=60, description="How long the node tries, in seconds.")]
+_Session = Annotated[
+    str, Meta(pattern="^[0-9a-f]{32}$", max_length=32, description="From POST /v1/sessions.")
+]
+_Number = Annotated[int, Meta(ge=1, le=SEQUENCE_END - 1)]
+
+
+class Options(Struct, forbid_unknown_fields=True, kw_only=True):
+    """The query parameters of every route."""
+
+    timeout: _Seconds | UnsetType = UNSET
+
+
+class WriteOptions(Options, kw_only=True):
+    """Those of a write."""
+
+    session: _Session | UnsetType = UNSET
+    sequence: Annotated[_Number, Meta(description="The command's number.")] | UnsetType = UNSET
+    low_mark: (
+        Annotated[_Number, Meta(description="The lowest number that has no answer yet.")]
+        | UnsetType
+    ) = UNSET
+
+    def call(self) -> SessionCall | None:
+        """Return the session and numbers; raise `BadCommand` if they do not go together."""
+        if self.session is UNSET and self.sequence is UNSET and self.low_mark is UNSET:
+            return None
+        if self.session is UNSET or self.sequence is UNSET:
+            raise errors.BadCommand("give both session and sequence, or neither")
+        if (low_mark := self.low_mark or self.sequence) > self.sequence:
+            raise errors.BadCommand("low_mark is above sequence; give the lowest open number")
+        return SessionCall(bytes.fromhex(self.session), self.sequence, low_mark)
+
+
+class ReadOptions(Options, kw_only=True):
+    """Those of a read."""
+
+    consistency: Literal["linearizable", "lease", "local"] = "linearizable"
+
+
+class OpenedSession(Struct):
+    """A session ends after `timeout` seconds without a write, and keeps `results` results."""
+
+    session: str
+    timeout: float
+    results: int
+
+
+class SessionName(Struct, forbid_unknown_fields=True):
+    """The session to close."""
+
+    session: _Session
+
+
+class Problem(Struct, omit_defaults=True):
+    """An error. `reason` and `detail` come from the state machine, `fields` from a `Refusal`."""
+
+    outcome: Literal["refused", "not-applied", "unknown"]
+    code: str
+    message: str
+    reason: str | UnsetType = UNSET
+    detail: str | UnsetType = UNSET
+    fields: dict[str, Any] | UnsetType = UNSET
+
+
+@frozen
+class Route:
+    """One path.
+
+    Attributes:
+        request: makes the command or query of the decoded body.
+        result: makes what is encoded as JSON of the machine's result.
+    """
+
+    kind: Literal["write", "read", "open", "close"]
+    summary: str
+    body_type: Any = Any
+    result_type: Any = Any
+    request: Callable[[Any], Any] = lambda body: body
+    result: Callable[[Any], Any] = lambda result: result
+
+    @property
+    def options(self) -> type[Options]:
+        """The class of its query parameters."""
+        if self.kind == "write":
+            return WriteOptions
+        return ReadOptions if self.kind == "read" else Options
+
+
+class _Nothing(Struct, forbid_unknown_fields=True):
+    """An empty object."""
+
+
+def routes_of(machine: object, codec: Codec) -> dict[str, Route]:
+    """Return the routes for a state machine, by path."""
+
+    def plain(result: object) -> object:
+        # Only the codec knows how the application's types are written.
+        is_typed = codec.has_result_type
+        return msgspec.msgpack.decode(codec.encode_result(result)) if is_typed else result
+
+    routes = {
+        "/v1/write": Route("write", "Apply a command.", result=plain),
+        "/v1/read": Route("read", "Answer a query.", result=plain),
+        "/v1/sessions": Route("open", "Open a session.", _Nothing, OpenedSession),
+        "/v1/sessions/close": Route("close", "Close a session.", SessionName, bool),
+    }
+    for each in plan.operations.values() if (plan := plan_in(machine)) else ():
+        # A method that was renamed keeps its first path too.
+        for name in (each.name, each.stored_name):
+            routes.setdefault(f"/v1/methods/{name}", _method(each))
+    return routes
+
+
+def plan_in(machine: object) -> Plan | None:
+    """Return the plan of a replicated class; None for any other state machine."""
+    return machine.plan if isinstance(machine, ObjectMachine) else None
+
+
+def _method(operation: Operation) -> Route:
+    return Route(
+        "write" if operation.is_command else "read",
+        (operation.function.__doc__ or operation.name).strip().partition("\n")[0],
+        operation.arguments.struct,
+        operation.result_type,
+        request=lambda body: operation.request((), msgspec.structs.asdict(body)),
+        result=partial(from_plain, type=operation.result_type),
+    )
+
+
+STATUSES: Final = {
+    400: "Refused: the body or a parameter is wrong.",
+    401: "Refused: the caller has no certificate or token that counts.",
+    403: "Refused: the caller lacks the role, or is a web page.",
+    409: "Refused by the state machine.",
+    410: "Refused: the session has ended.",
+    413: "Refused: the command is too large.",
+    415: "Refused: the Content-Type is not application/json.",
+    422: "Refused: the state machine raised an exception that it had not foreseen.",
+    503: "Not applied by this request; try again, at any node.",
+    504: "The outcome is unknown; repeat the write only within a session.",
+}
+_REFUSED: Final = {
+    errors.Unauthorized: 403,
+    errors.CommandError: 409,
+    errors.SessionExpired: 410,
+    errors.CommandTooLarge: 413,
+    errors.CommandFailed: 422,
+}
+
+
+def problem_of(error: errors.RaftError, is_write: bool, has_fields: bool) -> tuple[int, Problem]:
+    """Return the status and the body for an error."""
+    if not isinstance(error, errors.Refused):
+        is_unknown = is_write and meaning(error) is not Meaning.AGAIN
+        if is_unknown:
+            return 504, Problem("unknown", error.code, str(error))
+        return 503, Problem("not-applied", error.code, str(error))
+    problem = Problem("refused", error.code, str(error))
+    if isinstance(error, errors.CommandError):
+        problem.reason, problem.detail = error.reason, error.detail
+        if has_fields:
+            with suppress(*UNREADABLE):
+                problem.fields = msgspec.json.decode(error.detail, type=dict[str, Any])
+    return next((it for kind, it in _REFUSED.items() if isinstance(error, kind)), 400), problem

@@ -1,0 +1,114 @@
+"""`AsyncNode`: nodes on the event loop of an asyncio program."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import threading
+
+import pytest
+
+from raft.aio import AsyncNode
+from raft.errors import BadConfiguration, NodeStopped, RaftError, StateMachineFailed
+from raft.machines.echo import Echo
+from raft.testing.processes import ProcessCluster
+from tests.contract.callers import until
+from tests.objects.shop import AsyncShop, OutOfStock, Shop
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture(params=["asyncio", "uvloop"])
+def run(request):
+    make_loop = pytest.importorskip(request.param).new_event_loop
+    with asyncio.Runner(loop_factory=make_loop) as runner:
+        yield lambda main: runner.run(asyncio.wait_for(main(), 90))
+
+
+def files(directory, size):
+    cluster = ProcessCluster(directory, size, settings={"request_timeout": 30})
+    return [node.config_path for node in cluster.nodes.values()]
+
+
+def open_files():
+    """Count all but the descriptors in reserve, which are closed when their node is collected."""
+    paths = [f"/dev/fd/{each}" for each in os.listdir("/dev/fd")]
+    return sum(os.path.exists(path) and not os.path.samefile(path, os.devnull) for path in paths)
+
+
+def test_three_nodes_serve_on_one_loop(run, tmp_path, caplog):
+    paths, instance = files(tmp_path, 3), Shop()
+    caplog.set_level(logging.INFO, "raft")
+
+    async def main():
+        async with AsyncNode(paths[0], instance) as one, AsyncNode(paths[1], Shop()) as two:
+            async with AsyncNode(paths[2], Shop()) as three:
+                shops = [AsyncShop(node) for node in (one, two, three)]
+                news = asyncio.create_task(shops[1].next_change(await shops[0].next_change()))
+                totals = await asyncio.gather(*(shop.add("a") for shop in shops * 1000))
+                assert sorted(totals) == list(range(1, 3001))
+                assert ("stock", "a") in (await news).keys
+                cancelled = asyncio.create_task(shops[2].page())
+                await asyncio.sleep(0)
+                cancelled.cancel()
+                with pytest.raises(asyncio.CancelledError):
+                    await cancelled
+            with pytest.raises(OutOfStock):
+                await shops[1].take(["b"])
+            assert await shops[0].page() == dict(instance.stock) == {"a": 3000}
+            assert await one.run(one.service.take_snapshot()) > 0
+        with pytest.raises(NodeStopped):
+            await shops[0].add("a")
+        assert await one.ended() is None
+
+    run(main)
+    assert "leader" in caplog.text
+    assert [each.message for each in caplog.records if each.levelno >= logging.ERROR] == []
+
+
+def test_a_cancelled_block_leaves_nothing_and_the_data_opens_again(run, tmp_path):
+    (path,) = files(tmp_path, 1)
+
+    async def serve(total):
+        async with AsyncNode(path, Shop()) as node:
+            total.set_result(await AsyncShop(node).add("a"))
+            await node.ended()
+
+    async def main():
+        for number in range(1, 4):
+            total = asyncio.get_running_loop().create_future()
+            task = asyncio.create_task(serve(total))
+            assert await total == number
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+
+    run(lambda: asyncio.sleep(0))
+    threads, files_before = set(threading.enumerate()), open_files()
+    run(main)
+    assert until(lambda: set(threading.enumerate()) <= threads, 20), threading.enumerate()
+    assert open_files() <= files_before
+
+
+class Failing(Echo):
+    def apply(self, command, context):
+        raise StateMachineFailed("on purpose")
+
+
+def test_failures_reach_the_program(run, tmp_path):
+    (path,) = files(tmp_path, 1)
+
+    async def main():
+        with pytest.raises(BadConfiguration, match="cannot be read"):
+            await AsyncNode(tmp_path / "missing.toml").__aenter__()
+        with pytest.raises(NodeStopped, match="async with"):
+            await AsyncNode(path).write(1)
+        async with AsyncNode(path, Failing()) as node:
+            with pytest.raises(RaftError, match="in use"):
+                await AsyncNode(path).__aenter__()
+            with pytest.raises(RaftError):
+                await node.write(1)
+            assert isinstance(await node.ended(), StateMachineFailed)
+
+    run(main)

@@ -1,0 +1,201 @@
+"""The JSON API of embedded nodes: outcomes, sessions, limits, and the routes of a class."""
+
+from __future__ import annotations
+
+import socket
+
+import msgspec
+import pytest
+import pytest_twisted
+from twisted.internet.defer import Deferred, gatherResults
+
+from raft.codec import COMMAND_LIMIT_BYTES, Codec
+from raft.config import parse_config
+from raft.errors import BadConfiguration
+from raft.machines.echo import Echo
+from raft.ops.api import server
+from tests.node.running import LOOPBACK, Nodes, until
+from tests.objects.shop import Shop
+from tests.ops.json_api import post
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
+
+API = {"http_endpoint": LOOPBACK, "http_api": True}
+ADD = "/v1/methods/add"
+
+
+@pytest.fixture
+def nodes(tmp_path):
+    made = Nodes(tmp_path)
+    yield made
+    pytest_twisted.blockon(Deferred.fromCoroutine(made.stop()))
+
+
+async def shops(nodes, ids="abc"):
+    started = [nodes.start(id, Shop(), **API) for id in ids]
+    await started[0].set_configuration([nodes.member(node) for node in started], 8.0)
+    await gatherResults([node.when_leader() for node in started])
+    return started
+
+
+@pytest_twisted.ensureDeferred
+async def test_every_node_writes_and_reads(nodes):
+    for node in await nodes.found(**API):
+        assert (await post(node, "/v1/write", ["set", "é", {"by": node.id}]))[0] == 200
+        for terms in ("", "?consistency=local", "?consistency=lease&timeout=5"):
+            status, answer = await post(node, f"/v1/read{terms}", ["get", "é"])
+            assert status == 200
+            assert answer == {"result": {"by": node.id}} or terms
+
+
+@pytest_twisted.ensureDeferred
+async def test_it_is_off_by_default(nodes):
+    (node,) = await nodes.found("a", http_endpoint=LOOPBACK)
+    status, text = await post(node, "/v1/write", ["set", "a", 1])
+    assert (status, "listen.http_api" in text) == (404, True)
+    assert await node.read(["get", "a"]) is None
+
+
+def test_it_needs_a_port_that_checks_its_callers():
+    text = '[node]\nid="a"\ncluster="c"\ndata_directory="d"\n[listen]\nhttp_api=true\n'
+    text += f'peers="{LOOPBACK}"\nclients="{LOOPBACK}"\n'
+    advertised = '[advertise]\npeers="127.0.0.1:1"\nclients="127.0.0.1:2"'
+    for line, said in (("", "needs a port"), ('http="ssl:9"\n', "listen.http")):
+        with pytest.raises(BadConfiguration, match=said):
+            parse_config(text + line + advertised, "node.toml")
+
+
+@pytest_twisted.ensureDeferred
+async def test_bad_requests_are_refused_and_change_nothing(nodes):
+    (node,) = await shops(nodes, "a")
+    good, session = {"item": "a"}, "0" * 32
+    for status, said, path, body, named in [
+        (403, "Web pages", ADD, good, {"Origin": "http://127.0.0.1"}),
+        (403, "Web pages", ADD, good, {"Origin": "null"}),
+        (415, "application/json", ADD, good, {"Content_Type": "text/plain"}),
+        (415, "application/json", ADD, good, {"Content_Type": "multipart/form-data; boundary=x"}),
+        (405, "POST", ADD, None, {"method": "OPTIONS"}),
+        (405, "POST", ADD, None, {"method": "GET"}),
+        (404, "openapi.json", "/v1/methods/stock", good, {}),
+        (400, "`$.item`", ADD, {"item": 1}, {}),
+        (400, "unknown field `amuont`", ADD, {**good, "amuont": 1}, {}),
+        (400, "amount", ADD, {**good, "amount": 1 << 70}, {}),
+        (400, "body", "/v1/write", b"", {}),
+        (400, "body", "/v1/write", b'"\xff"', {}),
+        (400, "body", "/v1/write", b"[" * 100_000, {}),
+        (400, "nest deeper", "/v1/write", b"[" * 40 + b"]" * 40, {}),
+        (400, "sesion", f"{ADD}?sesion={session}&sequence=1", good, {}),
+        (400, "both", f"{ADD}?session={session}", good, {}),
+        (400, "timeout", f"{ADD}?timeout=nan", good, {}),
+        (400, "timeout", f"{ADD}?timeout=1&timeout=2", good, {}),
+        (400, "consistency", "/v1/methods/page?consistency=bounded", {}, {}),
+        (410, "session", f"{ADD}?session={session}&sequence=1", good, {}),
+        (413, "command_bytes", ADD, {"item": "a" * COMMAND_LIMIT_BYTES}, {}),
+        (409, "unknown-command", "/v1/write", ["sell"], {}),
+        (422, "ZeroDivisionError", "/v1/methods/restore", {"mistake": ""}, {}),
+    ]:
+        found, answer = await post(node, path, body, **named)
+        assert (found, answer["outcome"], said in answer["message"]) == (status, "refused", True), (
+            answer
+        )
+    assert (await post(node, ADD, good, Host="other.example"))[0] == 421
+    assert await post(node, "/v1/methods/page", {}) == (200, {"result": {}})
+    assert (node.ops._api._bodies, node.ops._api._buffered_bytes) == ({}, 0)
+
+
+@pytest_twisted.ensureDeferred
+async def test_methods_keep_their_types_and_refusals_their_fields(nodes):
+    (node,) = await shops(nodes, "a")
+    order = {
+        "id": "c4524ac0-e81e-4aa8-a595-0aec605a659a",
+        "at": "2030-01-02T03:04:05+01:00",
+        "day": "2030-01-02",
+        "lasts": "PT60S",
+        "lines": [{"amount": "1.50", "tier": "box"}],
+        "blob": "/wA=",
+        "note": None,
+        "way": "post",
+    }
+    placed = await post(node, "/v1/methods/place", {"customer": "c", "number": 1, "order": order})
+    assert placed == (200, {"result": order})
+    assert await post(node, "/v1/methods/of", {"customer": "c"}) == (200, {"result": [[1, order]]})
+    status, answer = await post(node, "/v1/methods/take", {"items": ["x"]})
+    assert (status, answer["reason"]) == (409, "OutOfStock")
+    assert answer["fields"] == {"item": "x", "missing": "1.0", "tier": "box"}
+    _, document = await post(node, "/v1/openapi.json", method="GET")
+    assert document["components"]["schemas"]["Order"]["properties"]["at"]["format"] == "date-time"
+    assert "/v1/methods/place" in document["paths"]
+    largest = "a" * (COMMAND_LIMIT_BYTES - 20)
+    assert await post(node, ADD, {"item": largest}) == (200, {"result": 1})
+
+
+class Pair(msgspec.Struct):
+    left: int
+    right: complex | None = None
+
+
+class TypedEcho(Echo):
+    codec = Codec(Pair, Pair, encode_hook=str, decode_hook=lambda _, text: text and complex(text))
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_machine_s_codec_checks_commands_and_writes_results(nodes):
+    (node,) = await nodes.found("a", machine=TypedEcho(), **API)
+    pair = {"left": 1, "right": "1j"}
+    assert await post(node, "/v1/write", pair) == (200, {"result": pair})
+    assert (await post(node, "/v1/write", {"left": "x"}))[0] == 400
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_write_of_unknown_outcome_is_repeated_in_its_session(nodes):
+    leader, *others = await shops(nodes)
+    await until(lambda: all(node.leader() == "a" for node in others))
+    _, opened = await post(others[0], "/v1/sessions", {})
+    session = opened["result"]["session"]
+    path = f"{ADD}?session={session}&sequence=1"
+    # The followers store the write, and the leader never hears of that.
+    nodes.cut |= {("b", "a"), ("c", "a")}
+    status, answer = await post(leader, f"{path}&timeout=1", {"item": "a"})
+    assert (status, answer["outcome"]) == (504, "unknown")
+    await until(lambda: leader.leader() is None)
+    for route, body in ((ADD, {"item": "lost"}), ("/v1/methods/page", {})):
+        status, answer = await post(leader, f"{route}?timeout=0.1", body)
+        assert (status, answer["outcome"]) == (503, "not-applied")
+    nodes.cut.clear()
+    for node in (leader, *others):
+        assert await post(node, f"{path}&timeout=20", {"item": "a"}) == (200, {"result": 1})
+    assert await post(leader, path.replace("ce=1", "ce=2"), {"item": "a"}) == (200, {"result": 2})
+    closed = [await post(node, "/v1/sessions/close", {"session": session}) for node in others]
+    assert closed == [(200, {"result": True}), (200, {"result": False})]
+    assert (await post(leader, path, {"item": "a"}))[0] == 410
+    assert await post(leader, "/v1/methods/page", {}) == (200, {"result": {"a": 2}})
+
+
+@pytest_twisted.ensureDeferred
+async def test_requests_and_bytes_in_flight_are_bounded(nodes, monkeypatch):
+    monkeypatch.setattr(server, "MOST_REQUESTS", 2)
+    monkeypatch.setattr(server, "BUFFERED_COMMANDS", 1)
+    monkeypatch.setattr("raft.ops.http.MOST_API_CONNECTIONS", 4)
+    node = nodes.start("a", Shop(), **API)
+    api, port = node.ops._api, node.ops.port.getHost().port
+    half = {"item": "a" * (COMMAND_LIMIT_BYTES // 2)}
+    waiting = [post(node, f"{ADD}?timeout=30", half)]
+    await until(lambda: api.busy)
+    assert "bytes" in (await post(node, ADD, half))[1]["message"]
+    waiting.append(post(node, f"{ADD}?timeout=30", {"item": "b"}))
+    await until(lambda: len(api.busy) == 2)
+    idle = [socket.create_connection(("127.0.0.1", port)) for _ in range(10)]
+    try:
+        status, answer = await post(node, ADD, {"item": "c"})
+        assert (status, answer["code"]) == (503, "OVERLOADED")
+        idle[-1].sendall(
+            b"POST /v1/write HTTP/1.1\r\nContent-Type: application/json\r\n"
+            b"Content-Length: 9\r\n\r\n[1,"
+        )
+        await until(lambda: len(api._bodies) == 3)
+    finally:
+        for each in idle:
+            each.close()
+    await node.set_configuration([nodes.member(node)], 8.0)
+    assert await gatherResults(waiting) == [(200, {"result": 1})] * 2
+    await until(lambda: (api._bodies, api._buffered_bytes) == ({}, 0))

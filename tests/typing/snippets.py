@@ -1,0 +1,105 @@
+"""Run strict mypy over the Python blocks of the manual, and over the examples that it quotes.
+
+A block may use names that it does not define. They come from `CONTEXT`.
+"""
+
+import ast
+import builtins
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+BLOCK = re.compile(r"^```python\n(.*?)^```", re.M | re.S)
+GENERATED = re.compile(r"<!-- generated:.*?<!-- end -->", re.S)
+
+CONTEXT = """
+import random
+from datetime import datetime
+from decimal import Decimal
+from typing import IO, Any
+
+import msgspec
+from attrs import define
+from hall import Booking, Hall
+from twisted.application.service import IService
+from twisted.internet.defer import gatherResults
+from twisted.protocols import amp
+
+import raft
+from raft import Member, RaftClient, RaftService, Value
+from raft.codec import Codec
+from raft.errors import NotApplied, RaftError
+from raft.objects import AsyncProxy, Refusal, Replicated, command
+
+class RemoteHall(AsyncProxy, Hall): ...
+class BadPrice(Refusal): ...
+
+client: RaftClient
+file: IO[bytes]
+follower: RaftService
+hall: RemoteHall
+jobs: IService
+leader: RaftService
+many: list[tuple[str, list[str]]]
+node: RaftService
+
+def alert(text: str) -> None: ...
+async def load_everything() -> None: ...
+async def reload(keys: tuple[tuple[str, Any], ...]) -> None: ...
+"""
+
+SETTINGS = """
+[mypy]
+strict = True
+plugins = mypy_zope:plugin
+disable_error_code = top-level-await, await-not-async
+untyped_calls_exclude = twisted
+[mypy-context]
+implicit_reexport = True
+disable_error_code = empty-body
+"""
+
+
+def free_names(code: str) -> list[str]:
+    used, bound = set(), set(vars(builtins))
+    for node in ast.walk(ast.parse(code)):
+        if isinstance(node, ast.Name):
+            (used if isinstance(node.ctx, ast.Load) else bound).add(node.id)
+        elif isinstance(node, ast.alias):
+            bound.add((node.asname or node.name).partition(".")[0])
+        else:
+            bound |= {getattr(node, key, None) for key in ("name", "arg", "rest")}
+    return sorted(used - bound)
+
+
+def write_blocks(page: Path, directory: Path) -> None:
+    """Write a file for each block, in which lines have the numbers that they have in the page."""
+    text = GENERATED.sub(lambda found: "\n" * found[0].count("\n"), page.read_text("utf-8"))
+    name = re.sub(r"\W", "_", str(page.relative_to(ROOT)))
+    for found in BLOCK.finditer(text):
+        line, free = text.count("\n", 0, found.start(1)), free_names(found[1])
+        head = f"from context import {', '.join(free)}" if free else ""
+        (directory / f"{name}_{line}.py").write_text(head + "\n" * line + found[1])
+
+
+def main() -> int:
+    with tempfile.TemporaryDirectory() as path:
+        directory = Path(path)
+        for example in (ROOT / "examples").rglob("*"):
+            if example.suffix in (".py", ".tac"):
+                name = example.stem if example.suffix == ".py" else f"{example.stem}_tac"
+                is_taken = (directory / f"{name}.py").exists()
+                shutil.copy(example, directory / f"{name}{'_2' * is_taken}.py")
+        for page in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]:
+            write_blocks(page, directory)
+        (directory / "context.py").write_text(CONTEXT)
+        (directory / "mypy.ini").write_text(SETTINGS)
+        return subprocess.call([sys.executable, "-m", "mypy", "."], cwd=directory)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
