@@ -11,7 +11,6 @@ import ast
 import importlib
 import inspect
 import itertools
-import json
 import re
 import runpy
 import tomllib
@@ -31,6 +30,7 @@ from raft.chaos.storm import FAULTS
 from raft.cli.cluster_options import cluster_options
 from raft.cli.main import COMMANDS
 from raft.cli.main import raft as command_line
+from raft.config.readers import default_as_toml
 from raft.core import messages
 from raft.machines.sqlite import rules as sqlite_rules
 from raft.node import status
@@ -93,23 +93,11 @@ def listed_attributes(kind: type) -> dict[str, str]:
 
 def keys_of(kind: type[attrs.AttrsInstance]) -> str:
     """Return the table of one section of node.toml."""
-    helps = attribute_docs(kind)
-    return table(
-        ("key", "default", "meaning"),
-        (
-            (f"`{name}`", default(field), f"{helps[name]} {bounds(field)}")
-            for name, field in attrs.fields_dict(kind).items()
-        ),
-    )
-
-
-def default(field: attrs.Attribute[Any]) -> str:
-    if field.default in (attrs.NOTHING, None, ""):
-        return ""
-    if isinstance(field.default, int | float) and not isinstance(field.default, bool):
-        whole = field.default == int(field.default)
-        return f"`{int(field.default):_}`" if whole else f"`{field.default}`"
-    return f"`{json.dumps(field.default, default=str)}`"
+    rows = []
+    for key in attrs.fields(kind):
+        default, help = default_as_toml(key), key.metadata["help"]
+        rows.append((f"`{key.name}`", default and f"`{default}`", f"{help} {bounds(key)}"))
+    return table(("key", "default", "meaning"), rows)
 
 
 def bounds(field: attrs.Attribute[Any]) -> str:

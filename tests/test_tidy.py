@@ -34,6 +34,7 @@ PURE_STANDARD_LIBRARY = frozenset(
 ARROWS = """
 errors
 clock
+defaults
 release
 scanning
 canonical           scanning
@@ -52,6 +53,7 @@ ops                 codec core errors interfaces numbering objects release trans
 storage             codec core errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
+node.settings       defaults
 node.watchdog       replica
 node.context        core errors interfaces node.settings node.watchdog replica transport
 node.requests       codec core errors formats interfaces node.bounds node.context replica
@@ -85,7 +87,9 @@ node.service        node.log node.requests node.settings node.status ops replica
 node.service        node.callers node.watchdog
 service             node.service
 config              codec core errors interfaces transport security
+config              defaults formats node.bounds
 tap                 clock codec config core errors formats node.bounds node.service
+config              defaults formats node.bounds
 tap                 node.settings ops transport
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from raft.config.tables import as_text, nearest, shown
+from raft.config.readers import as_text, nearest, shown
 from raft.interfaces import IStateMachine
 
 MACHINES: Mapping[str, str] = {

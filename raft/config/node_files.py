@@ -5,13 +5,18 @@ from __future__ import annotations
 import ipaddress
 import os
 import string
-from collections.abc import Sequence
+import textwrap
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+import attrs
 from attrs import frozen
 
+from raft.config.readers import default_as_toml
+from raft.config.tables import LimitsTable, ListenTable, NodeTable, TimingsTable
 from raft.errors import BadConfiguration
 
+HELP_WIDTH = 98
 PORT_END = 65536
 CLIENTS_ABOVE_PEERS = 1000
 HTTP_ABOVE_PEERS = 2000
@@ -25,82 +30,23 @@ HEAD = string.Template("""\
 # docs/reference/configuration.md of the project explains each key.
 
 [node]
-# This node's name, unique in the cluster.
-id = "$id"
-# The cluster's name; the same in the files of all its nodes.
-cluster = "$cluster"
-# Holds the log and the snapshots; relative to this file. Never shared by two nodes.
-data_directory = "$id-data"
-# The state machine: "kv", "coordination", "sqlite", "echo", "stack", or a class of yours as
-# "package.module:ClassName".
-machine = "$machine"
-# A directory with its module, if that is neither installed nor beside this file.
-${has_path}machine_path = "$machine_path"
-# Pass writes on to the leader, instead of naming the leader to the client.
-# forward = false
-# Fetch from the other nodes what a damaged log lacks, instead of refusing to start.
-# repair = false
-
+$node
 [listen]
-# Endpoints that this node opens: for the other nodes, for clients, for a web page with metrics.
-# tcp:PORT listens on all IPv4 addresses of this machine; tcp6:PORT on the IPv6 ones, and on
-# Linux on both.
-peers = "$listen_peers"
-clients = "$listen_clients"
-http = "$listen_http"
-# More host names under which the web page answers, for probes and proxies.
-# http_hosts = []
-# Take writes and reads as JSON under /v1/ of the web server.
-# http_api = false
-# Without encryption, anyone on the way can read and change what is sent. It is refused on
-# anything but this machine itself unless you allow it, for a network that you trust.
-${plaintext}allow_plaintext = ${allowed}
-${tls}
+# tcp:PORT listens on all IPv4 addresses of this host; tcp6:PORT on the IPv6 ones, and on Linux on
+# both.
+
+$listen$tls
 ${advertised}[advertise]
 # The addresses at which others reach this node, if they are not those in [[members]].
 ${advertised}peers = "$peers"
 ${advertised}clients = "$clients"
 
 [timings]
-# In seconds. How often the leader reports to the others.
-# heartbeat = 0.06
-# After this time without a leader, or up to twice as long, a node stands for election.
-# election_timeout = 0.3
-# A request without an answer by then fails.
-# request_timeout = 3.0
-# How many times as fast one node's clock may run as another's; 0 turns `lease` reads off.
-# clock_drift = 0
-# A leader hands over if its syncs, or pauses of its process, keep taking more than half the
-# election timeout; the keys slow_disk and slow_reactor set other times.
-# A leader whose disk saves nothing for this long steps down.
-# disk_timeout = 2.0
-# A leader that is in one call of its state machine for this long is replaced.
-# busy_timeout = 10.0
+# Times are in seconds.
 
+$timings
 [limits]
-# In bytes: the largest command, and how much may wait to be committed.
-# command_bytes = 4_194_304
-# uncommitted_bytes = 67_108_864
-# Take a snapshot when the log since the last one is this many times as large as that snapshot, and
-# has at least this many bytes; or after this many entries. 0 turns either off.
-# snapshot_factor = 4
-# snapshot_floor_bytes = 67_108_864
-# snapshot_entries = 1_000_000
-# The most bytes a second for snapshots that this node sends; 0 means no limit.
-# snapshot_bytes_per_second = 0
-# The most log to keep after a snapshot, for followers that still need it.
-# trailing_bytes = 268_435_456
-# In a session, a repeated command takes effect once: how many sessions there may be, after how many
-# seconds without use one ends, and how many results, and bytes of them, each keeps.
-# sessions = 10_000
-# session_timeout = 3600
-# session_results = 4096
-# session_result_bytes = 1_048_576
-# The size of the log's files, about.
-# segment_bytes = 16_777_216
-# How many long queries, such as SQL reports, run at once.
-# long_queries = 4
-
+$limits
 """)
 
 TLS = string.Template("""
@@ -206,30 +152,56 @@ def content(
 ) -> str:
     """Return the text of one node's file; `everyone` are the first members, or none of them."""
     beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
+    node = {
+        "id": place.id,
+        "cluster": cluster,
+        "data_directory": f"{place.id}-data",
+        "machine": machine,
+        "machine_path": machine_path,
+    }
+    listen: dict[str, str | bool] = {
+        "peers": place.listen(0),
+        "clients": place.listen(CLIENTS_ABOVE_PEERS),
+        # The web page shows the cluster to every visitor, so it stays on the machine.
+        "http": f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
+        "allow_plaintext": beyond,
+    }
     head = HEAD.substitute(
         id=place.id,
         cluster=cluster,
-        machine=machine,
-        has_path="" if machine_path else "# ",
-        machine_path=_toml(machine_path or "."),
         start=start,
-        listen_peers=_toml(place.listen(0)),
-        listen_clients=_toml(place.listen(CLIENTS_ABOVE_PEERS)),
-        # The web page shows the cluster to every visitor, so it stays on the machine.
-        listen_http=f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
+        node=_keys(NodeTable, node),
+        listen=_keys(ListenTable, listen),
+        timings=_keys(TimingsTable, {}),
+        limits=_keys(LimitsTable, {}),
         peers=_toml(place.peers),
         clients=_toml(place.clients),
         # If no member is listed, nothing else tells where this one is.
         advertised="# " if everyone else "",
         tls=TLS.substitute(id=place.id) if tls else "",
-        plaintext="" if beyond else "# ",
-        allowed="true" if beyond else "false",
     )
     members = [
         MEMBER.substitute(id=each.id, peers=_toml(each.peers), clients=_toml(each.clients))
         for each in everyone
     ]
     return "".join([head, FOUNDERS if members else JOINS, *members])
+
+
+def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, str | bool]) -> str:
+    """Return each key of `table` below its help: with its value, or its default as a comment."""
+    lines = []
+    for key in attrs.fields(table):
+        help = key.metadata["help"].replace("`", "")
+        value, default = values.get(key.name), default_as_toml(key)
+        if value:
+            line = f'{key.name} = "{_toml(value)}"' if value is not True else f"{key.name} = true"
+        elif default:
+            line = f"# {key.name} = {default}"
+        else:
+            help, line = f"{key.name} (not set): {help}", ""
+        lines += [f"# {each}" for each in textwrap.wrap(help, HELP_WIDTH, break_on_hyphens=False)]
+        lines.append(line)
+    return "".join(f"{line}\n" for line in lines if line)
 
 
 def write_file(path: Path, text: str) -> None:

@@ -16,7 +16,8 @@ from twisted.internet.interfaces import IAddress, IHostResolution, IResolutionRe
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from raft.config import NodeConfig, ipv4_warning, listens_on_ipv4
+from raft.config.checks import ipv4_warning, listens_on_ipv4
+from raft.config.node_config import NodeConfig
 from raft.transport.endpoints import parse_dial
 
 _log = Logger()

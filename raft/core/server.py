@@ -15,7 +15,7 @@ import random
 from collections.abc import Sequence
 from typing import assert_never
 
-from attrs import Factory, define, field, frozen
+from attrs import Factory, define, field
 
 from raft.core import (
     elections,
@@ -33,35 +33,9 @@ from raft.core import messages as ms
 from raft.core import outputs as out
 from raft.core.configuration import Configuration
 from raft.core.log import Log
+from raft.core.options import Options as Options
 from raft.core.roles import Candidate, Follower, ForwardedRead, Leader, PreCandidate
 from raft.errors import InvariantViolated, LogLost
-
-
-@frozen
-class Options:
-    """The protocol's settings; the same on every server but for good reason.
-
-    Election timeouts are drawn from [election_timeout_seconds, twice that).
-    `clock_drift_bound` is how many times faster one server's clock may run than another's, at
-    least 1 and the same on every server; 0 means that no server serves reads by lease.
-    """
-
-    heartbeat_seconds: float = 0.06
-    election_timeout_seconds: float = 0.3
-    max_append_bytes: int = 256 * 1024
-    max_append_entries: int = 1 << 30
-    max_inflight_messages: int = 64
-    max_inflight_bytes: int = 8 * 1024 * 1024
-    max_uncommitted_bytes: int = 64 * 1024 * 1024
-    disk_timeout_seconds: float = 2.0
-    """A leader whose disk does nothing for so long steps down: its heartbeats would keep the others
-    from electing a server that can write."""
-    join_timeout_seconds: float = 30.0
-    clock_drift_bound: float = 0.0
-    pre_vote: bool = True
-    check_quorum: bool = True
-    busy_timeout_seconds: float = 10.0
-    """How long a server sends keepalives during one call of a state machine; 0 for not at all."""
 
 
 @define

@@ -10,12 +10,12 @@ import twisted
 from raft.codec import LARGEST_COMMAND_BYTES
 from raft.core.configuration import Member
 from raft.core.server import Options
+from raft.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
 from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
 from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage.wal import SEGMENT_SIZE_BYTES
 from raft.transport.clients import ClientLimits
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
 from raft.transport.host_names import host_patterns
@@ -23,13 +23,6 @@ from raft.transport.peers import PeerLimits
 
 OLDEST_TWISTED: Final = (24, 11)
 """Older ones lack fixes for their web server, and TLS is not tested with them."""
-
-SESSION_RESULTS: Final = 4096
-"""How many results each session keeps, if the settings do not say.
-
-More than the format's own 1,000: a client has no more commands on their way, and with thousands
-outstanding that would be the end of its batches. What is answered is not kept.
-"""
 
 
 @frozen
@@ -79,7 +72,7 @@ class NodeSettings:
     cluster_id: str = ""
     forward: bool = False
     allow_plaintext: bool = False
-    timeout_seconds: float = 3.0
+    timeout_seconds: float = REQUEST_TIMEOUT_SECONDS
     hold: bool = False
     segment_size_bytes: int = SEGMENT_SIZE_BYTES
     options: Options = Options()

@@ -26,10 +26,12 @@ from raft.config import (
     parse_config,
     read_config,
 )
-from raft.config.tables import shown
+from raft.config.readers import shown
 from raft.core.configuration import Configuration, Member
+from raft.core.options import Options
 from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
+from raft.node.bounds import Bounds
 from raft.node.settings import NodeSettings
 from raft.tap import settings_of
 
@@ -575,6 +577,19 @@ def documented() -> dict[str, dict[str, str]]:
         rows = re.findall(r"^\| `(\w+)` \| (.*?) ?\| .+ \|$", section, re.MULTILINE)
         found[table] = {key: default.strip("`") for key, default in rows}
     return found
+
+
+def test_a_file_and_a_program_have_the_same_defaults() -> None:
+    of_file, of_program = settings_of(good()), NodeSettings("", "", "")
+    for name in ("options", "bounds", "client_limits", "timeout_seconds", "segment_size_bytes"):
+        assert getattr(of_file, name) == getattr(of_program, name), name
+
+
+def test_a_key_reaches_the_field_that_it_sets() -> None:
+    keys = "[timings]\nheartbeat = 0.01\n[limits]\ntrailing_bytes = 7\n"
+    found = settings_of(good(add=keys + "uncommitted_bytes = 5_000_000\n"))
+    assert found.options == Options(heartbeat_seconds=0.01, max_uncommitted_bytes=5_000_000)
+    assert found.bounds == Bounds(trailing_bytes=7, queued_bytes=5_000_000)
 
 
 def test_the_limits_of_sessions_are_those_of_any_node_unless_the_file_says_others() -> None:

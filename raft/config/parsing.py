@@ -1,0 +1,175 @@
+"""Parser of node.toml: from a file or a string to a `NodeConfig`."""
+
+from __future__ import annotations
+
+import os
+import stat
+import tomllib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from raft.config.addresses import derived
+from raft.config.checks import check_together, warnings_of
+from raft.config.node_config import NodeConfig
+from raft.config.readers import read_section, read_table, refuse_unknown, shown
+from raft.config.tables import (
+    AdvertiseTable,
+    EncryptionTable,
+    LimitsTable,
+    ListenTable,
+    MemberTable,
+    NodeTable,
+    TimingsTable,
+    TlsTable,
+)
+from raft.config.text_files import decode_text
+from raft.config.toml_faults import explain
+from raft.errors import BadConfiguration
+
+FILE_BYTES = 1 << 20
+
+
+def read_config(path: str | os.PathLike[str]) -> NodeConfig:
+    """Read and check the file at `path`; touch nothing else but the machine's module.
+
+    Raises:
+        BadConfiguration: One line that names the file, the key, the value and the remedy.
+    """
+    return parse_config(_content(Path(path)), path)
+
+
+def read_tables(path: Path) -> NodeConfig:
+    """Do as `read_config` does, without the machine's code and without warnings.
+
+    A command needs only addresses and files, and may run where that code is not installed.
+    """
+    text = _content(path)
+    try:
+        return _config(_toml(text), path)
+    except ValueError as error:
+        raise BadConfiguration(f"{path}: {error}") from error
+
+
+def parse_config(text: str, path: str | os.PathLike[str]) -> NodeConfig:
+    """Check `text` as the content of the file `path`, which need not exist.
+
+    Raises:
+        BadConfiguration: As `read_config`.
+    """
+    path = Path(path)
+    try:
+        config = _config(_toml(text), path)
+        config.machine_class()
+        return attrs.evolve(config, warnings=tuple(warnings_of(config)))
+    except ValueError as error:
+        raise BadConfiguration(f"{path}: {error}") from error
+
+
+def _content(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            status = os.fstat(file.fileno())
+            content = file.read(FILE_BYTES + 1)
+    except OSError as error:
+        raise BadConfiguration(
+            f"{path}: cannot be read: {error.strerror}; `raft init` writes such files"
+        ) from error
+    if status.st_mode & stat.S_IWOTH:
+        raise BadConfiguration(f"{path}: anyone may write to it; run: chmod o-w {path}")
+    if len(content) > FILE_BYTES:
+        raise BadConfiguration(f"{path}: larger than {FILE_BYTES} bytes; is it the right file?")
+    try:
+        return decode_text(content)
+    except UnicodeDecodeError as error:
+        raise BadConfiguration(
+            f"{path}: byte {error.start} is not {error.encoding.upper()}; save the file as UTF-8"
+        ) from error
+
+
+def _toml(text: str) -> dict[str, object]:
+    try:
+        return tomllib.loads(text)
+    except RecursionError:
+        raise ValueError("nested too deeply; a node's configuration has two levels") from None
+    except ValueError as error:
+        raise ValueError(explain(text, error)) from error
+
+
+def _config(toml: dict[str, object], path: Path) -> NodeConfig:
+    refuse_unknown(
+        toml,
+        ("node", "listen", "advertise", "members", "timings", "limits", "tls", "encryption"),
+        "",
+    )
+    node = read_section(NodeTable, toml, "node")
+    for key in ("data_directory", "machine_path"):
+        absolute: Any = Path(os.path.abspath(path.parent / os.path.expanduser(getattr(node, key))))
+        node = attrs.evolve(node, **{key: absolute})
+    listen = read_section(ListenTable, toml, "listen")
+    given = read_section(AdvertiseTable, toml, "advertise", {})
+    members = tuple(_members(toml.get("members", [])))
+    config = NodeConfig(
+        path=path,
+        node=node,
+        listen=listen,
+        advertise=_advertised(given, node, listen, members),
+        members=members,
+        timings=read_section(TimingsTable, toml, "timings", {}),
+        limits=read_section(LimitsTable, toml, "limits", {}),
+    )
+    if "tls" in toml:
+        credentials = read_section(TlsTable, toml, "tls").credentials(path.parent, node.cluster)
+        config = attrs.evolve(config, credentials=credentials)
+    if "encryption" in toml:
+        config = attrs.evolve(config, encryption=read_section(EncryptionTable, toml, "encryption"))
+    check_together(config)
+    return config
+
+
+def _members(value: object) -> Iterator[MemberTable]:
+    if not isinstance(value, list):
+        raise ValueError(
+            f"members: expected tables, got {shown(value)}; write [[members]] with two brackets"
+        )
+    seen: dict[str, str] = {}
+    for place, each in enumerate(value, start=1):
+        member = read_table(MemberTable, each, f"members[{place}]")
+        for key, unique in (
+            ("id", f"id {member.id}"),
+            ("peers", member.peers),
+            ("clients", member.clients),
+        ):
+            where = f"members[{place}].{key}"
+            if unique in seen:
+                raise ValueError(
+                    f"{where}: {getattr(member, key)!r} stands at {seen[unique]} too; "
+                    "every id and every address must be its member's own"
+                )
+            seen[unique] = where
+        yield member
+
+
+def _advertised(
+    given: AdvertiseTable,
+    node: NodeTable,
+    listen: ListenTable,
+    members: Sequence[MemberTable],
+) -> AdvertiseTable:
+    """Fill what [advertise] leaves out: from this node's own member, else from [listen]."""
+    own = next((member for member in members if member.id == node.id), None)
+    found: dict[str, str] = {}
+    for key in ("peers", "clients"):
+        address = getattr(given, key) or (
+            getattr(own, key) if own else derived(getattr(listen, key))
+        )
+        if not address:
+            raise ValueError(
+                f"advertise.{key}: missing, and listen.{key} = {shown(getattr(listen, key))} "
+                f"names no address that others could dial; add [advertise] with {key} = "
+                '"host:port"'
+            )
+        found[key] = address
+    return AdvertiseTable(**found)
