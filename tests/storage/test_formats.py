@@ -255,7 +255,7 @@ def test_a_summary_tells_the_range_its_runs_and_its_configurations():
         (encode(5, 2, 0, 1, b"") + encode(7, 2, 0, 1, b""), "index 7 where 6 must follow"),
         (encode(5, 2, 0, 1, b"") + encode(5, 2, 0, 1, b""), "index 5 where 6 must follow"),
         (encode(5, 2, 0, 1, b"") + encode(6, 1, 0, 1, b""), "term 1 after 2"),
-        (encode(5, 2, 0, 11, b""), "kind 11 does not travel"),
+        (encode(5, 2, 0, 127, b""), "kind 127 does not travel"),
         (encode(5, 2, 0, 1, b"") + CONFIGURED[:32], "truncated header at byte 33"),
         (encode(5, 2, 0, 1, b"") + CONFIGURED[:-1], "past the end at byte 33"),
         (encode(5, 2, 0, 2, b"\xc1"), "no configuration"),
