@@ -168,8 +168,10 @@ class DataDirectory:
             raise
 
     @classmethod
-    def claim(cls, path: str, files: Files | None = None) -> DataDirectory:
+    def claim(cls, path: str, files: Files | None = None, shared: bool = False) -> DataDirectory:
         """Lock a data directory that is there, of any server; make nothing. Blocks.
+
+        A `shared` lock is for reading: it writes nothing, and any user who may read can take it.
 
         Raises:
             BadConfiguration: it is none, it is in use, or it belongs to another user.
@@ -178,11 +180,14 @@ class DataDirectory:
         """
         files = files or RealFiles()
         path = os.path.abspath(path)
+        if os.path.isdir(path) and not os.access(path, os.R_OK | os.X_OK, effective_ids=True):
+            raise BadConfiguration(f"{path} cannot be read: run this as the user of its server")
         if not os.path.lexists(os.path.join(path, IDENTITY_NAME)):
             raise BadConfiguration(f"{path} is no data directory: it has no file {IDENTITY_NAME!r}")
         try:
-            _check_owned(path)
-            lock = _take_lock(path)
+            if not shared:
+                _check_owned(path)
+            lock = _share_lock(path) if shared else _take_lock(path)
         except OSError as error:
             raise failure(path, error, "locking the data directory") from error
         try:
@@ -191,10 +196,10 @@ class DataDirectory:
                 raise BadConfiguration(f"{path} has no identity: it was just removed")
             return cls(path, identity, files, lock)
         except OSError as error:
-            os.close(lock)
+            _close(lock)
             raise failure(path, error, "reading the identity") from error
         except BaseException:
-            os.close(lock)
+            _close(lock)
             raise
 
     @property
@@ -355,15 +360,51 @@ def _take_lock(path: str) -> int:
             os.ftruncate(fd, 0)
             os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
     except OSError as error:
-        holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
+        holder, has_readers = _holder(fd), _try_to_share(fd)
         os.close(fd)
-        if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
+        if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
+            raise
+        if has_readers:
             raise BadConfiguration(
-                f"{path} is in use by process {holder or 'unknown'}: stop that server, if this "
-                "one is to go on with its data; a server of its own begins with an empty directory"
+                f"{path} is being read by `raft replay` or `raft log`: wait until it ends"
             ) from error
-        raise
+        raise BadConfiguration(
+            f"{path} is in use by process {holder}: stop that server, if this "
+            "one is to go on with its data; a server of its own begins with an empty directory"
+        ) from error
     return fd
+
+
+def _share_lock(path: str) -> int | None:
+    """Keep servers out while the directory is read; None for a copy without the lock file."""
+    flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+    try:
+        fd = os.open(os.path.join(path, LOCK_NAME), flags)
+    except FileNotFoundError:
+        return None
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        holder = _holder(fd)
+        os.close(fd)
+        if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
+            raise
+        raise BadConfiguration(
+            f"{path} is in use by process {holder}: stop that server first"
+        ) from error
+    return fd
+
+
+def _try_to_share(fd: int) -> bool:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
+
+
+def _holder(fd: int) -> str:
+    return os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
 
 
 def _close(lock: int | None) -> None:

@@ -82,6 +82,7 @@ class RealFiles:
     """The operating system's files: private to their owner, and never through a link."""
 
     keyring = NO_KEYS
+    access = os.O_RDWR
 
     def __init__(self, keyring: Keyring = NO_KEYS) -> None:
         """Carry `keyring` to all that read or write segments and snapshots here."""
@@ -89,7 +90,7 @@ class RealFiles:
 
     def open(self, path: str, create: bool = False) -> int:
         """Open without following a link; a created file is 0600 whatever the umask."""
-        flags = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
+        flags = self.access | os.O_CLOEXEC | os.O_NOFOLLOW
         if not create:
             fd = os.open(path, flags)
             if not stat.S_ISREG(os.fstat(fd).st_mode):

@@ -6,12 +6,13 @@ The code that recovers a directory reads through this one, so that a survey and 
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Sequence
 
 from attrs import define
 
 from raft.security.keys import Keyring
-from raft.storage.files import Files, keys_of
+from raft.storage.files import Files, RealFiles, keys_of
 
 
 @define(eq=False)
@@ -73,3 +74,9 @@ class ReadOnlyFiles:
     def names(self, path: str) -> list[str]:
         """See `Files.names`."""
         return self._files.names(path)
+
+
+class UnwritableFiles(RealFiles):
+    """The operating system's files, opened so that neither they nor their disk need be writable."""
+
+    access = os.O_RDONLY | os.O_NONBLOCK

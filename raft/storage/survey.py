@@ -36,7 +36,7 @@ from raft.storage import rewriting, survivor
 from raft.storage.directory import DataDirectory, DirectoryIdentity, encode_identity
 from raft.storage.divergence import DIVERGED_NAME, Divergence, read_divergence
 from raft.storage.files import Files, RealFiles, failure
-from raft.storage.readonly import ReadOnlyFiles
+from raft.storage.readonly import ReadOnlyFiles, UnwritableFiles
 from raft.storage.repair import DONE, FETCHING, Repair, load
 from raft.storage.repair_plan import plan as plan_repair
 from raft.storage.salvage import Salvaged, salvage
@@ -146,9 +146,10 @@ def survey(path: str, keys: Keyring = NO_KEYS) -> Survey:
 
 
 @contextmanager
-def claimed(path: str, keys: Keyring = NO_KEYS) -> Iterator[DataDirectory]:
-    """Lock the data directory `path` for a while."""
-    directory = DataDirectory.claim(path, RealFiles(keys))
+def claimed(path: str, keys: Keyring = NO_KEYS, read_only: bool = False) -> Iterator[DataDirectory]:
+    """Lock the data directory `path` for a while; `read_only` leaves even the lock file alone."""
+    files = ReadOnlyFiles(UnwritableFiles(keys)) if read_only else RealFiles(keys)
+    directory = DataDirectory.claim(path, files, shared=read_only)
     try:
         if rewriting.PENDING_NAME in directory.files.names(directory.path):
             raise BadConfiguration(f"{path}: `raft keys rewrite` was cut short; run it again")

@@ -65,6 +65,8 @@ class WriteAheadLog:
     incarnation: str = ""
     _queue: SimpleQueue[Queued] = field(factory=SimpleQueue)
     _make_writer: MakeWriter = WriterThread
+    dropped_bytes: int = field(default=0, init=False)
+    """The size of the torn last frame that `recover` dropped, at most; 0 if there was none."""
     _writer: LogWriter | None = field(default=None, init=False)
     _snapshots: SnapshotFiles = field(init=False)
     _thread: WriterThread | None = field(default=None, init=False)
@@ -141,6 +143,7 @@ class WriteAheadLog:
             if isinstance(error, OSError):
                 raise failure(self.directory, error, "recovering a snapshot") from error
             raise
+        self.dropped_bytes = recovery.dropped_bytes
         if recovery.dropped_bytes:
             _log.info(
                 "{path}: dropped a torn last frame of up to {size} bytes that was never "
