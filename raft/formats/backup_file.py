@@ -31,11 +31,8 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import fcntl
-import glob
 import hashlib
 import os
-import secrets
 import stat
 import struct
 from collections.abc import Iterator
@@ -45,8 +42,9 @@ from zlib import crc32
 import msgspec
 from attrs import define, field, frozen
 
-from raft.errors import BadBackup, BadConfiguration
+from raft.errors import BadBackup
 from raft.formats.encryption import ENCRYPTED, ChunkCipher, NotAuthentic
+from raft.formats.partial_files import open_partial, publish
 from raft.security.keys import NO_KEYS, Keyring
 
 FORMAT_VERSION: Final = 1
@@ -152,10 +150,7 @@ class BackupWriter:
             OSError: it cannot be made.
         """
         path = os.path.abspath(path)
-        _refuse_existing(path)
-        _remove_abandoned(path)
-        temporary = f"{path}.{secrets.token_hex(4)}.partial"
-        fd = _make_locked(temporary)
+        temporary, fd = open_partial(path)
         cipher, stored = ChunkCipher.writing(keys, MAGIC, meta_bytes)
         versioned = MAGIC + (FORMAT_VERSION | cipher.flag).to_bytes(4, "little")
         rest = len(stored).to_bytes(4, "little") + stored
@@ -198,17 +193,8 @@ class BackupWriter:
         footer = _footer(self._checksum, self._count, self.size_bytes, self.digest, self._cipher)
         with _naming(self.path):
             self._file.write(footer)
-            self._file.flush()
-            os.fsync(self._file.fileno())
-            self._file.close()
-            _refuse_existing(self.path)
-            os.rename(self._temporary, self.path)
-            atexit.unregister(self.abort)
-            directory = os.open(os.path.dirname(self.path), os.O_RDONLY | os.O_DIRECTORY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+            publish(self._file, self._temporary, self.path)
+        atexit.unregister(self.abort)
 
     def abort(self) -> None:
         """Remove what was written, unless it was committed."""
@@ -224,31 +210,6 @@ def _footer(checksum: int, count: int, size_bytes: int, digest: bytes, by: Chunk
     told = b"" if by.cipher else digest
     footer = FOOTER.pack(0, checksum, count, size_bytes + count * by.added_bytes, told)
     return footer + crc32(footer).to_bytes(4, "little")
-
-
-def _make_locked(path: str) -> int:
-    """Make a file, and lock it while it is open: so no other process takes it for abandoned."""
-    while True:
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        with contextlib.suppress(OSError):
-            # If a file system has no locks, no process removes anything either.
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if os.fstat(fd).st_nlink:
-            return fd
-        # Another backup to the same path came before the lock.
-        os.close(fd)
-
-
-def _remove_abandoned(path: str) -> None:
-    """Remove the partial files of killed backups to `path`: no process locks them."""
-    for abandoned in glob.glob(f"{glob.escape(path)}.{'[0-9a-f]' * 8}.partial"):
-        with contextlib.suppress(OSError):
-            fd = os.open(abandoned, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
-            try:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                os.unlink(abandoned)
-            finally:
-                os.close(fd)
 
 
 @define(eq=False)
@@ -360,11 +321,6 @@ def verify(path: str, keys: Keyring = NO_KEYS) -> Backup:
         for _ in reader.chunks():
             pass
         return Backup(path, reader.meta, reader.size_bytes, reader.digest, reader.key_id)
-
-
-def _refuse_existing(path: str) -> None:
-    if os.path.lexists(path):
-        raise BadConfiguration(f"{path} exists already: name another file, or remove that one")
 
 
 @contextlib.contextmanager
