@@ -333,6 +333,8 @@ FORMATS = {
     "survivor.pending": "raft.storage.survivor",
     "diverged": "raft.storage.divergence",
     "repair": "raft.storage.repair",
+    "Recordings of raft replay": "raft.replay.recording",
+    "State hashes in a recording": "raft.replay.states",
 }
 
 

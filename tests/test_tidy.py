@@ -100,6 +100,7 @@ aio                 bridge client codec coordination errors formats interfaces m
 aio                 clock config node.service security tap transport
 blocking            bridge client clock codec coordination errors formats interfaces numbering
 blocking            machines security transport
+replay              codec errors formats interfaces machines objects replica security storage
 testing             coordination node.service node.ticks
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
@@ -109,7 +110,7 @@ bench               client codec config errors node.service ops storage tap test
 bench               security
 cli                 blocking codec coordination core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
-cli                 machines replica transport security
+cli                 machines replay replica transport security
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

@@ -62,6 +62,10 @@ raft skip 57 --dry-run
 raft log stat node1-data
 raft log show --config node1.toml --from 57 --limit 1
 raft log verify node1-data
+raft replay --config node1.toml --record before.jsonl
+raft replay --config node1.toml --compare before.jsonl
+raft replay --config node1.toml --to 57 --query '["get", "a"]'
+raft replay node1-data --machine hall:Hall --traceback
 raft kv set greeting hello
 raft kv set user/1 '{"name": "Ada"}' --json
 raft kv get greeting

@@ -40,6 +40,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "recover": ("raft.cli.recover:recover", "Let one survivor go on after a lost majority."),
     "skip": ("raft.cli.skip:skip", "Skip a command at which all servers stop."),
     "log": ("raft.cli.log:log", "Look into the data directory of a stopped node."),
+    "replay": ("raft.cli.replay:replay", "Run a stopped node's log through the installed code."),
     "kv": ("raft.cli.kv:kv", "Read and write the built-in key-value store."),
     "sql": ("raft.cli.sql.group:sql", "Query, load and dump the replicated SQLite database."),
     "lock": ("raft.cli.lock:lock", "Run a command while holding a lock."),

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 
 @contextmanager
 def progress(
-    what: str, total_bytes: int | None = None, is_shown: bool = True
+    what: str, total: int | None = None, is_shown: bool = True, unit: str = ""
 ) -> Iterator[Callable[[int], object]]:
-    """Show that `what` goes on; yield the function that takes the bytes done so far."""
+    """Show that `what` goes on; yield the function that takes the bytes, or `unit`, done so far."""
     if not is_shown or not sys.stderr.isatty():
         yield lambda _: None
         return
@@ -26,5 +26,7 @@ def progress(
         transient=True,
         redirect_stdout=False,
     ) as bar:
-        task = bar.add_task(what, total=total_bytes, done="")
-        yield lambda done: bar.update(task, completed=done, done=decimal(done))
+        task = bar.add_task(what, total=total, done="")
+        yield lambda done: bar.update(
+            task, completed=done, done=f"{done:,} {unit}" if unit else decimal(done)
+        )

@@ -18,7 +18,9 @@ from raft.cli import main
 from raft.cli.examples import EXAMPLES
 
 COMMON = "--config --endpoint --timeout --json --context --certificate --key --token-file".split()
-WITHOUT_A_CLUSTER = "init keys certs context recover log demo check chaos bench completion".split()
+WITHOUT_A_CLUSTER = (
+    "init keys certs context recover log replay demo check chaos bench completion".split()
+)
 
 
 def commands(group: Any = main.raft, path: tuple[str, ...] = ()) -> Iterator[tuple[Any, Any]]:

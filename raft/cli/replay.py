@@ -1,0 +1,238 @@
+"""raft replay: run a stopped node's snapshot and log through the installed code."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager, redirect_stdout
+from pathlib import Path
+from typing import Any, Final
+
+import click
+from attrs import frozen
+
+from raft.cli.cluster_options import NODE_FILE, json_option
+from raft.cli.exit_codes import BadInput, JudgingCommand
+from raft.cli.json_output import from_json
+from raft.cli.key_options import key_options
+from raft.cli.progress import progress
+from raft.cli.replay_report import Replayed, print_traceback
+from raft.cli.write_read import text_of
+from raft.codec import ANY_SIZE, Codec, codec_of
+from raft.config import NodeConfig, load_machine, read_tables
+from raft.config.machines import as_machine
+from raft.errors import BadConfiguration, RaftError
+from raft.interfaces import IOnDiskStateMachine
+from raft.replay import run
+from raft.replay.recording import FORMAT_VERSION, Header, Recording, RecordingWriter
+from raft.replay.source import Source
+from raft.security.keys import NO_KEYS, Keyring
+from raft.storage.inspection import stopped_log
+
+REPEAT_SECONDS: Final = 1.0
+"""A signal that follows another within this time must not interrupt the cleanup."""
+
+_FILE: Final = click.Path(dir_okay=False)
+
+
+@frozen
+class _Request:
+    """The command line."""
+
+    directory: str | None
+    config: Path | None
+    machine: str | None
+    first: int | None
+    last: int | None
+    query: str | None
+    record: str | None
+    plaintext: bool
+    compare: str | None
+    state_every: int | None
+    traceback: bool
+    as_json: bool
+    keys: Keyring
+
+
+class _ReplayCommand(JudgingCommand):
+    """Ends with the exit code of bad input for all that is no verdict."""
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except BrokenPipeError:
+            raise
+        except click.UsageError as error:
+            raise BadInput(f"{error.format_message()} (see raft replay --help)") from error
+        except (RaftError, OSError) as error:
+            raise BadInput(str(error)) from error
+
+
+@click.command(cls=_ReplayCommand)
+@click.argument("directory", metavar="[DIR]", required=False, type=click.Path(file_okay=False))
+@click.option(
+    "-c",
+    "--config",
+    type=NODE_FILE,
+    envvar="RAFT_CONFIG",
+    help="The node's file, for its data directory, machine and keys. [env: RAFT_CONFIG]",
+)
+@click.option("--machine", metavar="NAME", help="Run this machine, such as kv or module:Class.")
+@click.option(
+    "--from",
+    "first",
+    type=click.IntRange(min=1),
+    metavar="INDEX",
+    help="Start from the last snapshot before this entry, and record and compare from it on.",
+)
+@click.option("--to", "last", type=click.IntRange(min=0), metavar="INDEX", help="Stop after it.")
+@click.option("--query", metavar="JSON", help="Answer this query after the last entry.")
+@click.option("--record", type=_FILE, help="Write the results to this new file.")
+@click.option("--plaintext", is_flag=True, help="Do not encrypt that file with the node's key.")
+@click.option("--compare", type=_FILE, help="Compare the results with this recording.")
+@click.option(
+    "--state-every",
+    type=click.IntRange(min=0),
+    metavar="ENTRIES",
+    help="Record a hash of the state this often; 0 neither records nor compares states.",
+)
+@click.option("--traceback", is_flag=True, help="Show where the machine's code raised.")
+@json_option
+@key_options
+def replay(**given: Any) -> None:
+    """Run a stopped node's snapshot and log through the installed code.
+
+    Nothing in the data directory changes. Name the node's file, or its data directory DIR and
+    --machine. The replay starts as early as the data allows, and is compared with each snapshot of
+    the node that it passes.
+
+    \b
+    Exit codes:
+      0  the code replays the data, and no difference was found
+      1  a result or a state differs, or a node with this code would stop
+      3  the data, the recording, the query or the command line is wrong
+    """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
+    request = _Request(**given)
+    # What the machine prints must not mix with the report.
+    with _interruptible() as check_signals, redirect_stdout(sys.stderr):
+        replayed = _replayed(request, check_signals)
+    replayed.show(request.as_json, request.traceback)
+
+
+def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
+    config = read_tables(request.config) if request.config else None
+    directory = request.directory or (config and str(config.node.data_directory))
+    if not directory:
+        raise click.UsageError("give the node's file with --config, or its DIR and --machine")
+    query = None if request.query is None else _encoded_query(request.query)
+    factory = _factory(request, config)
+    with ExitStack() as stack:
+        with progress("Reading"):
+            log = stack.enter_context(stopped_log(directory, request.keys))
+            source = Source.of(log, request.first, request.last)
+            recording = Recording.read(request.compare, request.keys) if request.compare else None
+        writer = None
+        if request.record is not None:
+            writer = stack.enter_context(closing(_writer(request.record, request, source)))
+        options = run.Options(writer, recording, query, request.state_every)
+        total = source.last_index - source.snapshot_index
+        with progress("Replaying", total, unit="entries") as show:
+
+            def advance(done: int) -> None:
+                check_signals()
+                show(done)
+
+            report = run.replay(source, factory, options, advance)
+        check_signals()
+        if writer is not None and (
+            report.failure is None or report.last_index >= source.first_index
+        ):
+            writer.commit()
+        return Replayed.of(source, options, report)
+
+
+def _encoded_query(argument: str) -> bytes:
+    text = text_of(argument)
+    try:
+        return ANY_SIZE.encode(from_json(text))
+    except (ValueError, RecursionError) as error:
+        raise click.UsageError(
+            f"--query {text[:80]!r} is no JSON ({error}); a text needs quotes: '\"text\"'"
+        ) from error
+
+
+def _writer(path: str, request: _Request, source: Source) -> RecordingWriter:
+    survey = source.log.survey
+    if Path(path).resolve().is_relative_to(Path(survey.path).resolve()):
+        raise click.UsageError(f"--record {path} is in the data directory; name a file outside it")
+    identity = survey.identity
+    header = Header(FORMAT_VERSION, identity.cluster_id, identity.server_id, source.committed_index)
+    return RecordingWriter(path, header, NO_KEYS if request.plaintext else request.keys)
+
+
+def _factory(request: _Request, config: NodeConfig | None) -> run.MachineFactory:
+    """Import the machine's class; return what makes it as a node does, in another directory."""
+    try:
+        kind = _machine_class(request.machine, config)
+    except (ValueError, SystemExit) as error:
+        if request.traceback:
+            print_traceback(error)
+        raise BadConfiguration(f"the machine cannot be loaded: {error}") from error
+
+    def make(directory: str) -> tuple[object, Codec]:
+        try:
+            machine = kind(directory) if IOnDiskStateMachine.implementedBy(kind) else kind()
+        except Exception as error:
+            if request.traceback:
+                print_traceback(error)
+            raise BadConfiguration(
+                f"the machine cannot be made ({type(error).__name__}: {error}); a class that "
+                "implements IOnDiskStateMachine gets its directory, any other no argument"
+            ) from error
+        codec = codec_of(machine)
+        return machine, config.limited(codec) if config else codec
+
+    return make
+
+
+def _machine_class(name: str | None, config: NodeConfig | None) -> Callable[..., object]:
+    if name is None:
+        if config is None:
+            raise click.UsageError("give --machine, or the node's file with --config")
+        return config.machine_class()
+    beside = [config.node.machine_path, config.path.absolute().parent] if config else []
+    return load_machine(as_machine(name), [Path.cwd(), *filter(None, beside)])
+
+
+@contextmanager
+def _interruptible() -> Iterator[Callable[[], None]]:
+    """End with `click.Abort` after a signal; yield a function that raises it if one came.
+
+    The handler's exception may be lost: the machine may catch it, and SQLite turns it into an error
+    of the statement. That error must not pass for the command's result.
+    """
+    times: list[float] = []
+
+    def handle(*_: object) -> None:
+        if not times or time.monotonic() - times[-1] > REPEAT_SECONDS:
+            times.append(time.monotonic())
+            raise KeyboardInterrupt
+
+    def check() -> None:
+        if times:
+            raise click.Abort
+
+    # A signal that is ignored, as under nohup, stays ignored.
+    before = {
+        number: signal.signal(number, handle)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) is not signal.SIG_IGN
+    }
+    try:
+        yield check
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, signal.SIG_IGN if times else handler)
+        check()

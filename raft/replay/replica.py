@@ -1,0 +1,100 @@
+"""The node's replica, with the results and exceptions that a node has no use for."""
+
+from __future__ import annotations
+
+import copy
+from typing import Final
+
+from raft.codec import ENCODE_ERRORS, Codec
+from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
+from raft.replica import Replica, Result
+from raft.replica.answering import LONG
+from raft.replica.outcomes import Outcomes
+from raft.replica.restoration import RestorationState
+
+SLICE_SECONDS: Final = 0.02
+"""Bounds the results that are held at once."""
+QUERY_SECONDS: Final = 86_400.0
+
+
+class _ObservedOutcomes(Outcomes):
+    """Keeps the exceptions that the machine raised, by index."""
+
+    __slots__ = ("raised",)
+
+    def __init__(self, codec: Codec, stop_on_error: bool) -> None:
+        super().__init__(codec, stop_on_error)
+        self.raised: dict[int, BaseException] = {}
+
+    def log_unforeseen(self, error: BaseException, index: int) -> None:
+        self.raised[index] = error
+
+
+class ReplayingReplica(Replica):
+    """A replica that encodes equal results as equal bytes, as its digest does.
+
+    The order of a set differs between processes, and that of a dict may differ between nodes.
+
+    Attributes:
+        results: of the last `step`, also if the machine failed in it.
+        raised: the exceptions other than `CommandError` in the last `step` or `ask`, by index.
+    """
+
+    def __init__(self, machine: object, codec: Codec) -> None:
+        """Check the machine; raise `BadConfiguration` if it is none."""
+        self._encode_as_given = codec.encode_result
+        super().__init__(machine, copy.copy(codec), slice_seconds=SLICE_SECONDS)
+        self.codec.encode_result = self._encode_canonically
+        self._outcomes = outcomes = _ObservedOutcomes(self.codec, self.stops_on_error)
+        self.restorations = RestorationState(outcomes)
+        self.results: list[Result] = []
+        self.raised = outcomes.raised
+
+    def _encode_canonically(self, result: object) -> bytes:
+        # Whether a result can be encoded at all is replicated state, so the node's encoder decides.
+        content = self._encode_as_given(result)
+        if type(result) in (int, bool, str, bytes):
+            return content
+        try:
+            return self.codec.encode_canonical(result)
+        except ENCODE_ERRORS:
+            return content
+
+    def step(self, records: bytes, offset: int) -> int:
+        """Apply a slice of the entries from `offset` on; return the offset behind them.
+
+        Raises:
+            NodeFailed: a node would stop.
+        """
+        self.results = []
+        self.raised.clear()
+        applied = self.apply(records, offset, 0, HIGHEST_INDEX)
+        self.results = applied.results
+        return applied.offset
+
+    def _apply_run(
+        self, records: bytes, offset: int, stop: int, results: list[Result] | None
+    ) -> int:
+        # A result that differs may precede the entry at which `apply` raises.
+        if results is not None:
+            self.results = results
+        return super()._apply_run(records, offset, stop, results)
+
+    def ask(self, payload: bytes) -> Result:
+        """Answer a query as a node does, however long it takes. Apply nothing afterwards."""
+        self.codec.encode_result = self._encode_as_given
+        self.raised.clear()
+        if not ILongQueryStateMachine.providedBy(self.machine):
+            return self.query(payload)
+        while (answers := self.answers([payload], only_quick=True)) is None:
+            pass
+        if answers != [LONG]:
+            return answers[0]
+        if (view := self.read_view()) is None:
+            return self.query(payload)
+        try:
+            return self.query_outcome(view.query(self.codec.decode(payload), QUERY_SECONDS))
+        except Exception as error:
+            return self.query_outcome(error)
+        finally:
+            view.close()

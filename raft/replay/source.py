@@ -1,0 +1,104 @@
+"""The input of a replay: one of a stopped node's snapshots, and a range of its entries."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from attrs import frozen
+
+from raft.errors import BadConfiguration, StorageDamaged
+from raft.storage.inspection import StoppedLog
+
+
+@frozen
+class Source:
+    """The snapshot and the entries of one replay.
+
+    Attributes:
+        log: the open data directory.
+        snapshot_index: of the snapshot that it begins with; 0 for the initial state.
+        first_index: of the entries that are recorded and compared.
+        last_index: of the entries that are applied.
+        later_snapshots: the indexes of the node's snapshots that it passes.
+        notes: what the user should know of this data, in sentences.
+    """
+
+    log: StoppedLog
+    snapshot_index: int
+    first_index: int
+    last_index: int
+    later_snapshots: tuple[int, ...]
+    notes: tuple[str, ...]
+
+    @classmethod
+    def of(cls, log: StoppedLog, first: int | None = None, last: int | None = None) -> Source:
+        """Begin as early as the data allows, or else at the last snapshot before entry `first`.
+
+        Raises:
+            BadConfiguration: the data does not reach from `first` to `last`.
+        """
+        survey = log.survey
+        starts, notes = _starts(log)
+        reach = (
+            f"{survey.path} has the states after the entries {starts[0]} to {survey.last_index}"
+            if starts[0]
+            else f"the log of {survey.path} ends with entry {survey.last_index}"
+        )
+        last = survey.last_index if last is None else last
+        if last > survey.last_index:
+            raise BadConfiguration(f"--to {last} is beyond the log: {reach}")
+        if last < starts[0]:
+            raise BadConfiguration(f"--to {last} is before the oldest snapshot: {reach}")
+        first = starts[0] + 1 if first is None else first
+        if first <= starts[0]:
+            raise BadConfiguration(f"--from {first} is not after the oldest snapshot: {reach}")
+        if first > last + 1:
+            raise BadConfiguration(f"--from {first} is after the last entry to replay, {last}")
+        start = max(each for each in starts if each < first)
+        later = tuple(each for each in starts if start < each <= last)
+        return cls(log, start, first, last, later, (*notes, *_remarks(log)))
+
+    @property
+    def committed_index(self) -> int:
+        """Entries up to this one are certainly committed; a node does not store how many are."""
+        survey = self.log.survey
+        if survey.configuration.majority({survey.identity.server_id}) and not survey.is_repairing:
+            # No other server can replace an entry of the only voter.
+            return survey.last_index
+        compared = survey.divergence.compared_index if survey.divergence else 0
+        return min(max(survey.committed, compared), survey.last_index)
+
+
+def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
+    """Return the indexes from which the log goes on, in order, and notes on damaged snapshots."""
+    survey = log.survey
+    starts, notes = [0] if survey.first_index == 1 else [], []
+    for index in sorted(log.snapshots.indexes()):
+        if index < survey.first_index - 1:
+            continue
+        try:
+            if index != survey.snapshot_index:
+                log.snapshots.verify(index)
+        except StorageDamaged as error:
+            notes.append(f"{error.path} is damaged, and is not used.")
+            continue
+        # A later one counts only once the log has its mark.
+        if index <= survey.snapshot_index:
+            starts.append(index)
+    return starts, notes
+
+
+def _remarks(log: StoppedLog) -> Iterator[str]:
+    survey = log.survey
+    if log.dropped_bytes:
+        yield (
+            f"The log ends with a torn write after entry {survey.last_index}. It is left out, as "
+            "at a start of the node."
+        )
+    if survey.is_pending:
+        yield "A recovery was begun. Its entries are in the log after the next start of the node."
+    if survey.is_repairing:
+        yield f"The log is being repaired, and lacks entries up to {survey.lost[1]}."
+    if (found := survey.divergence) is not None:
+        at = "at" if found.is_exact else "at or before"
+        yield f"The node is marked as diverged {at} entry {found.index}."
