@@ -1,18 +1,19 @@
 """How fast boxes are parsed and written: ours beside stock AMP, in one run.
 
 `python benchmarks/boxes.py` prints boxes a second for three shapes of AppendEntries and
-for a batch of writes, each as the median of several rounds, and then questions a second of
+for a batch of writes, each as the median of several rounds, and then requests a second of
 one connection over loopback, 32 outstanding, against a listener in the same process.
 """
 
 from __future__ import annotations
 
 import statistics
-import sys
 import time
 from collections.abc import Callable
 from typing import Any
 
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import react
 from twisted.internet.testing import StringTransport
 from twisted.protocols import amp
 from zope.interface import implementer
@@ -22,9 +23,13 @@ from raft.interfaces import IClientService
 from raft.transport import commands, wire
 from raft.transport.arguments import pack_array, pack_commands, pack_result
 from raft.transport.boxes import BoxParser, encode_box
+from raft.transport.clients import ClientListener
+from raft.transport.dialling import dial
+from raft.transport.greeting import Identity
 
 READ_BYTES = 65536
 ROUNDS = 5
+REQUESTS = 20_000
 MESSAGE = AppendEntries(3, 1_000_000, 3, Entries(1_000_001), 999_990, 123_456)
 
 
@@ -160,57 +165,36 @@ class Nothing:
         return ""
 
 
-def over_loopback(batch: int, total: int) -> None:
-    """Print questions a second, 32 outstanding, each with `batch` commands."""
-    from twisted.internet import reactor
-    from twisted.internet.defer import Deferred, DeferredList
+async def over_loopback(reactor: Any, batch: int, total: int) -> None:
+    """Print requests a second, 32 outstanding, each with `batch` commands."""
+    listener = ClientListener(reactor, Identity("c", "a", "i"), Nothing())
+    port = await listener.listen("tcp:0:interface=127.0.0.1")
+    client = await dial(reactor, f"127.0.0.1:{port.getHost().port}")
+    left = iter(range(total))
 
-    from raft.transport.clients import ClientListener
-    from raft.transport.dialling import dial
-    from raft.transport.greeting import Identity
+    async def ask() -> None:
+        for _ in left:
+            await client.write_batch([bytes(80)] * batch, 5000)
 
-    async def run() -> None:
-        listener = ClientListener(reactor, Identity("c", "a", "i"), Nothing())
-        port = await listener.listen("tcp:0:interface=127.0.0.1")
-        client = await dial(reactor, f"127.0.0.1:{port.getHost().port}")
-        left = total
-
-        async def ask() -> None:
-            nonlocal left
-            while left > 0:
-                left -= 1
-                await client.write_batch([bytes(80)] * batch, 5000)
-
-        began = time.perf_counter()
-        await DeferredList([Deferred.fromCoroutine(ask()) for _ in range(32)])
-        questions = total / (time.perf_counter() - began)
-        print(
-            f"loopback, {batch:3} a box: {questions:10,.0f} questions/s "
-            f"{questions * batch:12,.0f} commands/s"
-        )
-        client.close()
-        await listener.stop()
-
-    running.addCallback(lambda _: Deferred.fromCoroutine(run()))
+    began = time.perf_counter()
+    await gatherResults([Deferred.fromCoroutine(ask()) for _ in range(32)], consumeErrors=True)
+    requests = total / (time.perf_counter() - began)
+    print(
+        f"loopback, {batch:3} a box: {requests:10,.0f} requests/s "
+        f"{requests * batch:12,.0f} commands/s"
+    )
+    client.close()
+    await listener.stop()
 
 
-running: Any = None
+async def measure(reactor: Any) -> None:
+    compare()
+    await over_loopback(reactor, 1, REQUESTS)
+    await over_loopback(reactor, 64, REQUESTS // 4)
 
 
 def main() -> None:
-    global running
-    from twisted.internet import reactor
-    from twisted.internet.defer import Deferred
-
-    compare()
-    sys.stdout.flush()
-    running = Deferred()
-    over_loopback(1, 20_000)
-    over_loopback(64, 5_000)
-    running.addErrback(lambda failure: failure.printTraceback())
-    running.addBoth(lambda _: reactor.stop())
-    reactor.callWhenRunning(running.callback, None)
-    reactor.run()
+    react(measure)
 
 
 if __name__ == "__main__":

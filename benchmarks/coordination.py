@@ -25,6 +25,7 @@ from raft.replica.machine import CommandContext
 from raft.testing.processes import ProcessCluster
 
 MACHINES = ("kv", "coordination")
+LOCKS = 100
 WATCHERS = 10_000
 LEASE_SECONDS = 5
 now = time.monotonic
@@ -39,7 +40,7 @@ async def locks(cluster: ProcessCluster, client: RaftClient) -> None:
 
     async def timed(work: Any) -> float:
         times = []
-        for _ in range(100):
+        for _ in range(LOCKS):
             begun = now()
             await work()
             times.append(now() - begun)
@@ -200,14 +201,19 @@ async def with_cluster(reactor: Any, measure: Any) -> None:
             cluster.destroy()
 
 
-match sys.argv[1:]:
-    case ["snapshot"]:
-        snapshot()
-    case ["set"]:
-        task.react(sets)
-    case ["locks" | "watches" | "singleton" as name]:
-        task.react(with_cluster, [globals()[name]])
-    case ["watching" | "standing" as name, *words]:
-        task.react(globals()[name], words)
-    case _:
-        sys.exit(__doc__)
+def main() -> None:
+    match sys.argv[1:]:
+        case ["snapshot"]:
+            snapshot()
+        case ["set"]:
+            task.react(sets)
+        case ["locks" | "watches" | "singleton" as name]:
+            task.react(with_cluster, [globals()[name]])
+        case ["watching" | "standing" as name, *words]:
+            task.react(globals()[name], words)
+        case _:
+            sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    main()

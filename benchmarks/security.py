@@ -161,10 +161,14 @@ def workload(arguments):
             )
 
 
-if __name__ == "__main__":
+def main():
     measures = {each.__name__: each for each in (calls, crowd, failover, rush, unread)}
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     if sys.argv[1] in measures:
         task.react(lambda _: measures[sys.argv[1]]())
     workload(sys.argv[1:])
+
+
+if __name__ == "__main__":
+    main()

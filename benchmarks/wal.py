@@ -30,6 +30,8 @@ from raft.formats.records import encode_commands
 from raft.storage.wal import WriteAheadLog
 
 ROUNDS = 5
+BATCHES = 200
+"""How many batches are written between two looks at the clock."""
 ROUND_SECONDS = 0.7
 PAYLOAD = b"x" * 100
 FILE_BYTES = 64 << 20
@@ -131,12 +133,12 @@ class Log:
 
 def rate(subject: Bare | Sqlite | Log, batch: bytes) -> float:
     """Return batches a second."""
-    subject.run([batch] * 20)
+    subject.run([batch] * (BATCHES // 10))
     done = 0
     began = time.perf_counter()
     while (elapsed := time.perf_counter() - began) < ROUND_SECONDS:
-        subject.run([batch] * 200)
-        done += 200
+        subject.run([batch] * BATCHES)
+        done += BATCHES
     return done / elapsed
 
 
@@ -175,7 +177,7 @@ def costs(directory: str) -> None:
     """Print what a save costs the reactor's thread, and the speed of recovery and reading."""
     path = tempfile.mkdtemp(dir=directory)
     log = Log(path, 1)
-    records = [encode_commands(1 + 64 * n, 1, 0, [PAYLOAD] * 64) for n in range(5000)]
+    records = [encode_commands(1 + 64 * n, 1, 0, [PAYLOAD] * 64) for n in range(25 * BATCHES)]
     began = time.perf_counter()
     for n, batch in enumerate(records):
         log.store.save(n + 1, None, None, 1 + 64 * n, 65 + 64 * n, batch)
@@ -205,7 +207,11 @@ def costs(directory: str) -> None:
     print(f"reading back          {entries / read:12,.0f} entries/s")
 
 
-if __name__ == "__main__":
+def main() -> None:
     where = sys.argv[1] if len(sys.argv) > 1 else os.getcwd()
     table(where)
     costs(where)
+
+
+if __name__ == "__main__":
+    main()

@@ -181,7 +181,7 @@ async def test_a_node_that_fails_ends_twistd_with_one_line_and_exit_code_1(
 
 @pytest_twisted.ensureDeferred
 async def test_the_parent_of_a_daemon_hears_of_its_failure(programs: Any, node: Path) -> None:
-    """DESIGN, Life of a node: an exception in startService reaches the parent's exit code.
+    """An exception in startService reaches the parent's exit code.
 
     sc-P13.
     """

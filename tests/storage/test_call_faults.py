@@ -87,7 +87,7 @@ def check(script: Script, ended: bool) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", [*SCENARIOS, steps], ids=lambda scenario: scenario.__name__)
 def test_a_call_that_fails_loses_nothing_that_was_acknowledged(scenario, record_property):
-    """TESTING 3.7, D3, D4, D5, sc-F7, sc-F8: each kind of call, in places all over the scenario."""
+    """D3, D4, D5, sc-F7, sc-F8: each kind of call, in places all over the scenario."""
     runs = 0
     for call, count in count_calls(scenario).items():
         for place in places(count):
@@ -105,7 +105,7 @@ def test_a_call_that_fails_loses_nothing_that_was_acknowledged(scenario, record_
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", [*SCENARIOS, steps], ids=lambda scenario: scenario.__name__)
 def test_a_call_that_is_cut_short_or_interrupted_changes_nothing(scenario, record_property):
-    """TESTING 3.7, sc-F9: the scenario comes to its end, and all of it is found."""
+    """sc-F9: the scenario comes to its end, and all of it is found."""
 
     def interrupt():
         raise InterruptedError(errno.EINTR, os.strerror(errno.EINTR))

@@ -72,7 +72,7 @@ def test_a_crash_leaves_a_state_between_acknowledged_and_written(scenario, count
 @pytest.mark.slow
 @pytest.mark.parametrize("group", range(len(OF_SEEDS)))
 def test_any_order_of_saves_survives_any_crash(group, count_states):
-    """TESTING 3.7: a random scenario for each seed."""
+    """A random scenario for each seed."""
     states = 0
     for seed in range(group * SEEDS_IN_ONE, (group + 1) * SEEDS_IN_ONE):
         states += enumerate_crashes(wanders, Script(chance=random.Random(seed)))
@@ -98,7 +98,7 @@ def test_a_crash_after_a_crash_is_a_crash(count_states):
 
 
 def test_a_whole_run_enumerates_enough_states():
-    """TESTING 3.7: each test above has its own least; here is what they come to."""
+    """Each test above has its own least; here is what they come to."""
     others = OF_OTHER_SCENARIOS * (len(SCENARIOS) - len(OF_SCENARIOS))
     assert sum([*OF_SCENARIOS.values(), others, *OF_SEEDS, OF_CRASHES_AGAIN]) >= LEAST
     assert len(SCENARIOS) >= 12

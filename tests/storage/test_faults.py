@@ -397,7 +397,7 @@ def outcome(files):
 
 
 def test_a_flipped_bit_never_makes_another_log():
-    """TESTING 3.7, sc-F2: every byte of a log that was stopped cleanly: the same log, or a refusal.
+    """sc-F2: every byte of a log that was stopped cleanly: the same log, or a refusal.
 
     The last data frame is followed by a sealing one: not even that can be cut off.
 

@@ -250,7 +250,7 @@ PLANTED = [
     ("bug", "look", "scenario"), PLANTED, ids=[bug.__name__ for bug, *_ in PLANTED]
 )
 def test_a_planted_bug_is_found(bug, look, scenario, monkeypatch):
-    """TESTING 3.7, 3.11: the enumeration finds it, with one scenario.
+    """The enumeration finds it, with one scenario.
 
     sc-F14, sc-F15, sc-F22.
     """

@@ -318,7 +318,7 @@ def test_a_crash_during_a_repair_leaves_one_that_is_finished(snapshot, at, recor
 @pytest.mark.slow
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_each_flipped_bit_is_harmless_refused_or_repaired_without_a_lie(snapshot, record_property):
-    """TESTING 3.7, D1, sc-F2, sc-F3: never another log, another vote, or a shorter memory."""
+    """D1, sc-F2, sc-F3: never another log, another vote, or a shorter memory."""
     files, held = long_log(snapshot=snapshot)
     files = with_peers(files)
     outcomes = {"harmless": 0, "refused": 0, "repaired": 0}

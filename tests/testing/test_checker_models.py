@@ -151,7 +151,7 @@ def told(history: Sequence[Operation], twin: Callable[[Operation, Any], Any]) ->
 def test_a_history_of_any_results_is_judged_as_by_trying_all_orders(
     model: str, choice: st.DataObject
 ) -> None:
-    """TESTING 3.10: against brute force."""
+    """The checker agrees with brute force."""
     history = choice.draw(histories(model))
     assert_judged_alike(history, model)
 
@@ -162,7 +162,7 @@ def test_a_history_of_any_results_is_judged_as_by_trying_all_orders(
 def test_a_nearly_legal_history_is_judged_as_by_trying_all_orders(
     model: str, choice: st.DataObject
 ) -> None:
-    """TESTING 3.10: one result of a legal history changed."""
+    """One result of a legal history is changed."""
     history = told(choice.draw(histories(model)), TWINS[model])
     assert check(history, MODELS[model]).verdict is Verdict.OK
     number = choice.draw(st.integers(0, len(history) - 1))

@@ -144,7 +144,7 @@ def mutated(dice: random.Random, history: list[Operation]) -> list[Operation]:
 
 @pytest.mark.parametrize("chunk", range(4))
 def test_it_agrees_with_brute_force_on_random_histories(chunk: int) -> None:
-    """TESTING 3.10: random results, hence legal and illegal ones, with unknown outcomes."""
+    """Random results, hence legal and illegal ones, with unknown outcomes."""
     dice = random.Random(chunk)
     verdicts = {Verdict.OK: 0, Verdict.ILLEGAL: 0}
     for _ in range(2_500):
@@ -164,7 +164,7 @@ def test_it_agrees_with_brute_force_on_random_histories(chunk: int) -> None:
 
 
 def test_mutated_histories_are_judged_as_brute_force_judges_them() -> None:
-    """TESTING 3.10: two results swapped: illegal, or proven still legal."""
+    """Two results swapped: illegal, or proven still legal."""
     dice = random.Random(11)
     illegal = 0
     for _ in range(1_000):
@@ -278,7 +278,7 @@ def test_a_spent_budget_is_never_ok() -> None:
 
 
 def test_an_easily_refuted_key_does_not_wait_behind_an_explosive_one() -> None:
-    """TESTING 3.10: searches take turns with a growing budget."""
+    """Searches take turns with a growing budget."""
     hard = [evolve(each, key="a") for each in explosive(40, output=-1)]
     easy = [
         operation("set", 0, 1, value=1, key="z"),

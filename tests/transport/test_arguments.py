@@ -70,7 +70,7 @@ def test_a_stock_responder_answers_an_error_under_its_own_code(error: errors.Raf
 
 
 def test_a_description_stays_far_below_what_amp_takes() -> None:
-    """FACTS 4: a description over 64 KiB would close the connection."""
+    """A description over 64 KiB would close the connection."""
     described = describe_error(errors.NotFound("x" * 100_000))
     assert len(described) <= 4096
     assert isinstance(error_from_description("NOT_FOUND", described), errors.NotFound)

@@ -74,7 +74,7 @@ def chunks(data: bytes, cuts: list[int]) -> list[bytes]:
 def test_every_chunking_gives_the_boxes_that_stock_amp_gives(
     given_boxes: list[Box], cuts: list[int]
 ) -> None:
-    """A1: keys to 255 and values to 65,535 bytes, in any pieces."""
+    """Keys to 255 and values to 65,535 bytes, in any pieces."""
     stream = b"".join(encode_box(box.items()) for box in given_boxes)
     slow, fast = Slow(), Fast()
     for chunk in chunks(stream, cuts):
@@ -197,7 +197,7 @@ def test_a_box_that_announces_too_much_is_refused_before_it_arrives() -> None:
 @settings(max_examples=30)
 @given(st.integers(0, 4 * PIECE_BYTES), st.binary(min_size=1, max_size=20))
 def test_a_large_value_comes_back_from_its_numbered_keys(size: int, key: bytes) -> None:
-    """A1: a value over 65,535 bytes spreads over keys of the same box."""
+    """A value over 65,535 bytes spreads over keys of the same box."""
     value = (b"0123456789abcdef" * (size // 16 + 1))[:size]
     fast = Fast()
     fast.feed(close_box(pair(b"_" * 30, b""), key, value))

@@ -553,7 +553,7 @@ async def test_a_broken_connection_tells_sent_writes_from_unsent(place: Any, unt
 
 @pytest_twisted.ensureDeferred
 async def test_a_time_out_leaves_nothing_behind(place: Any, monkeypatch: Any) -> None:
-    """A3: callRemote has no time limit; these calls have one, and forget."""
+    """callRemote has no time limit; these calls have one, and forget."""
     monkeypatch.setattr(calls, "GRACE_SECONDS", 0.01)
     here = await place()
     here.service.held = []
@@ -574,7 +574,7 @@ async def test_a_time_out_leaves_nothing_behind(place: Any, monkeypatch: Any) ->
 async def test_what_a_node_does_not_take_in_time_may_still_reach_it(
     place: Any, until: Any, monkeypatch: Any
 ) -> None:
-    """A3: the time-out said "definitely not applied", and the box left when the node read again."""
+    """The time-out said "definitely not applied", and the box left when the node read again."""
     monkeypatch.setattr(calls, "GRACE_SECONDS", 0.01)
     here = await place()
     client = await here.dial()

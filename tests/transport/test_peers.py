@@ -115,7 +115,7 @@ async def test_messages_of_one_turn_leave_in_one_write(nodes: Any, until: Any) -
 async def test_large_records_arrive_whole_and_each_fragment_is_contact(
     nodes: Any, until: Any
 ) -> None:
-    """A2: a big message must not delay heartbeats: they pass between its fragments."""
+    """A big message must not delay heartbeats: they pass between its fragments."""
     a, b = await nodes("a"), await nodes("b")
     await a.reach(b)
     records = random.Random(1).randbytes(4 << 20)
@@ -555,7 +555,7 @@ def written(transport: StringTransport) -> list[Box]:
 
 
 def test_a_heartbeat_waits_for_one_fragment_at_most() -> None:
-    """A2, sc-N18: between two fragments all that waits is sent first."""
+    """sc-N18: between two fragments all that waits is sent first."""
     transport = Wide()
     connection = outgoing(transport)
     assert connection.send(append(1), bytes(4 << 20), None)

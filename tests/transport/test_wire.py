@@ -93,7 +93,7 @@ def test_install_snapshot_round_trips_with_its_chunk(
 
 
 def test_records_over_64_kib_travel_in_one_box() -> None:
-    """A1: a value ends at 65,535 bytes, the records of one message do not."""
+    """A value ends at 65,535 bytes, the records of one message do not."""
     message = m.AppendEntries(1, 2, 3, m.Entries(3), 4, 5)
     records = bytes(range(256)) * 3000
     assert wire.decode(parse(wire.encode(message, records)))[1] == records
@@ -260,7 +260,7 @@ def test_an_unknown_message_is_refused() -> None:
     ),
 )
 def test_no_box_raises_anything_but_bad_message(command: bytes, fields: dict[bytes, bytes]) -> None:
-    """SECURITY 17, TESTING 3.8: no exception outside the typed error."""
+    """SECURITY 17: no exception outside the typed error."""
     box: dict[bytes, Any] = {**fields, b"_command": command}
     encode_box(box.items())
     try:

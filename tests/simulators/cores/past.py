@@ -1,7 +1,7 @@
 """A past for the nodes: unequal logs and terms, as years of trouble may leave them.
 
 Liveness is hardest where who has the newest term has the shortest log: each refuses the
-other, for ever if a refusal does not say why [TESTING 3.5]. Chaos alone rarely leads there.
+other, for ever if a refusal does not say why. Chaos alone rarely leads there.
 """
 
 from __future__ import annotations

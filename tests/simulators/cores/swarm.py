@@ -2,7 +2,7 @@
 
 Swarm testing: a bug that needs one entry a message, or a slow disk, or no faults but
 crashes, is rare when every run has a little of everything, and common when some runs
-have much of it and none of the rest [TESTING 3.3].
+have much of it and none of the rest.
 """
 
 from __future__ import annotations

@@ -1,0 +1,84 @@
+"""Smoke tests of `benchmarks/`: each script runs to its result, with the smallest sizes."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+
+# A script's constants and arguments, a call, and what it must print.
+RUNS = {
+    "boxes": ({"ROUNDS": 1, "REQUESTS": 64}, "", "main()", r"64 a box: +[\d,]+ requests/s"),
+    "wal": (
+        {"ROUNDS": 1, "ROUND_SECONDS": 0.01, "BATCHES": 10, "FILE_BYTES": 1 << 20},
+        "",
+        "main()",
+        r"reading back +[\d,]+ entries/s",
+    ),
+    "security": ({"WRITES": 2}, "calls", "main()", r"tls=True: \d+ calls"),
+    "pace": ({"ROUNDS": 1, "PACES": {"at once": (0.0, 10)}}, "", "main()", r"\d+ us of CPU"),
+    "objects": ({"WRITES": 10}, "--rounds 1 --rows 100", "react(b.main)", r"ratio: (?s:.*)memory"),
+    "coordination": ({"LOCKS": 1}, "locks", "main()", r"lock and release [\d.]+ ms"),
+    "command_line": ({"ASKING": ("status",)}, "", "main(1)", r"--config, TLS +median +\d+ ms"),
+    "snapshot_pauses": (
+        {},
+        "--keys 100 --snapshots 1 --seconds 0.05",
+        "main()",
+        r"largest resident size \d+",
+    ),
+}
+
+
+def output_of(arguments: list[str], directory: Path) -> str:
+    environment = {**os.environ, "TMPDIR": str(directory)}
+    environment["PYTHONPATH"] = os.pathsep.join([str(ROOT), *sys.path])
+    ran = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return ran.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.parametrize("name", RUNS)
+def test_a_benchmark_prints_its_result(name: str, tmp_path: Path) -> None:
+    if name == "pace" and not Path("/proc/self/schedstat").exists():
+        pytest.skip("the system does not report the CPU time of threads")
+    constants, arguments, call, expected = RUNS[name]
+    program = (
+        f"import benchmarks.{name} as b; assert vars(b).keys() >= {constants}.keys(); "
+        f"vars(b).update({constants}); b.{call}"
+    )
+    assert re.search(expected, output_of(["-c", program, *arguments.split()], tmp_path))
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> None:
+    """Other systems take part only where they are installed, so they are left out."""
+    program = (
+        f"import sys; sys.path.insert(0, {str(ROOT / 'benchmarks/peers')!r}); "
+        "import side_by_side as b; b.SHAPES = [b.Shape('W5', 2)]; "
+        "b.SYSTEMS = [b.SYSTEMS[0], b.SYSTEMS[-1]]; b.main()"
+    )
+    arguments = "--rounds 1 --seconds 0.5 --warm-up 0.1 --json".split()
+    assert output_of(["-c", program, *arguments], tmp_path).count('"ops_per_second"') == 2
+
+
+def test_no_benchmark_is_without_a_test() -> None:
+    tests = "".join(path.read_text("utf-8") for path in (ROOT / "tests").rglob("*.py"))
+    for name in {path.stem for path in (ROOT / "benchmarks").glob("*.py")} - RUNS.keys():
+        assert re.search(rf"benchmarks\W+{name}\b", tests), f"add {name} to RUNS"
