@@ -23,9 +23,9 @@ from raft.interfaces import IClientService
 from raft.transport import commands, wire
 from raft.transport.arguments import pack_array, pack_commands, pack_result
 from raft.transport.boxes import BoxParser, encode_box
-from raft.transport.clients import ClientListener
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
 from raft.transport.greeting import Identity
+from raft.transport.server.listener import ClientListener
 
 READ_BYTES = 65536
 ROUNDS = 5

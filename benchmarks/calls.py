@@ -20,7 +20,7 @@ from twisted.internet import task
 
 import raft
 from raft import api
-from raft.storage import brief_wait
+from raft.storage.wal import brief_wait
 
 COUNTER = itertools.count()
 WRITES = 200

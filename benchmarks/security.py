@@ -25,7 +25,7 @@ from twisted.internet.threads import deferToThread
 from raft.codec import PLAIN
 from raft.tap import allow_open_files
 from raft.testing.processes import ProcessCluster
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
 from raft.transport.tls.client_side import client_tls
 from tests.security.crowd import Crowd
 from tests.security.secured import SecuredNodes

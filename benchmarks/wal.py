@@ -27,7 +27,7 @@ from queue import SimpleQueue
 
 from raft.core.outputs import HardState
 from raft.formats.records import encode_commands
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 
 ROUNDS = 5
 BATCHES = 200

@@ -46,14 +46,14 @@ from raft.machines.kv import KeyValueStore
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.numbering import OpenedSession, SessionCall, checked_session
+from raft.runtime.monotonic_reactor import monotonic_reactor
+from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.security.credentials import Credentials
-from raft.storage.scratch import make_scratch, remove_scratch
 from raft.transport.arguments import pack_members, unpack_plain
-from raft.transport.calls import GRACE_SECONDS, ClientConnection
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import GRACE_SECONDS, ClientConnection
 from raft.transport.commands import GetEntry, SetConfiguration
-from raft.transport.dialling import dial
 from raft.transport.ports import address_of
-from raft.transport.steady_reactor import steady
 from raft.transport.tls.client_side import ClientTls, client_tls
 
 Peer = str | tuple[str, str]
@@ -409,7 +409,7 @@ async def _elsewhere(
     if not isinstance(timeout, int | float) or not 0 <= timeout <= LONGEST_SECONDS:
         raise BadCommand(f"timeout is {timeout!r}; give seconds from 0 to {LONGEST_SECONDS}")
     deadline = elapsed_seconds() + timeout
-    connection = await dial(steady(reactor), address, timeout, tls=_tls)
+    connection = await dial(monotonic_reactor(reactor), address, timeout, tls=_tls)
     try:
         return await ask(connection, max(0, int((deadline - elapsed_seconds()) * 1000)))
     finally:

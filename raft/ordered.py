@@ -13,7 +13,7 @@ from twisted.internet import defer
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 
-from raft.transport.steady_reactor import steady
+from raft.runtime.monotonic_reactor import monotonic_reactor
 
 PATIENCE_SECONDS: Final = 30.0
 """The longest wait for one service, unless told otherwise."""
@@ -48,7 +48,7 @@ class OrderedServices(MultiService):
         for service in reversed(services):
             stopping: Deferred[object] = maybeDeferred(service.stopService)
             try:
-                await stopping.addTimeout(self.patience_seconds, steady(reactor))
+                await stopping.addTimeout(self.patience_seconds, monotonic_reactor(reactor))
             except defer.TimeoutError:
                 _log.warn(
                     "{service} has not stopped within {seconds} s; what comes before it stops now",

@@ -41,9 +41,9 @@ from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
 from raft.ops.process_usage import own_usage
 from raft.ops.supervisor import Supervisor
-from raft.transport.clients import OTHER_FILES, ClientLimits, most_connections
-from raft.transport.steady_reactor import steady
-from raft.transport.twisted_internals import drop_log_prefixes
+from raft.runtime.monotonic_reactor import monotonic_reactor
+from raft.runtime.twisted_internals import drop_log_prefixes
+from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_connections
 
 FAILED_EXIT_CODE = 1
 OPEN_FILES = 16_384
@@ -174,7 +174,9 @@ class NodeProcess(MultiService):
             self._fail(error)
         else:
             # Looking up a name takes a thread, and twistd may fork until the reactor runs.
-            self._reactor.callWhenRunning(check_own_names, self._config, steady(self._reactor))
+            self._reactor.callWhenRunning(
+                check_own_names, self._config, monotonic_reactor(self._reactor)
+            )
             self._reactor.callWhenRunning(self._supervisor.watch)
             settle_heap()
             keep_freed_memory()

@@ -16,7 +16,7 @@ from raft.client import RaftClient
 from raft.numbering import OpenedSession, SessionCall
 from raft.transport import commands
 from raft.transport.arguments import pack_plain, unpack_sessions
-from raft.transport.calls import Results
+from raft.transport.client.protocol import Results
 from raft.transport.endpoints import parse_dial
 from raft.transport.greeting import Greeting
 

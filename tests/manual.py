@@ -41,7 +41,9 @@ from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 from raft.ops.problems import KINDS
 from raft.tap import Options
-from raft.transport import boxes, commands, peers, questions
+from raft.transport import boxes, commands
+from raft.transport.peer import network as peers
+from raft.transport.server import protocol as questions
 
 ROOT = Path(__file__).parents[1]
 PAGES = [
@@ -313,12 +315,12 @@ def limit_rows(kind: type[attrs.AttrsInstance]) -> Iterator[tuple[str, str, str]
 # -- files, rules, machines, benchmarks -----------------------------------------------------------
 
 FORMATS = {
-    "identity": "raft.storage.directory",
-    "lives and peer-lives": "raft.storage.starts",
+    "identity": "raft.storage.directory.data_directory",
+    "lives and peer-lives": "raft.storage.directory.starts",
     "Records": "raft.formats.records",
-    "Records of one log": "raft.storage.marks",
-    "Frames": "raft.storage.frames",
-    "Segments": "raft.storage.segments",
+    "Records of one log": "raft.storage.wal.marks",
+    "Frames": "raft.storage.wal.frames",
+    "Segments": "raft.storage.wal.segments",
     "Snapshot files": "raft.storage.snapshots",
     "Snapshot content": "raft.replica.snapshot_format",
     "Sessions in a snapshot": "raft.replica.sessions",
@@ -329,10 +331,10 @@ FORMATS = {
     "A backup in the log": "raft.replica.restoration",
     "The digest": "raft.replica.digest",
     "Encrypted files": "raft.formats.encryption",
-    "rewrite.pending": "raft.storage.rewriting",
-    "survivor.pending": "raft.storage.survivor",
-    "diverged": "raft.storage.divergence",
-    "repair": "raft.storage.repair",
+    "rewrite.pending": "raft.storage.directory.rewriting",
+    "survivor.pending": "raft.storage.directory.survivor",
+    "diverged": "raft.storage.directory.divergence",
+    "repair": "raft.storage.repair.execution",
     "Recordings of raft replay": "raft.replay.recording",
     "State hashes in a recording": "raft.replay.states",
 }

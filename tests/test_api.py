@@ -15,7 +15,7 @@ import raft
 from raft import errors
 from raft.machines.echo import Echo
 from raft.node.service import RaftService
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, Nodes, outcome, until
 

@@ -38,6 +38,7 @@ defaults
 release
 scanning
 canonical           scanning
+runtime             clock errors
 core                errors
 numbering           errors
 security            errors
@@ -45,8 +46,8 @@ interfaces          core errors numbering
 codec               canonical errors interfaces scanning
 formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
-transport           clock codec core errors formats interfaces numbering security
-ordered             transport
+transport           clock codec core errors formats interfaces numbering security runtime
+ordered             transport runtime
 machines            codec errors interfaces scanning
 objects             errors interfaces machines
 ops                 codec core errors interfaces numbering objects release transport security
@@ -55,7 +56,7 @@ node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
 node.settings       defaults
 node.watchdog       replica
-node.context        core errors interfaces node.settings node.watchdog replica transport
+node.context        core errors interfaces node.settings node.watchdog replica transport runtime
 node.requests       codec core errors formats interfaces node.bounds node.context replica
 node.requests       transport
 node.log            codec core errors formats interfaces node.context replica
@@ -71,7 +72,7 @@ node.callers        codec core errors formats interfaces node.context node.reque
 node.callers        node.parked_queries node.watchdog transport security
 node.members        core errors formats node.context node.requests replica storage transport
 node.health         codec core errors formats interfaces node.context ops storage transport
-node.health         node.watchdog
+node.health         node.watchdog runtime
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
 node.self_check     core node.health node.turn transport
@@ -84,33 +85,33 @@ node.assembly       node.self_check node.settings node.status node.ticks node.tu
 node.assembly       node.log node.watchdog replica storage transport
 node.service        clock codec core errors interfaces node.assembly node.context node.health
 node.service        node.log node.requests node.settings node.status ops replica storage transport
-node.service        node.callers node.watchdog
+node.service        node.callers node.watchdog runtime
 service             node.service
 config              codec core errors interfaces transport security
 config              defaults formats node.bounds
 tap                 clock codec config core errors formats node.bounds node.service
-config              defaults formats node.bounds
-tap                 node.settings ops transport
+tap                 node.settings ops transport runtime
 api                 clock codec core errors formats interfaces machines node.service
-api                 node.settings numbering storage transport security
-client              codec core errors formats interfaces numbering transport security
-coordination        client clock errors interfaces machines transport
+api                 node.settings numbering storage transport security runtime
+client              codec core errors formats interfaces numbering transport security runtime
+coordination        client clock errors interfaces machines transport runtime
 bridge              client clock codec coordination errors numbering security
 aio                 bridge client codec coordination errors formats interfaces machines numbering
-aio                 clock config node.service security tap transport
+aio                 clock config node.service security tap transport runtime
 blocking            bridge client clock codec coordination errors formats interfaces numbering
-blocking            machines security transport
+blocking            machines security transport runtime
 replay              codec errors formats interfaces machines objects replica security storage
-testing             coordination node.service node.ticks
+replay              runtime
+testing             coordination node.service node.ticks runtime
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
 testing             node.turn numbering replica storage transport security
 chaos               client codec config errors interfaces replica testing transport
 bench               client codec config errors node.service ops storage tap testing transport
-bench               security
+bench               runtime security
 cli                 blocking codec coordination core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
-cli                 machines replay replica transport security
+cli                 machines replay replica runtime transport security
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})
@@ -347,10 +348,10 @@ BROKEN: list[tuple[Checker, str, str]] = [
     (directions, "raft.core.server", "from raft.interfaces import IStorage"),
     (directions, "raft.core.server", "from raft import interfaces"),
     (directions, "raft.core.server", "def f():\n    from raft.storage import records"),
-    (directions, "raft.storage.wal", "from raft.transport import boxes"),
-    (directions, "raft.storage.wal", "import raft.node.service"),
-    (directions, "raft.transport.peers", "from raft.storage.wal import Wal"),
-    (directions, "raft.transport.peers", "from raft import service"),
+    (directions, "raft.storage.wal.log", "from raft.transport import boxes"),
+    (directions, "raft.storage.wal.log", "import raft.node.service"),
+    (directions, "raft.transport.peer.network", "from raft.storage.wal.log import Wal"),
+    (directions, "raft.transport.peer.network", "from raft import service"),
     (directions, "raft.replica", "from raft.storage import wal"),
     (directions, "raft.client", "from raft.replica import Replica"),
     (directions, "raft.node.service", "from . import errors"),
@@ -394,7 +395,7 @@ def test_each_checker_complains_of_what_it_is_for(check: Checker, module: str, t
 
 FINE: list[tuple[Checker, str, str]] = [
     (directions, "raft.core.server", "from raft.core.log import Log"),
-    (directions, "raft.transport.peers", "from raft.formats.records import Record"),
+    (directions, "raft.transport.peer.network", "from raft.formats.records import Record"),
     (directions, "raft.node.service", "from raft.storage import wal"),
     (directions, "raft.errorsome", "import raft.config"),
     (purity, "raft.core.server", "import random\ndef f(r: random.Random): return r.random()"),
@@ -410,7 +411,7 @@ def test_no_checker_complains_of_what_is_fine(check: Checker, module: str, text:
     assert not list(check(Source(module, text)))
 
 
-TWISTED_INTERNALS = "raft.transport.twisted_internals"
+TWISTED_INTERNALS = "raft.runtime.twisted_internals"
 UNDOCUMENTED = {"dataBuffer", "numberAccepts", "reverseErrors", "callWithLogger", "GAIResolver"}
 """Names of Twisted that look public, and are in none of its interfaces."""
 

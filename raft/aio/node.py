@@ -14,7 +14,7 @@ from zope.interface import provider
 from raft.clock import elapsed_seconds
 from raft.codec import Codec
 from raft.errors import NodeStopped
-from raft.transport.steady_reactor import SteadyReactor
+from raft.runtime.monotonic_reactor import MonotonicReactor
 
 if TYPE_CHECKING:
     from raft.config import NodeConfig
@@ -70,7 +70,7 @@ class AsyncNode:
         if self._reactor is not None:
             raise NodeStopped("a node runs once; make a new AsyncNode and a new state machine")
         globalLogPublisher.addObserver(_to_logging)
-        self._reactor = SteadyReactor(_LoopReactor(asyncio.get_running_loop()))
+        self._reactor = MonotonicReactor(_LoopReactor(asyncio.get_running_loop()))
         self._reactor.startRunning(installSignalHandlers=False)
         try:
             self.service = make_node(self._config, self._reactor, self._machine, codec=self._codec)

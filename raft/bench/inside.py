@@ -10,8 +10,8 @@ from twisted.application.service import Application, Service
 
 from raft.bench.worker import Worker, serve
 from raft.config import read_config
+from raft.runtime.twisted_internals import drop_log_prefixes
 from raft.tap import NodeProcess, use_monotonic_time
-from raft.transport.twisted_internals import drop_log_prefixes
 
 
 def tac_of(config_path: str, socket_path: str) -> str:

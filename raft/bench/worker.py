@@ -25,8 +25,8 @@ from raft.codec import PLAIN
 from raft.errors import InvariantViolated
 from raft.node.service import RaftService
 from raft.security.credentials import Credentials
-from raft.transport.calls import ClientConnection
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.tls.client_side import client_tls
 
 FILL_AT_ONCE = 500

@@ -26,7 +26,7 @@ from raft.interfaces import Indexed, ReadTerms
 from raft.numbering import SessionCall
 from raft.transport.arguments import pack_commands
 from raft.transport.boxes import close_box, pair
-from raft.transport.call_boxes import (
+from raft.transport.client.boxes import (
     Results,
     node_timeout_ms,
     one_result,

@@ -19,7 +19,7 @@ from raft.client.search import PROBE_SECONDS
 from raft.clock import elapsed_seconds
 from raft.errors import NotAppended, OutcomeUnknown, Timeout
 from raft.transport.boxes import PIECE_BYTES, BadBox, Box, BoxParser
-from raft.transport.call_boxes import (
+from raft.transport.client.boxes import (
     ANSWER_BYTES,
     CHANGING_REQUESTS,
     error_in,

@@ -14,7 +14,7 @@ from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
 from raft.clock import elapsed_seconds
 from raft.codec import COMMAND_LIMIT_BYTES
 from raft.errors import InvariantViolated, NotAppended, RaftError, Timeout
-from raft.transport.call_boxes import check_hello, hello_box, response_values
+from raft.transport.client.boxes import check_hello, hello_box, response_values
 
 T = TypeVar("T")
 

@@ -29,8 +29,13 @@ from raft.errors import (
 from raft.interfaces import Indexed
 from raft.numbering import FIRST_SEQUENCE, SavedSession, SessionCall
 from raft.transport.arguments import pack_sessions
-from raft.transport.call_boxes import node_timeout_ms, opened_session, request_box, response_values
-from raft.transport.retry_rules import Meaning, final_error, meaning
+from raft.transport.client.boxes import (
+    node_timeout_ms,
+    opened_session,
+    request_box,
+    response_values,
+)
+from raft.transport.client.retry_rules import Meaning, final_error, meaning
 
 BATCH_BYTES: Final = 256 << 10
 NONCE_BYTES: Final = 8

@@ -8,7 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused, RaftError
-from raft.transport.endpoints import AddressRotation, parse_dial, require_private
+from raft.runtime.address_rotation import AddressRotation
+from raft.transport.endpoints import parse_dial, require_private
 
 if TYPE_CHECKING:
     from raft.security.credentials import Credentials

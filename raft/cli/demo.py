@@ -24,11 +24,11 @@ from twisted.python.failure import Failure
 from raft.client import RaftClient
 from raft.config.node_files import PORT_END
 from raft.errors import RaftError
-from raft.storage.scratch import make_scratch, remove_scratch
+from raft.runtime.monotonic_reactor import monotonic_reactor
+from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.ports import taken_port
 from raft.testing.processes import PORTS_ABOVE, ProcessCluster
-from raft.transport.steady_reactor import steady
 
 NODES_MOST: Final = 9
 AT_ONCE: Final = 1000
@@ -324,7 +324,7 @@ class Performance:
 
     def __init__(self, reactor: Any, cluster: ProcessCluster, story: Story, ends: bool) -> None:
         """Perform nothing yet; unless it `ends`, the cluster runs on after the demo."""
-        self._reactor = steady(reactor)
+        self._reactor = monotonic_reactor(reactor)
         self._cluster = cluster
         self._story = story
         self._ends = ends

@@ -14,8 +14,8 @@ from raft.cli.progress import progress
 from raft.config import read_config
 from raft.security.keys import KEY_BYTES, Keyring, key_id
 from raft.security.private_files import read_guarded, write_private
-from raft.storage import rewriting
-from raft.storage.directory import DataDirectory
+from raft.storage.directory import rewriting
+from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import RealFiles, failure
 
 

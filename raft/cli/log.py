@@ -22,7 +22,7 @@ from raft.errors import NotFound
 from raft.formats.records import Kind, Record, decode_configuration
 from raft.node.log.entries import entry_of
 from raft.security.keys import Keyring
-from raft.storage.inspection import damages, stopped_log
+from raft.storage.repair.inspection import damages, stopped_log
 
 SHOWN: Final = 100
 """How many characters of a command a table shows."""

@@ -29,7 +29,7 @@ def perform(
     from twisted.internet.defer import Deferred
     from twisted.internet.task import react
 
-    from raft.transport.steady_reactor import steady
+    from raft.runtime.monotonic_reactor import monotonic_reactor
 
     results: list[Result] = []
     errors: list[Exception] = []
@@ -42,7 +42,7 @@ def perform(
             errors.append(error)
 
     def begun(given: Any) -> Deferred[None]:
-        reactor = steady(given)
+        reactor = monotonic_reactor(given)
         working = Deferred.fromCoroutine(main(reactor))
         reactor.addSystemEventTrigger("before", "shutdown", interrupted, reactor, working)
         return working

@@ -14,8 +14,8 @@ from raft.cli.key_options import key_options
 from raft.cli.tables import print_table
 from raft.errors import BadConfiguration, RaftError
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage.survey import RecoveryPlan, Survey, Wreck, look, plan, survey
-from raft.storage.survey import recover as carry_out
+from raft.storage.repair.survey import RecoveryPlan, Survey, Wreck, look, plan, survey
+from raft.storage.repair.survey import recover as carry_out
 
 FAILED = 1
 

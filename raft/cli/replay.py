@@ -29,7 +29,7 @@ from raft.replay import run
 from raft.replay.recording import FORMAT_VERSION, Header, Recording, RecordingWriter
 from raft.replay.source import Source
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage.inspection import stopped_log
+from raft.storage.repair.inspection import stopped_log
 
 REPEAT_SECONDS: Final = 1.0
 """A signal that follows another within this time must not interrupt the cleanup."""

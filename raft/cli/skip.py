@@ -92,7 +92,7 @@ async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> di
     from twisted.internet import reactor
     from twisted.internet.task import deferLater
 
-    from raft.transport.steady_reactor import steady
+    from raft.runtime.monotonic_reactor import monotonic_reactor
 
     deadline = time.monotonic() + timeout_seconds
     while True:
@@ -101,7 +101,7 @@ async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> di
         except NotFound:
             if time.monotonic() >= deadline:
                 raise
-        await deferLater(steady(reactor), AGAIN_SECONDS)
+        await deferLater(monotonic_reactor(reactor), AGAIN_SECONDS)
 
 
 def confirmed() -> bool:

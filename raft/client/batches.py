@@ -12,7 +12,7 @@ from raft.client.window import Passage
 from raft.core.values import value
 from raft.errors import NotAppended, OutcomeUnknown, RaftError
 from raft.interfaces import Indexed, ReadTerms
-from raft.transport.calls import Results
+from raft.transport.client.protocol import Results
 
 if TYPE_CHECKING:
     from raft.client.connections import NodeLink

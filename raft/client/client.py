@@ -25,10 +25,9 @@ from raft.client.cluster_requests import (
     ClusterRequests,
     no_progress,
 )
-from raft.client.connections import Dial, NodeLink, NodeLinks
+from raft.client.connections import AdaptiveDial, Dial, NodeLink, NodeLinks
 from raft.client.deadlines import BatchDeadlines
 from raft.client.first_questions import FirstQuestions
-from raft.client.impatience import ImpatientDial
 from raft.client.links import Remaining
 from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
 from raft.client.pinning import OneCluster
@@ -50,9 +49,9 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms
+from raft.runtime.monotonic_reactor import check_thread, monotonic_reactor
 from raft.security.credentials import Credentials
 from raft.security.keys import NO_KEYS, Keyring
-from raft.transport.steady_reactor import check_thread, steady
 from raft.transport.tls.client_side import client_tls
 
 if TYPE_CHECKING:
@@ -149,7 +148,7 @@ class RaftClient:
         addresses = checked_addresses(endpoints, anywhere)
         if reactor is None:
             from twisted.internet import reactor
-        self._reactor = reactor = steady(reactor)
+        self._reactor = reactor = monotonic_reactor(reactor)
         self._seconds: Callable[[], float] = reactor.seconds
         self._timeout_seconds = checked_setting("timeout_seconds", timeout_seconds)
         self._connect_seconds = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
@@ -601,7 +600,7 @@ class RaftClient:
             allow_plaintext=self._links.allow_plaintext,
             sessions=False,
             chance=self._chance,
-            dial=ImpatientDial(self._links.dial, self._seconds),
+            dial=AdaptiveDial(self._links.dial, self._seconds),
         )
         twin._search.share_members(self._search)
         self._twins = [*(each for each in self._twins if not each.is_closed), twin]

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from raft.client.search import canonical
 from raft.errors import NotAppended, Timeout
 from raft.transport import commands
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import require_private
 
 CLOSE_SECONDS: Final = 1.0
@@ -246,3 +246,28 @@ class NodeLinks:
         self._lost(link)
         if gone is not None:
             gone.callback(None)
+
+
+class AdaptiveDial:
+    """Connects with an adaptive timeout: a multiple of the last try's time, doubled on failure.
+
+    A leader that hangs still accepts connections, and would cost the whole timeout each time.
+    """
+
+    LEAST_SECONDS: Final = 0.2
+
+    def __init__(self, dial: Dial, seconds: Callable[[], float]) -> None:
+        self._dial, self._seconds = dial, seconds
+        self._timeouts: dict[str, float] = {}
+
+    def __call__(self, address: str, timeout_seconds: float) -> Deferred[ClientConnection]:
+        """Connect within `timeout_seconds` at most."""
+        begun, timeout = self._seconds(), self._timeouts.get(address, self.LEAST_SECONDS)
+        timeout = min(timeout, timeout_seconds)
+
+        def ended(result: Any) -> Any:
+            factor = 2 if isinstance(result, Failure) else 4
+            self._timeouts[address] = max(self.LEAST_SECONDS, factor * (self._seconds() - begun))
+            return result
+
+        return self._dial(address, timeout).addBoth(ended)

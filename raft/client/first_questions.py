@@ -13,7 +13,7 @@ from raft.client.connections import NodeLink, NodeLinks
 from raft.client.pinning import OneCluster
 from raft.client.session import SessionLife
 from raft.transport import commands
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 
 
 @define(eq=False)

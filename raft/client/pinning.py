@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred
 
 from raft.client.route import FoundCluster
 from raft.errors import PeerRefused
-from raft.transport.calls import ClientConnection
-from raft.transport.dialling import Early, dial
-from raft.transport.name_resolver import with_rotating_names
+from raft.runtime.name_resolver import with_rotating_names
+from raft.transport.client.dialling import Early, dial
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.tls.client_side import TlsDialler
 
 
@@ -43,7 +43,7 @@ class OneCluster:
     def __call__(
         self, address: str, timeout_seconds: float, early: Early = None
     ) -> Deferred[ClientConnection]:
-        """Connect to the node at `address`, as `raft.transport.dialling.dial` does."""
+        """Connect to the node at `address`, as `raft.transport.client.dialling.dial` does."""
         dialled = dial(self.reactor, address, timeout_seconds, self.cluster_id, self.tls, early)
         return dialled.addCallback(self._checked)
 

@@ -46,7 +46,7 @@ from raft.errors import (
 )
 from raft.interfaces import PLAIN_TERMS, Indexed
 from raft.transport.arguments import Result
-from raft.transport.call_boxes import ANSWER_SHARE, Results
+from raft.transport.client.boxes import ANSWER_SHARE, Results
 from raft.transport.overload import Admission, is_too_much
 
 if TYPE_CHECKING:

@@ -19,9 +19,9 @@ from raft.numbering import Numbering, OpenedSession
 from raft.numbering import SavedSession as SavedSession
 from raft.transport import commands
 from raft.transport.arguments import pack_sessions, unpack_present
-from raft.transport.call_boxes import node_timeout_ms
-from raft.transport.calls import ClientConnection
-from raft.transport.retry_rules import Meaning, meaning
+from raft.transport.client.boxes import node_timeout_ms
+from raft.transport.client.protocol import ClientConnection
+from raft.transport.client.retry_rules import Meaning, meaning
 
 NONCE_BYTES: Final = 8
 

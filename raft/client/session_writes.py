@@ -29,8 +29,8 @@ from raft.client.batches import (
 from raft.client.request_queues import Hooks, WriteQueue
 from raft.errors import OutcomeUnknown, RaftError, SessionExpired, Timeout
 from raft.numbering import Numbering, SessionCall
-from raft.transport.calls import Results
-from raft.transport.retry_rules import Meaning, meaning, outcome
+from raft.transport.client.protocol import Results
+from raft.transport.client.retry_rules import Meaning, meaning, outcome
 
 if TYPE_CHECKING:
     from raft.client.connections import NodeLink

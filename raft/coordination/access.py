@@ -26,8 +26,8 @@ from raft.errors import (
     SessionExpired,
     Timeout,
 )
-from raft.transport.rate_limited_log import RateLimitedLog
-from raft.transport.steady_reactor import SteadyReactor
+from raft.runtime.monotonic_reactor import MonotonicReactor
+from raft.runtime.rate_limited_log import RateLimitedLog
 
 _log = Logger()
 
@@ -118,7 +118,7 @@ class Access:
         if kind is GeneratorExit:
             # The coroutine may not wait. And if the garbage collector closes it, this runs in any
             # thread, or in the middle of the client's own code.
-            if isinstance(self.clock, SteadyReactor):
+            if isinstance(self.clock, MonotonicReactor):
                 self.clock.callFromThread(lambda: unheard(release()))
             elif not self.is_closed:
                 self.clock.callLater(0, lambda: unheard(release()))

@@ -22,7 +22,7 @@ from raft.coordination.locks import READERS, Lock
 from raft.coordination.queues import Item, WorkQueue
 from raft.coordination.watches import Watch
 from raft.errors import BadConfiguration
-from raft.transport.steady_reactor import steady
+from raft.runtime.monotonic_reactor import monotonic_reactor
 
 Clauses = Sequence[Any]
 
@@ -55,7 +55,7 @@ class Coordination:
         if not isinstance(client, RaftClient) or not client.has_sessions:
             raise BadConfiguration("client: give a RaftClient with sessions, as it has by default")
         self._lease_seconds = checked_ttl("lease_seconds", lease_seconds)
-        self.clock: IReactorTime = client.reactor if clock is None else steady(clock)
+        self.clock: IReactorTime = client.reactor if clock is None else monotonic_reactor(clock)
         self.before_close: list[Callable[[], Deferred[None]]] = []
         self._access = Access(client, self.clock)
         self._leases: dict[Lease, None] = {}

@@ -24,7 +24,7 @@ from raft.coordination.leases import Lease, checked_ttl
 from raft.coordination.locks import Hold
 from raft.errors import BadConfiguration, LeaseLost, RaftError, Refused
 from raft.machines.coordination.checks import NAME_BYTES
-from raft.transport.steady_reactor import LOOK_SECONDS, SteadyReactor
+from raft.runtime.monotonic_reactor import LOOK_SECONDS, MonotonicReactor
 
 _log = Logger()
 
@@ -197,7 +197,7 @@ class StopDeadline:
         self._cancelled = threading.Event()
         self._left_at_end = 1.0
         self._call: Any = None
-        if isinstance(clock, SteadyReactor):
+        if isinstance(clock, MonotonicReactor):
             threading.Thread(target=self._watch, name="raft singleton", daemon=True).start()
         else:
             self._look()

@@ -54,12 +54,12 @@ from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica, digest, schemas
-from raft.storage.directory import DataDirectory
-from raft.storage.repair_plan import recover
-from raft.storage.starts import PeerLives
-from raft.transport.clients import ClientListener
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.starts import PeerLives
+from raft.storage.repair.plan import recover
 from raft.transport.greeting import Identity
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
+from raft.transport.server.listener import ClientListener
 from raft.transport.tls.node_side import NodeTls
 
 StorageFactory = Callable[[NodeSettings, str], IStorage]

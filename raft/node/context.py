@@ -22,9 +22,9 @@ from raft.interfaces import IStorage, Recovered
 from raft.node.settings import NodeSettings
 from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
+from raft.runtime.monotonic_reactor import check_thread
+from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.transport.greeting import Identity
-from raft.transport.rate_limited_log import RateLimitedLog
-from raft.transport.steady_reactor import check_thread
 from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 class Network(Protocol):
-    """What a turn asks of the transport (`raft.transport.peers.PeerNetwork` has more).
+    """What a turn asks of the transport (`raft.transport.peer.network.PeerNetwork` has more).
 
     Attributes:
         identity: what this node says of itself.

@@ -21,7 +21,7 @@ from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
 from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
 
 CHECK_SECONDS: Final = 1.0
 IDLE_CHECKS: Final = 30

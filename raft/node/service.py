@@ -44,13 +44,13 @@ from raft.node.status import status_of, stopped_status
 from raft.node.watchdog.calls import MachineCalls, Watchdog
 from raft.ops.histogram import Histogram
 from raft.replica import Replica
-from raft.storage.directory import DataDirectory
-from raft.storage.divergence import Divergence
+from raft.runtime.monotonic_reactor import MonotonicReactor, monotonic_reactor
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.divergence import Divergence
 from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 from raft.transport.ports import address_of, at_once
-from raft.transport.steady_reactor import SteadyReactor, steady
 from raft.transport.tls.node_side import NodeTls
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ def _write_ahead_log(settings: NodeSettings, incarnation: str) -> IStorage:
 
 
 @cache
-def _watchdog_of(_reactor: SteadyReactor) -> Watchdog:
+def _watchdog_of(_reactor: MonotonicReactor) -> Watchdog:
     """Return the one watchdog that all nodes of a reactor share."""
     return Watchdog()
 
@@ -132,10 +132,10 @@ class RaftService(Service, Assembly):
         clock = elapsed_seconds if clock is time.monotonic else clock
         self.clock = clock
         self.codec = codec_of(machine, codec)
-        self.reactor: Any = steady(reactor)
+        self.reactor: Any = monotonic_reactor(reactor)
         self.replica = Replica(machine, self.codec, clock=clock)
         self.machine_calls = MachineCalls(self.replica, clock)
-        if isinstance(self.reactor, SteadyReactor):
+        if isinstance(self.reactor, MonotonicReactor):
             self.machine_calls.watchdog = _watchdog_of(self.reactor)
         self.usage: Callable[[], Mapping[str, object]] = dict
         self.date: Callable[[], float] = time.time

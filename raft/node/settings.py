@@ -16,10 +16,10 @@ from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
 from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
-from raft.transport.clients import ClientLimits
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private
 from raft.transport.host_names import host_patterns
-from raft.transport.peers import PeerLimits
+from raft.transport.peer.network import PeerLimits
+from raft.transport.server.listener import ClientLimits
 
 OLDEST_TWISTED: Final = (24, 11)
 """Older ones lack fixes for their web server, and TLS is not tested with them."""

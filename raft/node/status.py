@@ -30,8 +30,8 @@ from raft.node.turn.turn import Turn
 from raft.ops.problems import GONE, problems
 from raft.release import VERSION
 from raft.replica import Replica
-from raft.transport.clients import ClientListener
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
+from raft.transport.server.listener import ClientListener
 
 KEYS: Final[Mapping[str, str]] = {
     "id": "This node.",

@@ -14,7 +14,7 @@ from raft.replay.source import Source
 from raft.replay.states import BYTES, CONTENT, ORDER, StateHash
 from raft.replica import Result
 from raft.replica.digest import Digest
-from raft.storage.survey import first_id
+from raft.storage.repair.survey import first_id
 
 
 @define(eq=False)

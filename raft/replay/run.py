@@ -21,7 +21,7 @@ from raft.replay.report import Report
 from raft.replay.source import Source
 from raft.replay.states import NoHash, StateHash, hash_state
 from raft.replica import Result, schemas
-from raft.storage.scratch import make_scratch, remove_scratch
+from raft.runtime.scratch import make_scratch, remove_scratch
 
 READ_BYTES: Final = 256 << 10
 LEAST_FREE_BYTES: Final = 1 << 20

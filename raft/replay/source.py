@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from attrs import frozen
 
 from raft.errors import BadConfiguration, StorageDamaged
-from raft.storage.inspection import StoppedLog
+from raft.storage.repair.inspection import StoppedLog
 
 
 @frozen

@@ -26,7 +26,7 @@ from raft.formats.records import (
     note_skip,
 )
 from raft.interfaces import ISnapshotWriter, IStorage, Recovered, SnapshotMeta
-from raft.storage.writer import MarkSave, Save
+from raft.storage.wal.writer import MarkSave, Save
 
 
 @define

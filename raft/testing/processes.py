@@ -47,11 +47,11 @@ from raft.config.node_files import (
     write_file,
 )
 from raft.errors import NoSuchNode, RaftError, Timeout
+from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.security.authority import found_directory
 from raft.security.credentials import Credentials
 from raft.testing.file_settings import with_settings as with_settings
 from raft.testing.ports import HOST, free_base_port
-from raft.transport.steady_reactor import steady
 
 Found = TypeVar("Found")
 Status = dict[str, object]
@@ -199,7 +199,7 @@ class ProcessCluster:
         if tls:
             found_directory(self.directory / "tls", cluster, dict.fromkeys(self.nodes, (HOST,)))
         self._client_options = {"tls": self.credentials("admin")} if tls else {}
-        self._reactor: Any = steady(reactor)
+        self._reactor: Any = monotonic_reactor(reactor)
         self._asking: RaftClient | None = None
         atexit.register(self.destroy)
 

@@ -1,8 +1,6 @@
-"""The wire: AMP boxes, the published commands, peers and clients.
+"""The network protocol: AMP boxes and commands, and the connections that carry them.
 
-From the bytes up: `boxes` parses and writes, `arguments` and `commands` publish the contract,
-`wire` turns Raft's messages into boxes and back, `greeting` is the handshake and `connection` is
-shared by all connections. `peers` keeps one connection to every other server (`outgoing`) and takes
-theirs (`incoming`); `clients` accepts clients and `questions` answers one of them; `calls` is the
-client's end. `endpoints` reads addresses.
+`boxes` parses and writes, `commands` and `arguments` declare the protocol, `wire` translates Raft's
+messages, and `greeting` is the handshake. `connection` is the base of all connections: those
+between nodes (`peer`), and both ends of a client's (`server`, `client`).
 """

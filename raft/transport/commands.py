@@ -21,6 +21,7 @@ from twisted.protocols import amp
 from raft import errors
 from raft.errors import RaftError
 from raft.interfaces import IClientService, IRescueService
+from raft.runtime.twisted_internals import set_error_factories
 from raft.transport.arguments import PROTOCOL_VERSION as PROTOCOL_VERSION
 from raft.transport.arguments import (
     BadValue,
@@ -32,7 +33,6 @@ from raft.transport.arguments import (
     unpack_sessions,
 )
 from raft.transport.boxes import gather, spread
-from raft.transport.twisted_internals import set_error_factories
 
 
 class LargeBytes(amp.Argument):

@@ -20,13 +20,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from raft.runtime.rate_limited_log import RateLimitedLog
+from raft.runtime.twisted_internals import can_bypass_tls
 from raft.transport.boxes import BadBox, Box, BoxParser, Piece
 from raft.transport.direct import Write, direct_write
-from raft.transport.rate_limited_log import RateLimitedLog
+from raft.transport.tls.fast_path import TlsFastPath
 from raft.transport.tls.handshakes import HandshakeTurns
 from raft.transport.tls.session import FIRST_BYTE, TlsSession
-from raft.transport.tls.short_way import ShortWay
-from raft.transport.twisted_internals import can_bypass_tls
 from raft.transport.wire import BadMessage
 
 _log = Logger()
@@ -91,7 +91,7 @@ class BoxConnection(Protocol):
     """Counts its time limits, and sleeps while no connection is near one."""
     tls: TlsSession | None = None
     """Its TLS. Set before the connect, it makes this side begin a handshake."""
-    _short_way: ShortWay | None = None
+    _short_way: TlsFastPath | None = None
     is_plaintext = False
     """Whether the other side speaks plaintext over TCP to a port that has TLS."""
     is_proven = False
@@ -150,7 +150,7 @@ class BoxConnection(Protocol):
             self.tls.completed()
             self.is_proven = self.tls.certificate is not None
             if can_bypass_tls(self.transport):
-                self._short_way = ShortWay(self.transport, self)
+                self._short_way = TlsFastPath(self.transport, self)
                 self._write = self._short_way.write_pieces
             self.channel_known()
             self.resumeProducing()

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from twisted.internet import tcp
 
+from raft.runtime.twisted_internals import EMPTY_BUFFERS, can_bypass, write_buffers
 from raft.transport.boxes import Piece
-from raft.transport.twisted_internals import EMPTY_BUFFERS, can_bypass, write_buffers
 
 Write = Callable[[list[Piece]], object]
 """Writes pieces end to end."""

@@ -14,9 +14,8 @@ from __future__ import annotations
 import ipaddress
 import re
 import unicodedata
-from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
 
@@ -25,9 +24,6 @@ from raft.errors import BadConfiguration
 if TYPE_CHECKING:
     from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
 
-T = TypeVar("T")
-
-REMEMBERED_ADDRESSES: Final = 1024
 ATTEMPT_DELAY_SECONDS: Final = 0.05
 """The pause before the next address of a name is tried."""
 BACKLOG: Final = 1024
@@ -71,27 +67,6 @@ class Address:
     def is_encrypted(self) -> bool:
         """Whether the endpoint itself encrypts."""
         return self.kind in _ENCRYPTED
-
-
-class AddressRotation:
-    """Orders the IP addresses of a host name so that each connect begins with another one.
-
-    A node that hangs still accepts connections, so the first address would win every time.
-    """
-
-    def __init__(self) -> None:
-        self._tried: dict[tuple[str, str], int] = {}
-        self._count = 0
-
-    def ordered(self, name: str, addresses: Sequence[T], ip_of: Callable[[T], str]) -> list[T]:
-        """Return `addresses`; the one that has not come first for the longest time comes first."""
-        found = sorted(addresses, key=lambda each: self._tried.get((name, ip_of(each)), 0))
-        if len(self._tried) > REMEMBERED_ADDRESSES:
-            self._tried.clear()
-        if found:
-            self._count += 1
-            self._tried[name, ip_of(found[0])] = self._count
-        return found
 
 
 def _is_loopback(host: str) -> bool:

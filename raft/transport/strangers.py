@@ -8,8 +8,8 @@ from typing import Any, Final, TypeVar
 
 from twisted.internet import tcp
 
+from raft.runtime.twisted_internals import limit_accepts
 from raft.transport.connection import BoxConnection
-from raft.transport.twisted_internals import limit_accepts
 
 Connection = TypeVar("Connection", bound=BoxConnection)
 

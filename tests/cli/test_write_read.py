@@ -38,8 +38,8 @@ from raft.interfaces import IClientService
 from raft.machines.kv import KeyValueStore
 from raft.ops.problems import problems
 from raft.transport.arguments import pack_results
-from raft.transport.clients import ClientListener
 from raft.transport.greeting import Identity
+from raft.transport.server.listener import ClientListener
 from tests.ops.statuses import status_with
 
 pytestmark = pytest.mark.integration

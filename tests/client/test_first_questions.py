@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from raft.client import RaftClient
 from raft.node.callers.forwarding import Forwarder
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 from tests.node.running import Nodes, until
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(30)]

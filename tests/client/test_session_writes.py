@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from raft import errors
 from raft.client import RaftClient, SavedSession, request_queues
 from raft.transport.arguments import pack_plain
-from raft.transport.retry_rules import Meaning, meaning
+from raft.transport.client.retry_rules import Meaning, meaning
 from tests.client_bench import Asked, Bench, Node, Outcome
 
 MOVED = errors.NotLeader("n2", "tcp:127.0.0.1:7002")

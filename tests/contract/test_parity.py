@@ -11,7 +11,8 @@ import pytest
 from raft import RaftClient, aio, blocking, coordination
 from raft.bridge.remote import ClientOptions
 from raft.coordination.elections import Succession
-from raft.transport import call_boxes, commands
+from raft.transport import commands
+from raft.transport.client import boxes as call_boxes
 
 ORIGINALS = {
     "Client": RaftClient,

@@ -13,7 +13,7 @@ from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.testing import InProcessCluster, SimCluster
 from raft.testing.cluster.world import Outcome
-from raft.transport.clients import ClientLimits
+from raft.transport.server.listener import ClientLimits
 from tests.coordination.scenes import follower
 
 pytestmark = pytest.mark.usefixtures("seeded")

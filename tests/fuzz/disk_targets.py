@@ -28,12 +28,12 @@ from raft.replica.restoration import _step as decode_step
 from raft.replica.sessions import Sessions
 from raft.replica.skips import Skips
 from raft.replica.snapshot_format import Header, wrap
-from raft.storage import frames
-from raft.storage import segments as segment_files
 from raft.storage import snapshots as snapshot_files
-from raft.storage.marks import decode_hard_state, decode_mark
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal import frames
+from raft.storage.wal import segments as segment_files
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.marks import decode_hard_state, decode_mark
 from tests.fuzz.oracle import Source, check
 from tests.simulators.disk import ImaginedDisk
 

@@ -16,7 +16,11 @@ from raft.errors import BadConfiguration, StorageDamaged
 from raft.machines.kv import KeyValueStore
 from raft.node.settings import NodeSettings
 from raft.ops.http import MOST_BODY_BYTES, OpsDoor
-from raft.storage.directory import DirectoryIdentity, decode_identity, encode_identity
+from raft.storage.directory.data_directory import (
+    DirectoryIdentity,
+    decode_identity,
+    encode_identity,
+)
 from raft.testing.history_file import BadHistory, read_history
 from raft.testing.linearizability import MODELS
 from tests.fuzz.oracle import Source, check, no_failure_logged
@@ -85,7 +89,7 @@ CONFIG_WORDS = (
 )  # fmt: skip
 
 
-def _no_import(name: str) -> object:
+def _no_import(name: str, _: object) -> object:
     """Import nothing: the name of a machine is that of a module."""
     if name != "kv":
         raise ValueError(f"{name!r}: no module is imported here")

@@ -20,12 +20,12 @@ from raft.numbering import OpenedSession, SessionCall
 from raft.transport import commands, wire
 from raft.transport.arguments import describe_error, pack_commands, pack_results, pack_sessions
 from raft.transport.boxes import BadBox, Box, BoxParser, encode_box
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.connection import Counters
 from raft.transport.greeting import Identity, encode_answer, encode_greeting
-from raft.transport.incoming import Incoming, IncomingHooks
-from raft.transport.questions import ClientLimits, ClientServer
-from raft.transport.turns import ReadingTurns
+from raft.transport.peer.incoming import Incoming, IncomingHooks
+from raft.transport.server.protocol import ClientLimits, ClientServer
+from raft.transport.server.turns import ReadingTurns
 from tests.fuzz.oracle import SEPARATOR, Source, as_input, check, fields, no_failure_logged
 
 IDENTITY = Identity("cluster", "a", "i-a")

@@ -19,7 +19,7 @@ from raft.config.node_files import HTTP_ABOVE_PEERS
 from raft.tap import allow_open_files
 from raft.testing.processes import NodeProcess, ProcessCluster
 from raft.transport.boxes import encode_box
-from raft.transport.clients import FD_SETSIZE, OTHER_FILES
+from raft.transport.server.listener import FD_SETSIZE, OTHER_FILES
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 

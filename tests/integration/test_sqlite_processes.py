@@ -15,7 +15,7 @@ from raft.codec import PLAIN
 from raft.errors import NotApplied, OutcomeUnknown, Timeout
 from raft.numbering import SessionCall
 from raft.testing.processes import ProcessCluster
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 

@@ -21,7 +21,7 @@ from twisted.internet.threads import deferToThread, deferToThreadPool
 
 from raft.core.server import Options
 from raft.errors import RaftError
-from raft.transport.steady_reactor import LOOK_SECONDS, steady
+from raft.runtime.monotonic_reactor import LOOK_SECONDS, monotonic_reactor
 from tests.node.running import Nodes, outcome
 
 pytestmark = pytest.mark.integration
@@ -43,7 +43,7 @@ def test_calls_come_when_they_are_due_though_the_wall_clock_is_set(step_seconds:
     own: Any = SelectReactor()  # type: ignore[no-untyped-call]
     wall, came = [0.0], dict[str, float]()
     own.seconds = lambda: time.time() + wall[0]
-    reactor = steady(own)
+    reactor = monotonic_reactor(own)
 
     def note(name: str) -> None:
         came[name] = time.monotonic() - began
@@ -108,7 +108,7 @@ async def test_a_name_server_that_hangs_holds_up_no_other_thread(
     """One look-up of a name at a time; files are written and an application works meanwhile."""
     from twisted.internet import reactor as global_reactor
 
-    reactor: Any = steady(global_reactor)
+    reactor: Any = monotonic_reactor(global_reactor)
     lookups = Lookups()
     monkeypatch.setattr(socket, "getaddrinfo", lookups)
     port = reactor.listenTCP(0, Factory.forProtocol(Protocol), interface="127.0.0.1")

@@ -19,7 +19,7 @@ from raft.codec import PLAIN
 from raft.errors import RaftError
 from raft.interfaces import ReadTerms
 from raft.testing.processes import NodeProcess, ProcessCluster
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 from tests.node import ledgers
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]

@@ -73,8 +73,8 @@ ROOMS: dict[str, tuple[str, ...]] = {
     **{
         f"raft.storage.{room}": STORAGE_TESTS
         for room in (
-            *("writer", "recovery", "ledger", "frames", "reading", "segments"),
-            *("snapshots", "wal", "thread", "marks", "brief_wait"),
+            *("wal.writer", "wal.recovery", "wal.index", "wal.frames", "wal.reading"),
+            *("wal.segments", "snapshots", "wal.log", "wal.thread", "wal.marks", "wal.brief_wait"),
         )
     },
 }

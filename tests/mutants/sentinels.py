@@ -71,7 +71,7 @@ SENTINELS = (
     Sentinel(
         "a full table of sessions stops writes",
         "L10",
-        "raft.transport.calls",
+        "raft.transport.client.protocol",
         "if asked.writes and self.rests and",
         "if asked.changes and self.rests and",
         "tests/transport/test_question_times.py::test_a_full_table_of_sessions_does_not_stop_plain_writes",
@@ -538,7 +538,7 @@ SENTINELS = (
     Sentinel(
         "a frame is not synced",
         "D1",
-        "raft.storage.writer",
+        "raft.storage.wal.writer",
         "            sync(self.files, fd)\n        self.sync_count += 1",
         "        self.sync_count += 1",
         "tests/storage/test_one_call.py::test_a_save_is_durable_whatever_the_one_call_achieves",
@@ -546,7 +546,7 @@ SENTINELS = (
     Sentinel(
         "a lone save is not synced",
         "D1",
-        "raft.storage.writer",
+        "raft.storage.wal.writer",
         "self.files.pwrite_synced(",
         "self.files.pwrite(",
         "tests/storage/test_faults.py::test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache",
@@ -554,7 +554,7 @@ SENTINELS = (
     Sentinel(
         "a save is told before it is written",
         "D5",
-        "raft.storage.thread",
+        "raft.storage.wal.thread",
         (
             "            self.writer.write(saves)\n"
             "            if ticket is not None and not self.wait.is_taken("
@@ -572,7 +572,7 @@ SENTINELS = (
     Sentinel(
         "a save is left to somebody who waits no more",
         "D2",
-        "raft.storage.brief_wait",
+        "raft.storage.wal.brief_wait",
         "                    self._state = Wait.LEFT\n                    self._owed_saves",
         "                    self._owed_saves",
         "tests/storage/test_brief_wait.py::test_a_save_is_reported_once_however_the_race_falls",
@@ -580,7 +580,7 @@ SENTINELS = (
     Sentinel(
         "frames are not chained",
         "D1",
-        "raft.storage.recovery",
+        "raft.storage.wal.recovery",
         "        if frame.sequence == self._sequence + 1 and frame.previous == self._checksum:",
         "        if frame.sequence == self._sequence + 1:",
         "tests/storage/test_faults.py::test_a_frame_that_is_not_chained_to_the_one_before_is_refused",
@@ -588,7 +588,7 @@ SENTINELS = (
     Sentinel(
         "damage in the middle passes for a torn tail",
         "D1",
-        "raft.storage.recovery",
+        "raft.storage.wal.recovery",
         (
             "        if found is not None:\n"
             "            raise StorageDamaged(\n"
@@ -608,7 +608,7 @@ SENTINELS = (
     Sentinel(
         "a missing segment is not noticed",
         "D1",
-        "raft.storage.recovery",
+        "raft.storage.wal.recovery",
         "            if number != before + 1:",
         "            if False:",
         "tests/storage/test_faults.py::test_a_missing_segment_is_refused",
@@ -616,7 +616,7 @@ SENTINELS = (
     Sentinel(
         "a frame's checksum is not looked at",
         "D1",
-        "raft.storage.frames",
+        "raft.storage.wal.frames",
         ("    if crc32(content[offset + 8 : end]) != checksum:\n        return None\n"),
         "",
         "tests/storage/test_faults.py::test_a_torn_last_frame_is_dropped_and_nothing_else",
@@ -624,7 +624,7 @@ SENTINELS = (
     Sentinel(
         "a frame of another segment is taken",
         "D1",
-        "raft.storage.frames",
+        "raft.storage.wal.frames",
         "    if magic != MAGIC or owner != segment or end > len(content):",
         "    if magic != MAGIC or end > len(content):",
         "tests/storage/test_formats.py::test_a_payload_cannot_pass_for_a_frame",
@@ -640,7 +640,7 @@ SENTINELS = (
     Sentinel(
         "a segment of another directory is taken",
         "M7",
-        "raft.storage.segments",
+        "raft.storage.wal.segments",
         "    if incarnation and owner and owner != incarnation:",
         "    if False:",
         "tests/storage/test_faults.py::test_another_directory_s_files_are_refused",
@@ -648,7 +648,7 @@ SENTINELS = (
     Sentinel(
         "a last frame that was never proven is believed",
         "D5",
-        "raft.storage.recovery",
+        "raft.storage.wal.recovery",
         ("            if self.ledger.segments:\n                self._rewrite_last_frame()"),
         ("            if False:\n                self._rewrite_last_frame()"),
         "tests/storage/test_faults.py::test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache",
@@ -656,7 +656,7 @@ SENTINELS = (
     Sentinel(
         "an entry is saved out of its place",
         "D2",
-        "raft.storage.writer",
+        "raft.storage.wal.writer",
         ("            if start != batch.end:\n                raise"),
         ("            if False:\n                raise"),
         "tests/storage/test_contract.py::test_an_entry_out_of_place_poisons",
@@ -776,7 +776,7 @@ SENTINELS = (
     Sentinel(
         "a segment's name is not synced",
         "D1",
-        "raft.storage.segments",
+        "raft.storage.wal.segments",
         (
             "        files.rename(temporary, path)\n"
             "        files.sync_directory(directory)\n"
@@ -799,7 +799,7 @@ SENTINELS = (
     Sentinel(
         "segments vanish in any order",
         "D1",
-        "raft.storage.writer",
+        "raft.storage.wal.writer",
         "        self._owes_sync = True\n        self._sync_removal()\n",
         "",
         "tests/storage/test_crashes.py::test_a_crash_leaves_a_state_between_acknowledged_and_written[compaction_of_many_segments]",
@@ -815,7 +815,7 @@ SENTINELS = (
     Sentinel(
         "removed entries are still read",
         "D2",
-        "raft.storage.ledger",
+        "raft.storage.wal.index",
         "        while self._firsts and self._firsts[-1] >= start:",
         "        while False:",
         "tests/storage/test_ledger.py::test_an_entry_that_replaces_another_is_read_from_its_own_place",
@@ -932,7 +932,7 @@ SENTINELS = (
     Sentinel(
         "a client believes that what timed out was never appended",
         "S7",
-        "raft.transport.retry_rules",
+        "raft.transport.client.retry_rules",
         "Meaning.DOUBT if error.appended else Meaning.AGAIN",
         "Meaning.AGAIN",
         "tests/client/test_session_writes.py::test_what_an_error_says_of_the_copy_that_was_sent",
@@ -940,7 +940,7 @@ SENTINELS = (
     Sentinel(
         "a client believes a refusal of what it sent before",
         "I17",
-        "raft.transport.retry_rules",
+        "raft.transport.client.retry_rules",
         "    if not in_doubt:\n        return error\n",
         "    if True:\n        return error\n",
         (
@@ -1040,7 +1040,7 @@ SENTINELS = (
     Sentinel(
         "a repair ends with as many entries of an earlier term",
         "D1",
-        "raft.storage.repair_plan",
+        "raft.storage.repair.plan",
         "    if _last(recovered) >= repair.last:",
         "    if _last(recovered)[1] >= repair.last[1]:",
         "tests/storage/test_repair.py::test_as_many_entries_of_an_earlier_term_are_not_what_is_owed",
@@ -1048,7 +1048,7 @@ SENTINELS = (
     Sentinel(
         "an old frame is believed in a later one's place",
         "D1",
-        "raft.storage.salvage",
+        "raft.storage.repair.salvage",
         "        if frame.sequence <= self._sequence:",
         "        if False:",
         "tests/storage/test_repair.py::test_a_frame_that_stands_in_a_later_one_s_place_is_not_believed[0]",
@@ -1056,7 +1056,7 @@ SENTINELS = (
     Sentinel(
         "a server that was alone waits for others",
         "D1",
-        "raft.storage.repair_plan",
+        "raft.storage.repair.plan",
         "    elif not read_peers(files, directory):",
         "    elif False:",
         "tests/storage/test_repair.py::test_without_its_configuration_a_server_must_have_heard_others",
@@ -1064,7 +1064,7 @@ SENTINELS = (
     Sentinel(
         "a server goes on alone in the middle of a repair",
         "E1",
-        "raft.storage.survey",
+        "raft.storage.repair.survey",
         "    if repair is not None and repair.state not in (FETCHING, DONE):",
         "    if False:",
         "tests/storage/test_survey.py::test_nobody_goes_on_alone_in_the_middle_of_a_repair[writing]",

@@ -19,9 +19,10 @@ from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.client_service import ClientService, NodeCalls
 from raft.node.context import Serving
-from raft.transport import calls, dialling
-from raft.transport.clients import ClientListener
+from raft.transport.client import dialling
+from raft.transport.client import protocol as calls
 from raft.transport.greeting import Identity
+from raft.transport.server.listener import ClientListener
 from tests.node.world import Node, World
 
 

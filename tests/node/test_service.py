@@ -38,12 +38,12 @@ from raft.node.bounds import Bounds
 from raft.node.health.observers import ServingEnded
 from raft.node.requests.backlog import Backlog
 from raft.node.service import RaftService
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
 from raft.testing.history import Recorder
 from raft.testing.linearizability import Verdict, check
 from raft.transport import commands
 from raft.transport.arguments import pack_commands
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
 from tests.node.running import Nodes, outcome, until
 
 pytestmark = pytest.mark.integration

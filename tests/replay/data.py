@@ -19,11 +19,11 @@ from raft.formats import records
 from raft.formats.records import Kind
 from raft.replica import Replica
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import RealFiles
-from raft.storage.recovery import Recovery
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.writer import MarkSave
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import MarkSave
 
 MACHINES = "tests.replay.machines"
 MEMBERS = records.encode_configuration(Configuration(tuple(map(Member, "abc"))))

@@ -18,8 +18,8 @@ from raft.security.authority import Authority
 from raft.security.names import Principal
 from raft.security.private_files import write_private
 from raft.transport.boxes import encode_box
-from raft.transport.calls import ClientConnection
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import client_endpoint
 from raft.transport.ports import address_of
 from raft.transport.tls.client_side import ClientTls, client_tls

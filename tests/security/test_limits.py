@@ -8,7 +8,7 @@ from twisted.internet.task import Clock, LoopingCall
 
 from raft.codec import PLAIN
 from raft.errors import NotAppended, Overloaded
-from raft.transport.questions import ClientLimits
+from raft.transport.server.protocol import ClientLimits
 from raft.transport.strangers import ACCEPTS
 from raft.transport.tls.handshakes import HandshakeTurns
 from tests.node.running import until

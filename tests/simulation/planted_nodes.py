@@ -17,9 +17,9 @@ import raft.client.session_writes
 import raft.core.configuration
 import raft.core.membership
 import raft.formats.records
-import raft.storage.repair_plan
+import raft.storage.repair.plan
 import raft.storage.snapshots
-import raft.storage.writer
+import raft.storage.wal.writer
 from raft.client.request_queues import RequestQueue
 from raft.client.session import SessionLife
 from raft.core.configuration import Configuration
@@ -37,14 +37,14 @@ from raft.node.requests.reads import Reads
 from raft.node.turn.sending import Sending
 from raft.replica.outcomes import Result
 from raft.replica.sessions import Session, Sessions
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import Files, sync
-from raft.storage.recovery import Recovery
 from raft.storage.snapshots import SnapshotWriter
-from raft.storage.writer import LogWriter, Save
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import LogWriter, Save
 from raft.transport.boxes import Box
-from raft.transport.calls import ClientConnection
-from raft.transport.retry_rules import Meaning, meaning
+from raft.transport.client.protocol import ClientConnection
+from raft.transport.client.retry_rules import Meaning, meaning
 from tests.simulation import planted_leases
 from tests.simulation.planted import Bug, Patch
 from tests.simulators import twin
@@ -99,7 +99,7 @@ def where_some_stay_sick(swarm: Swarm) -> object:
 def frames_are_not_synced(patch: pytest.MonkeyPatch) -> None:
     """[D5]: what is acknowledged stands in the page cache alone."""
     patch.setattr(ImaginedDisk, "pwrite_synced", ImaginedDisk.pwrite)
-    patch.setattr(raft.storage.writer, "sync", lambda *_: None)
+    patch.setattr(raft.storage.wal.writer, "sync", lambda *_: None)
 
 
 @planted("I11")
@@ -111,7 +111,7 @@ def a_failed_sync_passes_for_done(patch: pytest.MonkeyPatch) -> None:
             sync(files, fd)
 
     patch.setattr(ImaginedDisk, "pwrite_synced", lambda *_: 0)
-    patch.setattr(raft.storage.writer, "sync", forgiving)
+    patch.setattr(raft.storage.wal.writer, "sync", forgiving)
 
 
 @planted("I11")
@@ -169,7 +169,7 @@ def recovery_forgets_the_vote(patch: pytest.MonkeyPatch) -> None:
 @planted("I11", "raised")
 def truncations_are_not_written(patch: pytest.MonkeyPatch) -> None:
     """[D2]: after a restart the entries that were replaced stand in front of their successors."""
-    patch.setattr(raft.storage.writer, "encode_truncate", lambda *_: b"")
+    patch.setattr(raft.storage.wal.writer, "encode_truncate", lambda *_: b"")
 
 
 @planted("I11")
@@ -225,7 +225,7 @@ def answers_are_taken_in_the_order_of_the_questions(patch: pytest.MonkeyPatch) -
 @planted("L1", "L2", "L3", "L4")
 def a_lost_connection_is_not_dialled_again(patch: pytest.MonkeyPatch) -> None:
     """After a reset two servers never speak again."""
-    from raft.transport.outgoing import PeerLink
+    from raft.transport.peer.outgoing import PeerLink
 
     later = PeerLink._later
     patch.setattr(
@@ -394,13 +394,13 @@ def a_wiped_directory_is_let_in(patch: pytest.MonkeyPatch) -> None:
 @planted("I11", where=lambda swarm: swarm.repair)
 def a_repaired_log_forgets_how_far_it_went(patch: pytest.MonkeyPatch) -> None:
     """[D1]: it votes for whoever has as little as is left of it."""
-    judged = raft.storage.repair_plan._judged
+    judged = raft.storage.repair.plan._judged
 
     def forgetful(*arguments: Any) -> Any:
         recovered, repair = judged(*arguments)
         return evolve(recovered, lost=(0, 0)), repair
 
-    patch.setattr(raft.storage.repair_plan, "_judged", forgetful)
+    patch.setattr(raft.storage.repair.plan, "_judged", forgetful)
 
 
 # The members.

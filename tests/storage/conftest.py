@@ -11,7 +11,7 @@ from attrs import define, field
 from raft.core.outputs import HardState
 from raft.formats.records import HEADER_BYTES, encode
 from raft.storage.memory import MemoryStorage
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 
 DEADLINE_SECONDS = 10.0
 

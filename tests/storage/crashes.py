@@ -22,11 +22,12 @@ from raft.errors import RaftError
 from raft.formats.records import Kind, decode, encode
 from raft.formats.start_history import Lives
 from raft.interfaces import SnapshotMeta
-from raft.storage.directory import DirectoryIdentity, decode_identity, encode_identity
-from raft.storage.files import replace_file
-from raft.storage.recovery import Recovery
-from raft.storage.snapshots import SnapshotFiles
-from raft.storage.starts import (
+from raft.storage.directory.data_directory import (
+    DirectoryIdentity,
+    decode_identity,
+    encode_identity,
+)
+from raft.storage.directory.starts import (
     LIVES_NAME,
     PEER_LIVES_NAME,
     begin_life,
@@ -34,8 +35,11 @@ from raft.storage.starts import (
     decode_peers,
     write_peers,
 )
-from raft.storage.wal import WriteAheadLog
-from raft.storage.writer import LogWriter, MarkSave
+from raft.storage.files import replace_file
+from raft.storage.snapshots import SnapshotFiles
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import LogWriter, MarkSave
 from tests.simulators.disk import ImaginedDisk
 
 SEGMENT_BYTES = 4096

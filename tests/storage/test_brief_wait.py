@@ -11,8 +11,8 @@ import pytest
 from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.interfaces import SnapshotMeta
-from raft.storage import wal
-from raft.storage.brief_wait import MOST_SECONDS, QUICK_SAVES, QUICK_SECONDS, BriefWait
+from raft.storage.wal import log as wal
+from raft.storage.wal.brief_wait import MOST_SECONDS, QUICK_SAVES, QUICK_SECONDS, BriefWait
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.test_faults import SEGMENT_BYTES, Direct, record, reopened, saves
 

@@ -11,10 +11,10 @@ import pytest
 from attrs import evolve
 
 from raft.errors import BadConfiguration, StorageDamaged, StorageFailed
-from raft.storage.directory import DataDirectory, decode_identity, encode_identity
+from raft.storage.directory.data_directory import DataDirectory, decode_identity, encode_identity
 from raft.storage.files import RealFiles
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 from tests.simulators.disk import ImaginedDisk
 
 
@@ -72,7 +72,7 @@ def test_another_server_s_directory_is_refused(path):
 def test_a_second_process_is_refused_while_the_lock_is_held(path):
     """sc-F19: the lock is held for life, and goes with the process."""
     program = (
-        "import sys; from raft.storage.directory import DataDirectory;"
+        "import sys; from raft.storage.directory.data_directory import DataDirectory;"
         f"DataDirectory.open({path!r}, 'a'); print('held', flush=True); sys.stdin.read()"
     )
     with subprocess.Popen(

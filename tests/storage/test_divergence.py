@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raft.errors import StorageDamaged, StorageFailed
-from raft.storage.divergence import (
+from raft.storage.directory.divergence import (
     DIVERGED_NAME,
     Divergence,
     encode_divergence,

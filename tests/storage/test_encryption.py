@@ -13,9 +13,10 @@ from raft.formats import backup_file
 from raft.formats.encryption import NONCE_BYTES, ChunkCipher, FileCipher
 from raft.interfaces import SnapshotMeta
 from raft.security.keys import NO_KEYS, Keyring
-from raft.storage import frames, rewriting, segments
-from raft.storage.salvage import salvage
+from raft.storage.directory import rewriting
+from raft.storage.repair.salvage import salvage
 from raft.storage.snapshots import SnapshotFiles
+from raft.storage.wal import frames, segments
 from tests.simulators.disk import ImaginedDisk
 from tests.storage import crashes
 from tests.storage.crashes import DIRECTORY, Script, agrees, enumerate_crashes, recovered

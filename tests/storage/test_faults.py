@@ -20,10 +20,10 @@ from raft.core.outputs import HardState
 from raft.errors import RaftError, StorageDamaged, StorageFailed, StorageFull
 from raft.formats.records import HEADER_BYTES, encode
 from raft.interfaces import SnapshotMeta
-from raft.storage import frames, segments
 from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal import frames, segments
+from raft.storage.wal.log import WriteAheadLog
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.crashes import Script, recovered
 

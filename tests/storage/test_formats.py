@@ -29,12 +29,17 @@ from raft.formats.records import (
     summarise,
 )
 from raft.interfaces import SnapshotMeta
-from raft.storage import frames, marks, segments, snapshots
-from raft.storage.directory import DirectoryIdentity, decode_identity, encode_identity
-from raft.storage.recovery import Recovery
+from raft.storage import snapshots
+from raft.storage.directory.data_directory import (
+    DirectoryIdentity,
+    decode_identity,
+    encode_identity,
+)
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.wal import WriteAheadLog
-from raft.storage.writer import MarkSave
+from raft.storage.wal import frames, marks, segments
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
 
 GOLDEN = pathlib.Path(__file__).parent / "golden"
@@ -64,7 +69,7 @@ def golden_records():
 
 def golden_files(monkeypatch):
     """Write a small log and a snapshot, with the one random number fixed."""
-    monkeypatch.setattr("raft.storage.segments.secrets.randbits", lambda bits: SEGMENT_ID)
+    monkeypatch.setattr("raft.storage.wal.segments.secrets.randbits", lambda bits: SEGMENT_ID)
     disk = ImaginedDisk()
     writer = Recovery(disk, "/imagined", SEGMENT_BYTES, INCARNATION).run()
     records = golden_records()

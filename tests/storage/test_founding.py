@@ -8,9 +8,9 @@ import pytest
 
 from raft.core.outputs import HardState
 from raft.formats.records import encode
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.files import RealFiles
-from raft.storage.recovery import Recovery
+from raft.storage.wal.recovery import Recovery
 
 OLD, NEW = "0" * 32, "1" * 32
 FOUNDING = HardState(1)

@@ -9,9 +9,9 @@ import pytest
 
 from raft.errors import StorageFull
 from raft.formats.start_history import Lives
+from raft.storage.directory.reserved_space import ROOM_NAME
+from raft.storage.directory.starts import begin_life, read_peers, write_peers
 from raft.storage.files import RealFiles
-from raft.storage.held_room import ROOM_NAME
-from raft.storage.starts import begin_life, read_peers, write_peers
 
 BLOCKS = 4
 """What the room that is held back takes of a disk, in blocks; every other file takes one."""

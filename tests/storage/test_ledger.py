@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raft.errors import InvariantViolated
-from raft.storage.ledger import SPAN_BYTES, Ledger
-from raft.storage.marks import Mark
-from raft.storage.segments import Segment
+from raft.storage.wal.index import SPAN_BYTES, SegmentIndex
+from raft.storage.wal.marks import Mark
+from raft.storage.wal.segments import Segment
 
 
 def segment(number):
@@ -17,7 +17,7 @@ def segment(number):
 @pytest.fixture
 def ledger():
     """Entries 1 to 10 in the first segment, 11 to 20 in the second."""
-    made = Ledger()
+    made = SegmentIndex()
     for number in (1, 2):
         made.open_segment(segment(number))
         start = made.next_index
@@ -61,7 +61,7 @@ def test_an_entry_that_replaces_another_is_read_from_its_own_place(ledger):
 
 def test_a_truncation_below_what_is_left_moves_the_beginning():
     """A log replayed from a later segment on, in which an earlier part was replaced."""
-    ledger = Ledger()
+    ledger = SegmentIndex()
     ledger.open_segment(segment(5))
     ledger.begin_at(101, 3)
     ledger.truncate(90, 2)
@@ -112,7 +112,7 @@ def test_a_snapshot_that_replaces_more_than_it_covers_frees_older_segments_too(l
 
 def test_a_segment_that_held_all_entries_goes_like_others():
     """The newest one holds none: the log is empty then, and goes on where it ended."""
-    ledger = Ledger()
+    ledger = SegmentIndex()
     ledger.open_segment(segment(1))
     ledger.append(1, 11, ledger.segments[0], 512, 1512)
     assert not ledger.removable
@@ -124,7 +124,7 @@ def test_a_segment_that_held_all_entries_goes_like_others():
 
 def test_without_a_snapshot_no_entry_may_go():
     """N4: not even where the first segment holds just the first one."""
-    ledger = Ledger()
+    ledger = SegmentIndex()
     for number in (1, 2):
         ledger.open_segment(segment(number))
         ledger.append(number, number + 1, ledger.segments[-1], 512, 1512)
@@ -146,7 +146,7 @@ def test_a_truncation_where_a_span_begins_forgets_it(ledger):
         lambda ledger: ledger.append(20, 21, ledger.segments[1], 0, 1),
         lambda ledger: ledger.truncate(22, 1),
         lambda ledger: ledger.set_mark(Mark(21, 1, 21, 0), keep_log=True),
-        lambda ledger: Ledger(next_index=5).locate(4),
+        lambda ledger: SegmentIndex(next_index=5).locate(4),
     ],
     ids=["gap", "twice", "truncated beyond", "marked beyond", "nowhere"],
 )

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from raft.core.outputs import HardState
 from raft.formats.records import encode_commands
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 
 FRAME = 1000
 

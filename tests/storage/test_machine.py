@@ -14,9 +14,9 @@ from raft.core.outputs import HardState
 from raft.errors import StorageDamaged
 from raft.formats.records import encode
 from raft.interfaces import SnapshotMeta
-from raft.storage.recovery import Recovery
-from raft.storage.wal import WriteAheadLog
-from raft.storage.writer import MarkSave
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
 
 SEGMENT_BYTES = 4096

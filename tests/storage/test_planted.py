@@ -11,13 +11,14 @@ import os
 import pytest
 
 from raft.errors import RaftError
-from raft.storage import frames, segments, snapshots, writer
-from raft.storage.frames import Frame
-from raft.storage.marks import Mark
-from raft.storage.recovery import Recovery
-from raft.storage.segments import Segment
+from raft.storage import snapshots
 from raft.storage.snapshots import SnapshotWriter
-from raft.storage.writer import LogWriter
+from raft.storage.wal import frames, segments, writer
+from raft.storage.wal.frames import Frame
+from raft.storage.wal.marks import Mark
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.segments import Segment
+from raft.storage.wal.writer import LogWriter
 from tests.storage.crashes import (
     appends,
     compaction,

@@ -8,16 +8,16 @@ import sys
 import pytest
 
 from raft.formats.records import HEADER_BYTES, decode
-from raft.storage.directory import DataDirectory
-from raft.storage.wal import WriteAheadLog
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.wal.log import WriteAheadLog
 
 KILLS = 4
 WRITER = """
 import sys, threading
 from raft.core.outputs import HardState
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
 from raft.formats.records import encode
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 
 directory = DataDirectory.open(sys.argv[1], "a")
 store = WriteAheadLog(directory.path, segment_size_bytes=1 << 16,

@@ -9,9 +9,9 @@ import pytest
 from raft.core.outputs import HardState
 from raft.errors import InvariantViolated, StorageDamaged
 from raft.formats.records import HEADER_BYTES, encode
-from raft.storage import frames
-from raft.storage.reading import MOST_CURSORS, MOST_OPEN, WINDOW_BYTES
-from raft.storage.recovery import Recovery
+from raft.storage.wal import frames
+from raft.storage.wal.reading import MOST_CURSORS, MOST_OPEN, WINDOW_BYTES
+from raft.storage.wal.recovery import Recovery
 from tests.simulators.disk import ImaginedDisk
 
 SEGMENT_BYTES = 4096

@@ -23,8 +23,9 @@ from raft.formats.records import (
     encode_skip,
     summarise,
 )
-from raft.storage import frames, segments
-from raft.storage.marks import (
+from raft.storage.repair.salvage import Stretch, salvage
+from raft.storage.wal import frames, segments
+from raft.storage.wal.marks import (
     How,
     Mark,
     encode_hard_state,
@@ -32,9 +33,8 @@ from raft.storage.marks import (
     encode_segment,
     encode_truncate,
 )
-from raft.storage.recovery import Recovery
-from raft.storage.salvage import Stretch, salvage
-from raft.storage.writer import MarkSave
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
 
 DIRECTORY = "/imagined"

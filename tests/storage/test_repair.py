@@ -13,13 +13,15 @@ from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.records import Kind, encode, encode_configuration
 from raft.formats.start_history import Lives
-from raft.storage import repair, repair_plan, segments
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.starts import write_peers
 from raft.storage.files import RealFiles
-from raft.storage.repair import DONE, FETCHING, Repair, decode_repair, encode_repair
-from raft.storage.salvage import Stretch, salvage
-from raft.storage.starts import write_peers
-from raft.storage.wal import WriteAheadLog
+from raft.storage.repair import execution as repair
+from raft.storage.repair import plan as repair_plan
+from raft.storage.repair.execution import DONE, FETCHING, Repair, decode_repair, encode_repair
+from raft.storage.repair.salvage import Stretch, salvage
+from raft.storage.wal import segments
+from raft.storage.wal.log import WriteAheadLog
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.crashes import DIRECTORY, SEGMENT_BYTES, Script, digest, recovered
 from tests.storage.test_faults import frames_of

@@ -14,8 +14,9 @@ from collections import Counter
 from attrs import define, field
 
 from raft.errors import StorageDamaged
-from raft.storage import repair, repair_plan
-from raft.storage.repair import DONE, FETCHING, Repair
+from raft.storage.repair import execution as repair
+from raft.storage.repair import plan as repair_plan
+from raft.storage.repair.execution import DONE, FETCHING, Repair
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.crashes import DIRECTORY, SEGMENT_BYTES, Held, Script, recovered, wanders
 from tests.storage.test_faults import frames_of

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raft.storage import scratch
+from raft.runtime import scratch
 
 PROGRAM = """
 import os, sys
-from raft.storage.scratch import make_scratch
+from raft.runtime.scratch import make_scratch
 path = make_scratch("raft-scratch-test-")
 open(path + "/data", "w").close()
 print(path, flush=True)

@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from raft.storage import segments
 from raft.storage.files import RealFiles
-from raft.storage.segments import Segment
+from raft.storage.wal import segments
+from raft.storage.wal.segments import Segment
 from tests.simulators.disk import ImaginedDisk
 
 NAME = segments.name(3)
@@ -160,7 +160,7 @@ def test_a_file_has_the_size_that_its_header_says(tmp_path):
 
 def test_an_id_is_never_zero(monkeypatch):
     """Zeros are what a segment holds where nothing was written."""
-    monkeypatch.setattr("raft.storage.segments.secrets.randbits", lambda bits: 0)
+    monkeypatch.setattr("raft.storage.wal.segments.secrets.randbits", lambda bits: 0)
     assert prepared(ImaginedDisk()).id != 0
 
 

@@ -12,9 +12,8 @@ import pytest
 
 from raft.errors import BadConfiguration, StorageDamaged, StorageFailed, StorageFull
 from raft.formats.start_history import KEPT, Lives
-from raft.storage.directory import DataDirectory
-from raft.storage.files import RealFiles
-from raft.storage.starts import (
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.starts import (
     LIVES_NAME,
     PEER_LIVES_NAME,
     begin_life,
@@ -25,6 +24,7 @@ from raft.storage.starts import (
     read_peers,
     write_peers,
 )
+from raft.storage.files import RealFiles
 from tests.simulators.disk import ImaginedDisk
 
 GOLDEN = b"""{

@@ -27,21 +27,23 @@ from raft.formats.records import (
     encode_configuration,
     encode_recovery,
 )
-from raft.storage import repair, repair_plan, survivor
-from raft.storage import survey as room
-from raft.storage.directory import (
+from raft.storage.directory import survivor
+from raft.storage.directory.data_directory import (
     IDENTITY_NAME,
     DataDirectory,
     DirectoryIdentity,
     decode_identity,
     encode_identity,
 )
-from raft.storage.divergence import DIVERGED_NAME, Divergence, write_divergence
+from raft.storage.directory.divergence import DIVERGED_NAME, Divergence, write_divergence
+from raft.storage.directory.survivor import Pending, decode_pending, encode_pending
 from raft.storage.files import RealFiles, read_all, replace_file
-from raft.storage.recovery import Recovery
-from raft.storage.survey import RecoveryPlan, Survey, plan, surveyed
-from raft.storage.survivor import Pending, decode_pending, encode_pending
-from raft.storage.wal import WriteAheadLog
+from raft.storage.repair import execution as repair
+from raft.storage.repair import plan as repair_plan
+from raft.storage.repair import survey as room
+from raft.storage.repair.survey import RecoveryPlan, Survey, plan, surveyed
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.recovery import Recovery
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.test_repair import damaged, in_the_middle, last_of, long_log, wals
 

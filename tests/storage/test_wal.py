@@ -15,11 +15,12 @@ from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged, StorageFailed
 from raft.formats.records import encode
 from raft.interfaces import SnapshotMeta
-from raft.storage import segments, snapshots
-from raft.storage.brief_wait import BriefWait
-from raft.storage.marks import How, Mark, encode_mark
-from raft.storage.wal import WriteAheadLog
-from raft.storage.writer import MarkSave
+from raft.storage import snapshots
+from raft.storage.wal import segments
+from raft.storage.wal.brief_wait import BriefWait
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.marks import How, Mark, encode_mark
+from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.test_recovery import chained, opening, segment_of
 

@@ -10,12 +10,12 @@ import pytest
 from raft.core.outputs import HardState
 from raft.errors import InvariantViolated, StorageFailed
 from raft.formats.records import HEADER_BYTES, encode
-from raft.storage import frames, segments
 from raft.storage.files import failure
-from raft.storage.marks import Mark
-from raft.storage.recovery import Recovery
-from raft.storage.segments import HEADER_BLOCK_BYTES, TEMPORARY_NAME, name
-from raft.storage.writer import LARGE_FRAME_BYTES, MOST_FRAME_BYTES, MarkSave
+from raft.storage.wal import frames, segments
+from raft.storage.wal.marks import Mark
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.segments import HEADER_BLOCK_BYTES, TEMPORARY_NAME, name
+from raft.storage.wal.writer import LARGE_FRAME_BYTES, MOST_FRAME_BYTES, MarkSave
 from tests.simulators.disk import ImaginedDisk
 
 SEGMENT_BYTES = 4096

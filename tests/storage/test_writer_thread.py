@@ -14,10 +14,10 @@ from twisted.logger import globalLogPublisher
 
 from raft.errors import StorageFailed
 from raft.formats.records import Kind, encode
-from raft.storage import thread
-from raft.storage.marks import Mark
-from raft.storage.thread import MOST_DRAINED, NEWEST_POSSIBLE, RETRY_SECONDS, WriterThread
-from raft.storage.writer import MarkSave
+from raft.storage.wal import thread
+from raft.storage.wal.marks import Mark
+from raft.storage.wal.thread import MOST_DRAINED, NEWEST_POSSIBLE, RETRY_SECONDS, WriterThread
+from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.crashes import SEGMENT_BYTES, Script
 

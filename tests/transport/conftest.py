@@ -11,7 +11,7 @@ from attrs import evolve
 from twisted.internet.task import deferLater
 
 from raft.core.messages import Message
-from raft.transport.peers import Identity, PeerLimits, PeerNetwork, SnapshotChunk
+from raft.transport.peer.network import Identity, PeerLimits, PeerNetwork, SnapshotChunk
 
 LIMITS = PeerLimits(redial_seconds=0.1)
 

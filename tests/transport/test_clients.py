@@ -23,7 +23,7 @@ from raft import errors
 from raft.core.configuration import Member
 from raft.interfaces import IClientService, ReadTerms, Stated
 from raft.numbering import OpenedSession, SessionCall
-from raft.transport import calls, commands
+from raft.transport import commands
 from raft.transport.arguments import (
     pack_commands,
     pack_members,
@@ -32,10 +32,11 @@ from raft.transport.arguments import (
     unpack_plain,
 )
 from raft.transport.boxes import Box, BoxParser, encode_box
-from raft.transport.calls import ClientConnection
-from raft.transport.clients import ClientLimits, ClientListener
-from raft.transport.dialling import dial
-from raft.transport.peers import Identity
+from raft.transport.client import protocol as calls
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import ClientConnection
+from raft.transport.peer.network import Identity
+from raft.transport.server.listener import ClientLimits, ClientListener
 
 encode = msgspec.msgpack.encode
 

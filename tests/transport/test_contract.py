@@ -14,10 +14,11 @@ from raft.core import messages as m
 from raft.core.configuration import Configuration, Member
 from raft.formats.start_history import Lives
 from raft.numbering import SessionCall
-from raft.transport import boxes, commands, incoming, outgoing, wire
-from raft.transport.calls import ClientConnection
+from raft.transport import boxes, commands, wire
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.greeting import Identity, encode_answer, encode_greeting
-from raft.transport.peers import PeerLimits
+from raft.transport.peer import incoming, outgoing
+from raft.transport.peer.network import PeerLimits
 
 HERE = Path(__file__).parent
 PAGE = HERE.parents[1] / "docs" / "reference" / "wire.md"

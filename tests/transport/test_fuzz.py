@@ -12,12 +12,12 @@ from twisted.internet.testing import StringTransport
 
 from raft.core import messages as m
 from raft.core.configuration import Configuration, Member
+from raft.runtime.rate_limited_log import BURST_LINES
 from raft.transport import wire
 from raft.transport.boxes import Box, BoxParser, encode_box
 from raft.transport.connection import Counters
 from raft.transport.greeting import Identity, encode_greeting
-from raft.transport.incoming import Incoming, IncomingHooks
-from raft.transport.rate_limited_log import BURST_LINES
+from raft.transport.peer.incoming import Incoming, IncomingHooks
 
 IDENTITY = Identity("cluster", "a", "i-a")
 HELLO = encode_greeting(Identity("cluster", "b", "i-b"), "peer", "a", b"1")

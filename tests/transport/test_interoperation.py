@@ -20,9 +20,9 @@ from raft.core import messages as m
 from raft.core.configuration import Configuration, Member
 from raft.interfaces import IClientService
 from raft.transport.arguments import pack_results
-from raft.transport.clients import ClientListener
-from raft.transport.dialling import dial
-from raft.transport.peers import Identity, PeerNetwork, SnapshotChunk
+from raft.transport.client.dialling import dial
+from raft.transport.peer.network import Identity, PeerNetwork, SnapshotChunk
+from raft.transport.server.listener import ClientListener
 
 encode, decode = msgspec.msgpack.encode, msgspec.msgpack.decode
 

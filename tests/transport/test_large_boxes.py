@@ -13,7 +13,7 @@ from raft.transport import wire
 from raft.transport.arguments import NUMBER_END
 from raft.transport.boxes import PIECE_BYTES, Box, BoxParser, close_box, cut_box, encode_box, gather
 from raft.transport.connection import FULL_BYTES, READ_BYTES, BoxConnection, Counters
-from raft.transport.outgoing import WHOLE_BYTES
+from raft.transport.peer.outgoing import WHOLE_BYTES
 
 
 @pytest.mark.parametrize("size", [PIECE_BYTES + 1, 1 << 20])

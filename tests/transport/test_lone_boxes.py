@@ -7,7 +7,7 @@ import pytest
 from raft.core.messages import AppendEntries, AppendEntriesResult, Entries
 from raft.transport import wire
 from raft.transport.boxes import BoxParser
-from raft.transport.lone_boxes import lone_message
+from raft.transport.peer.fast_path import lone_message
 
 MESSAGES = [
     (AppendEntries(3, 1234567890, 2, Entries(1234567891), 17, 10**17), b"\0\0records\n"),

@@ -27,8 +27,8 @@ from raft.transport.greeting import (
     objection,
     read_greeting,
 )
-from raft.transport.outgoing import FRAGMENT_BYTES, Outgoing, RedialPauses
-from raft.transport.peers import PeerLimits
+from raft.transport.peer.network import PeerLimits
+from raft.transport.peer.outgoing import FRAGMENT_BYTES, Outgoing, RedialBackoff
 
 IDENTITY = Identity("cluster", "a", "i-a")
 GREETING = Greeting(1, "cluster", "b", "i-b")
@@ -614,7 +614,7 @@ def test_the_bound_of_the_queue_counts_what_waits_in_fragments() -> None:
 
 def test_waits_between_dials_grow_are_jittered_and_capped() -> None:
     """sc-N4."""
-    backoff = RedialPauses(random.Random(1), most_seconds=1.0)
+    backoff = RedialBackoff(random.Random(1), most_seconds=1.0)
     waits = [backoff.next() for _ in range(30)]
     assert waits[0] <= 0.05
     assert all(0.5 <= wait <= 1.0 for wait in waits[10:])

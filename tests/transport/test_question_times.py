@@ -10,7 +10,7 @@ from twisted.internet.testing import StringTransport
 
 from raft.errors import Overloaded, Timeout
 from raft.transport.boxes import encode_box
-from raft.transport.calls import REST_SECONDS, ClientConnection
+from raft.transport.client.protocol import REST_SECONDS, ClientConnection
 
 
 class Line:

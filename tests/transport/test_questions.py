@@ -11,8 +11,8 @@ import pytest_twisted
 from raft import RaftClient, RaftService, api, errors
 from raft.interfaces import IClientService, IRescueService, IWaitService
 from raft.transport import commands
+from raft.transport.client.dialling import dial
 from raft.transport.commands import Question
-from raft.transport.dialling import dial
 
 ANSWERED = [question for question in commands.QUESTIONS if question is not commands.Hello]
 BY_HAND = {commands.Write, commands.Read, commands.Wait}

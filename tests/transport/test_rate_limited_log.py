@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.logger import Logger
 
-from raft.transport.rate_limited_log import BURST_LINES, MOST_KINDS, SECONDS_A_LINE, RateLimitedLog
+from raft.runtime.rate_limited_log import BURST_LINES, MOST_KINDS, SECONDS_A_LINE, RateLimitedLog
 
 
 def test_a_burst_is_logged_and_the_rest_is_counted(logged_texts: list[str]) -> None:

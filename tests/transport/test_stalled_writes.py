@@ -15,7 +15,7 @@ import pytest_twisted
 from raft.core.messages import AppendEntries, AppendEntriesResult, Entries, KeepAlive
 from raft.transport import wire
 from raft.transport.boxes import BoxParser
-from raft.transport.incoming import Assembly
+from raft.transport.peer.incoming import Assembly
 from raft.transport.tls.node_side import NodeTls
 from tests.security.secured import SecuredNodes
 from tests.transport.conftest import Node

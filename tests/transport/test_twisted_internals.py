@@ -15,8 +15,8 @@ from twisted.python import log
 
 from raft import RaftClient
 from raft.core.server import Options
+from raft.runtime.twisted_internals import can_bypass_tls, drop_log_prefixes
 from raft.transport.ports import address_of
-from raft.transport.twisted_internals import can_bypass_tls, drop_log_prefixes
 from tests.security.secured import SECONDS, SecuredNodes
 
 QUICK = Options(heartbeat_seconds=0.01, election_timeout_seconds=0.05)
@@ -86,7 +86,7 @@ async def test_a_node_serves_with_and_without_tls_if_a_name_is_missing(
 def test_the_module_imports_without_poll_and_fcntl_and_installs_no_reactor() -> None:
     program = (
         "import select, sys; del select.poll; sys.modules['fcntl'] = None\n"
-        "import raft.transport.twisted_internals\n"
+        "import raft.runtime.twisted_internals\n"
         "assert 'twisted.internet.reactor' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)

@@ -100,7 +100,7 @@ def counted(tables: int) -> str:
 @contextmanager
 def scratch() -> Iterator[Path]:
     """Yield a private temporary directory."""
-    from raft.storage.scratch import make_scratch, remove_scratch
+    from raft.runtime.scratch import make_scratch, remove_scratch
 
     path = make_scratch("raft-sql-")
     try:

@@ -17,8 +17,8 @@ from raft.node.context import NodeContext
 from raft.numbering import SessionCall
 from raft.transport.arguments import pack_results
 from raft.transport.boxes import pair
-from raft.transport.calls import ClientConnection, Results
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import ClientConnection, Results
 from raft.transport.overload import is_too_much
 from raft.transport.tls.node_side import NodeTls
 

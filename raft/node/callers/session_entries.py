@@ -34,7 +34,7 @@ from raft.node.requests.answers import Outcome, error_of, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.numbering import OpenedSession, checked_session
-from raft.transport.calls import ClientConnection
+from raft.transport.client.protocol import ClientConnection
 
 _log = Logger()
 T = TypeVar("T")

@@ -37,7 +37,7 @@ from raft.node.callers.session_entries import SessionEntries
 from raft.node.context import NodeContext, Serving
 from raft.node.requests.answers import Outcome, error_of
 from raft.numbering import Numbering, SessionCall
-from raft.transport.retry_rules import Meaning, final_error, meaning, outcome
+from raft.transport.client.retry_rules import Meaning, final_error, meaning, outcome
 
 LEAST_SECONDS: Final = 0.5
 """A try has half of the time that is left, so that there is a second one; and at least this."""

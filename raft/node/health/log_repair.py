@@ -7,8 +7,8 @@ from typing import Any, Final
 from attrs import define
 from twisted.logger import Logger
 
-from raft.storage.directory import DataDirectory
-from raft.storage.repair import Repair, end
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.repair.execution import Repair, end
 
 _log = Logger()
 

@@ -21,7 +21,7 @@ from raft.core.outputs import Role
 from raft.core.roles import Leader
 from raft.node.context import NodeContext
 from raft.node.health.figures import Load
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
 
 MISSED: Final = 3
 """A connected member hangs if nothing came of it for this number of seconds."""

@@ -16,8 +16,8 @@ from raft.node.context import NodeContext
 from raft.node.health.reports import BUSY_REPORT_SECONDS, NodeReport, SlowCall
 from raft.node.health.slowness import SLOW, SlownessWatch
 from raft.node.watchdog.calls import Call
-from raft.transport.peers import PeerNetwork
-from raft.transport.rate_limited_log import RateLimitedLog
+from raft.runtime.rate_limited_log import RateLimitedLog
+from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
 

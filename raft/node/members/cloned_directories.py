@@ -17,7 +17,7 @@ from attrs import Factory, define
 from raft.core.messages import Message, PreVote, PreVoteResult
 from raft.core.server import Server
 from raft.transport.greeting import Greeting
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
 
 REDIAL_SECONDS: Final = 60.0
 """If a second process of a server comes, its address is dialled anew, at most this often."""

@@ -12,7 +12,7 @@ from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
 from raft.transport.endpoints import parse_dial
 from raft.transport.greeting import Greeting
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
 

@@ -20,7 +20,7 @@ from raft.node.members.connections import Connections
 from raft.node.members.founding import FoundingWatch, new_cluster_id
 from raft.node.members.known_starts import REJOIN, KnownStarts
 from raft.transport.greeting import Greeting
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
 

@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from raft.errors import StorageFailed, StorageFull
 from raft.formats.start_history import Lives
 from raft.node.context import NodeContext
-from raft.storage.starts import PeerLives
+from raft.storage.directory.starts import PeerLives
 from raft.transport.greeting import Greeting
 
 _log = Logger()

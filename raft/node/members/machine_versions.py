@@ -22,7 +22,7 @@ from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.replica.schemas import switch_payload
 from raft.transport.greeting import Greeting
-from raft.transport.peers import PeerNetwork
+from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
 

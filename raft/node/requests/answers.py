@@ -19,7 +19,7 @@ from raft.codec import PLAIN
 from raft.errors import CommandError, RaftError, ResultDropped, from_wire
 from raft.replica.outcomes import encoded_error
 from raft.transport.arguments import pack_array
-from raft.transport.call_boxes import ANSWER_BYTES
+from raft.transport.client.boxes import ANSWER_BYTES
 
 _log = Logger()
 

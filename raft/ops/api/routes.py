@@ -17,7 +17,7 @@ from raft.numbering import SEQUENCE_END, SessionCall
 from raft.objects.machine import ObjectMachine
 from raft.objects.plan import Operation, Plan
 from raft.objects.shapes import from_plain
-from raft.transport.retry_rules import Meaning, meaning
+from raft.transport.client.retry_rules import Meaning, meaning
 
 _Seconds = Annotated[float, Meta(gt=0, le=60, description="How long the node tries, in seconds.")]
 _Session = Annotated[

@@ -18,9 +18,9 @@ from raft.core.configuration import Member
 from raft.errors import BadConfiguration
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.storage.directory import DataDirectory
+from raft.runtime.scratch import make_scratch, remove_scratch
+from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
-from raft.storage.scratch import make_scratch, remove_scratch
 from raft.testing.cluster.computers import Computer, Room
 from raft.testing.cluster.world import NeverHappened
 

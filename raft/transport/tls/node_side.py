@@ -13,13 +13,13 @@ from OpenSSL import SSL
 from twisted.logger import Logger
 
 from raft.errors import BadConfiguration, RaftError, Unauthorized
+from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.security.access import AccessRules, read_access
 from raft.security.certificates import CertificateFacts, moment, read_certificates
 from raft.security.credentials import NodeCredentials
 from raft.security.names import Principal, node_objection
 from raft.security.private_files import change_marks
 from raft.transport.connection import BoxConnection
-from raft.transport.rate_limited_log import RateLimitedLog
 from raft.transport.tls.causes import NO_CERTIFICATE
 from raft.transport.tls.contexts import LoadedCredentials
 from raft.transport.tls.handshakes import HandshakeTurns

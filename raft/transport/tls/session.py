@@ -19,10 +19,10 @@ from twisted.internet.interfaces import (
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from raft.runtime.twisted_internals import is_aborting
 from raft.security.certificates import CertificateFacts
 from raft.transport.tls.causes import HUNG_UP, alert_cause, verification_cause
 from raft.transport.tls.handshakes import HandshakeTurns
-from raft.transport.twisted_internals import is_aborting
 
 FIRST_BYTE: Final = b"\x16"
 """TLS begins with this; AMP begins with 0, and HTTP with a letter."""

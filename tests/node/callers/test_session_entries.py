@@ -28,8 +28,8 @@ from raft.errors import (
 from raft.formats.records import SessionLimits
 from raft.node.service import RaftService
 from raft.numbering import Numbering, SessionCall
-from raft.transport.calls import ClientConnection
-from raft.transport.dialling import dial
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import ClientConnection
 from raft.transport.ports import address_of
 from tests.node.running import Nodes, outcome, until
 

@@ -18,9 +18,9 @@ from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.health.divergence import Judgement
 from raft.node.service import RaftService
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
+from raft.transport.client.dialling import dial
 from raft.transport.commands import Status
-from raft.transport.dialling import dial
 from raft.transport.greeting import Greeting
 from raft.transport.wire import StateDigest
 from tests.node.running import Nodes, outcome, until

@@ -8,9 +8,9 @@ from typing import Any
 from twisted.internet.task import Clock
 
 from raft.node.health.log_repair import RETRY_SECONDS, LogRepair
-from raft.storage import repair
-from raft.storage.directory import DataDirectory
-from raft.storage.repair import DONE, FETCHING
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.repair import execution as repair
+from raft.storage.repair.execution import DONE, FETCHING
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.test_repair import GOLDEN
 

@@ -14,7 +14,7 @@ from twisted.internet.defer import gatherResults
 from raft.core.server import Options
 from raft.node import self_check
 from raft.ops.metrics import Metrics
-from raft.storage.writer import LogWriter
+from raft.storage.wal.writer import LogWriter
 from tests.node.running import Nodes, outcome, until
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]

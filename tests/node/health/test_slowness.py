@@ -27,7 +27,7 @@ from raft.node.health.slowness import BEATS, QUIET_SECONDS, SlownessWatch, bette
 from raft.node.service import RaftService
 from raft.node.turn.alarm import Alarm
 from raft.storage.files import RealFiles
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 from tests.core.cluster import build, newcomer
 from tests.node.running import Nodes, until
 from tests.node.world import a_context

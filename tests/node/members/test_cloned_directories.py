@@ -19,8 +19,8 @@ from raft.formats.start_history import Lives
 from raft.node.members import cloned_directories, connections
 from raft.node.members.cloned_directories import durable_term
 from raft.node.service import RaftService
+from raft.storage.directory.starts import PEER_LIVES_NAME, read_peers
 from raft.storage.files import RealFiles
-from raft.storage.starts import PEER_LIVES_NAME, read_peers
 from raft.transport.greeting import Greeting
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, Nodes, until

@@ -25,7 +25,7 @@ from raft.errors import (
 from raft.formats.records import encode_commands
 from raft.node.members.full_disk import FullDisk
 from raft.node.turn.applying import Applying
-from raft.transport.rate_limited_log import BURST_LINES
+from raft.runtime.rate_limited_log import BURST_LINES
 from raft.transport.wire import SnapshotChunk
 from tests.node.world import Node, Outcome, cluster, leader_of, others
 

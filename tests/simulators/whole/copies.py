@@ -15,7 +15,7 @@ from attrs import define, evolve
 
 from raft.errors import RaftError
 from raft.node.service import RaftService
-from raft.storage.directory import DataDirectory
+from raft.storage.directory.data_directory import DataDirectory
 from tests.simulators.cores.disk import Disk as SavedDisk
 from tests.simulators.disk import ImaginedDisk
 from tests.simulators.whole.process import Mount, Process

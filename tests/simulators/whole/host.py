@@ -16,8 +16,8 @@ from attrs import define, evolve, field
 from raft.errors import RaftError, StorageDamaged, StorageFailed, StorageFull
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.storage.directory import DataDirectory
-from raft.storage.repair import DONE
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.repair.execution import DONE
 from tests.simulators.cores.disk import Disk as SavedDisk
 from tests.simulators.disk import ImaginedDisk
 from tests.simulators.whole.process import Died, Mount, Process

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from raft.storage.repair import DONE
+from raft.storage.repair.execution import DONE
 from raft.testing.linearizability import Verdict, check
 from tests.simulators.choices import Choice, Choices
 from tests.simulators.cores.ghost import Violation

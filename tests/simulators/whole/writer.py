@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import define
 
-from raft.storage.brief_wait import BriefWait
-from raft.storage.thread import RETRY_SECONDS, Queued, WriterThread
-from raft.storage.wal import WriteAheadLog
+from raft.storage.wal.brief_wait import BriefWait
+from raft.storage.wal.log import WriteAheadLog
+from raft.storage.wal.thread import RETRY_SECONDS, Queued, WriterThread
 
 if TYPE_CHECKING:
     from tests.simulators.disk import ImaginedDisk

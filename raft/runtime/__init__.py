@@ -1,0 +1,1 @@
+"""Support for the process: the reactor's clock, name resolution, logging and temporary files."""

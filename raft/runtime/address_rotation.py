@@ -1,0 +1,31 @@
+"""Rotation among the IP addresses of a host name, for all clients; it imports no Twisted."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+REMEMBERED_ADDRESSES: Final = 1024
+
+
+class AddressRotation:
+    """Orders the IP addresses of a host name so that each connect begins with another one.
+
+    A node that hangs still accepts connections, so the first address would win every time.
+    """
+
+    def __init__(self) -> None:
+        self._tried: dict[tuple[str, str], int] = {}
+        self._count = 0
+
+    def ordered(self, name: str, addresses: Sequence[T], ip_of: Callable[[T], str]) -> list[T]:
+        """Return `addresses`; the one that has not come first for the longest time comes first."""
+        found = sorted(addresses, key=lambda each: self._tried.get((name, ip_of(each)), 0))
+        if len(self._tried) > REMEMBERED_ADDRESSES:
+            self._tried.clear()
+        if found:
+            self._count += 1
+            self._tried[name, ip_of(found[0])] = self._count
+        return found

@@ -1,0 +1,184 @@
+"""A reactor with a monotonic clock and threads of its own, for nodes and clients.
+
+Twisted's reactors count delayed calls by the wall clock. Set back by an hour, it delays them all by
+an hour; set forward, it lets all of them come at once. And they look up names in the ten threads in
+which applications work too, and wait for these at the end of the process. `monotonic_reactor` wraps
+a reactor: calls come when they are due, and threads and look-ups are the wrapper's own.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from functools import cache, partial
+from threading import get_ident
+from typing import Any, Final
+
+from twisted.internet.interfaces import IDelayedCall, IHostnameResolver, IReactorCore
+from twisted.internet.task import Clock
+from twisted.python.threadpool import ThreadPool
+from zope.interface import directlyProvides, implementer, providedBy
+
+from raft.clock import elapsed_seconds
+from raft.errors import WrongThread
+from raft.runtime.name_resolver import NameResolver
+from raft.runtime.twisted_internals import is_default_resolver
+
+LOOK_SECONDS: Final = 0.2
+"""The interval at which the reactor's clock is checked; setting it back delays calls by no more."""
+
+STEP_SECONDS: Final = 0.02
+"""The error of the reactor's clock after which its calls are set again."""
+
+EARLY_SECONDS: Final = 0.001
+"""The most seconds that a call may come too early: clocks do not run alike."""
+
+MOST_THREADS: Final = 10
+
+
+def monotonic_reactor(reactor: Any) -> Any:
+    """Return `reactor` with its own time, threads and look-ups; a test's reactor as it is."""
+    is_real = IReactorCore.providedBy(reactor) and not isinstance(reactor, Clock)
+    return _wrapped(reactor) if is_real and not isinstance(reactor, MonotonicReactor) else reactor
+
+
+def check_thread(reactor: Any, what: str) -> None:
+    """Raise `WrongThread` if `reactor` is a real one that runs in another thread."""
+    if type(reactor) is MonotonicReactor and reactor.thread and reactor.thread != get_ident():
+        raise WrongThread(
+            f"{what} was called from the thread {threading.current_thread().name!r}; use "
+            "twisted.internet.threads.blockingCallFromThread, or a raft.blocking.BlockingClient"
+        )
+
+
+@cache
+def _wrapped(reactor: Any) -> MonotonicReactor:
+    return MonotonicReactor(reactor)
+
+
+class MonotonicReactor:
+    """The reactor of `monotonic_reactor`; all other attributes are those of the wrapped reactor."""
+
+    def __init__(self, reactor: Any) -> None:
+        """Wrap `reactor`. No thread starts before it runs: `twistd` may fork until then."""
+        self.reactor = reactor
+        self.seconds = elapsed_seconds
+        self._names = NameResolver(reactor)
+        self.waiting: dict[MonotonicCall, None] = {}
+        self._pool: ThreadPool | None = None
+        self._ahead_seconds = reactor.seconds() - elapsed_seconds()
+        self.callLater: Callable[..., Any] = partial(MonotonicCall, self)
+        if reactor.seconds is elapsed_seconds:
+            self.callLater = reactor.callLater
+        else:
+            watch = threading.Thread(target=self._watch, name="raft clock", daemon=True)
+            reactor.callWhenRunning(watch.start)
+        self.thread = 0
+        """The id of the thread that runs the reactor; 0 until it does."""
+        reactor.callFromThread(self._note_thread)
+        directlyProvides(self, providedBy(reactor))
+
+    def _note_thread(self) -> None:
+        self.thread = get_ident()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.reactor, name)
+
+    @property
+    def nameResolver(self) -> IHostnameResolver:
+        """See `IReactorPluggableNameResolver`; one that the application has installed is used."""
+        found: IHostnameResolver = self.reactor.nameResolver
+        return self._names if is_default_resolver(found) else found
+
+    def getThreadPool(self) -> ThreadPool:
+        """Return threads that no application fills, and that the end of the process leaves alone.
+
+        Files are then as after a crash, which all formats of the package survive.
+        """
+        if self._pool is None:
+            self._pool = ThreadPool(0, MOST_THREADS, "raft")
+            self._pool.threadFactory = _daemon  # type: ignore[assignment]
+            self._pool.start()
+        return self._pool
+
+    def close(self) -> None:
+        """End its threads and delayed calls; for a reactor that serves one node and no more."""
+        for call in self.reactor.getDelayedCalls():
+            call.cancel()
+        if self._pool is not None:
+            # `stop` waits for the threads, of which one may hang in a disk.
+            _daemon(target=self._pool.stop).start()
+
+    def _watch(self) -> None:
+        """Check from a thread whether the reactor's clock was set: it may sleep too long then."""
+        while True:
+            time.sleep(LOOK_SECONDS)
+            ahead_seconds = self.reactor.seconds() - elapsed_seconds()
+            if abs(ahead_seconds - self._ahead_seconds) > STEP_SECONDS:
+                self._ahead_seconds = ahead_seconds
+                self.reactor.callFromThread(self._set_anew)
+
+    def _set_anew(self) -> None:
+        for call in list(self.waiting):
+            call.set_anew()
+
+
+def _daemon(*args: Any, **named: Any) -> threading.Thread:
+    return threading.Thread(*args, **named, daemon=True)
+
+
+@implementer(IDelayedCall)
+class MonotonicCall:
+    """A call of a `MonotonicReactor`; see `IDelayedCall`."""
+
+    __slots__ = ("_args", "_call", "_due", "_inner", "_kw", "_reactor")
+
+    def __init__(
+        self,
+        reactor: MonotonicReactor,
+        delay: float,
+        call: Callable[..., object],
+        *args: object,
+        **kw: object,
+    ) -> None:
+        """Call in `delay` seconds."""
+        self._reactor, self._due = reactor, elapsed_seconds() + delay
+        self._call, self._args, self._kw = call, args, kw
+        self._inner = reactor.reactor.callLater(delay, self._fire)
+        reactor.waiting[self] = None
+
+    def _fire(self) -> None:
+        left = self._due - elapsed_seconds()
+        if left > EARLY_SECONDS:
+            self._inner = self._reactor.reactor.callLater(left, self._fire)
+            return
+        del self._reactor.waiting[self]
+        self._call(*self._args, **self._kw)
+
+    def set_anew(self) -> None:
+        """Let the reactor count from its present time."""
+        self._inner.reset(max(0.0, self._due - elapsed_seconds()))
+
+    def getTime(self) -> float:
+        """Return when it is due, by `elapsed_seconds`."""
+        return self._due
+
+    def active(self) -> bool:
+        """Tell whether it is still to come."""
+        return bool(self._inner.active())
+
+    def cancel(self) -> None:
+        """Call nothing."""
+        self._inner.cancel()
+        del self._reactor.waiting[self]
+
+    def reset(self, secondsFromNow: float) -> None:
+        """Be due in `secondsFromNow` seconds."""
+        self._inner.reset(secondsFromNow)
+        self._due = elapsed_seconds() + secondsFromNow
+
+    def delay(self, secondsLater: float) -> None:
+        """Be due `secondsLater` seconds later."""
+        self._inner.delay(secondsLater)
+        self._due += secondsLater

@@ -1,0 +1,458 @@
+"""The data directory: its owner, its format, and the lock that keeps other processes out.
+
+A server is its data directory. The file `identity` says which cluster and which server it
+belongs to, and carries the *incarnation*: a random name that is made once, with the directory.
+A server that lost its directory comes back as another incarnation, and must not pass for
+the one that had voted and acknowledged [RULES M7, M9].
+
+The directory is private (0700), its files are (0600), and a lock is held for life: it must be
+taken after a daemon has forked, which is why `open` belongs in `startService`.
+
+`identity` is one JSON object:
+
+    format_version  1
+    cluster_id      empty until the server belongs to a cluster
+    server_id       the server's id
+    incarnation     16 hexadecimal digits
+    checksum        CRC-32 of the four values in this order, joined by zero bytes, as 8
+                    hexadecimal digits
+
+Until the server has voted or heard a leader, each start sets the cluster id from node.toml.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import secrets
+import stat
+from zlib import crc32
+
+import msgspec
+from attrs import define, evolve, field, frozen
+from twisted.logger import Logger
+
+from raft.errors import BadConfiguration, StorageDamaged
+from raft.formats.start_history import Lives
+from raft.storage.directory import rewriting, survivor
+from raft.storage.directory.bootstrap import forget_founding, is_derived
+from raft.storage.directory.divergence import Divergence, read_divergence, write_divergence
+from raft.storage.directory.starts import PeerLives, begin_life, read_peers, write_peers
+from raft.storage.files import Files, RealFiles, failure, read_all, replace_file
+
+_log = Logger(namespace="raft.storage")
+
+FORMAT_VERSION = 1
+IDENTITY_NAME = survivor.IDENTITY_NAME
+LOCK_NAME = "lock"
+MOST_IDENTITY_BYTES = 65536
+
+
+@frozen
+class DirectoryIdentity:
+    """The owner of the data. `cluster_id` is empty until the server belongs to a cluster."""
+
+    server_id: str
+    incarnation: str
+    cluster_id: str = ""
+    format_version: int = FORMAT_VERSION
+
+
+class _VersionForm(msgspec.Struct):
+    format_version: int
+
+
+class _IdentityForm(msgspec.Struct, forbid_unknown_fields=True):
+    format_version: int
+    cluster_id: str
+    server_id: str
+    incarnation: str
+    checksum: str
+
+
+def encode_identity(identity: DirectoryIdentity) -> bytes:
+    """Return the identity file's bytes: one JSON object, for operators to read."""
+    form = _IdentityForm(
+        identity.format_version,
+        identity.cluster_id,
+        identity.server_id,
+        identity.incarnation,
+        _checksum(identity),
+    )
+    return msgspec.json.format(msgspec.json.encode(form), indent=2) + b"\n"
+
+
+def decode_identity(content: bytes, path: str) -> DirectoryIdentity:
+    """Return the identity in a file's bytes.
+
+    Raises BadConfiguration for a newer format, StorageDamaged for anything else.
+    """
+    try:
+        version = msgspec.json.decode(content, type=_VersionForm).format_version
+        if version > FORMAT_VERSION:
+            raise BadConfiguration(
+                f"{path} has data format {version}, this program knows up to {FORMAT_VERSION}: "
+                "start it with the newer version that wrote it"
+            )
+        form = msgspec.json.decode(content, type=_IdentityForm)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise _damaged(path, str(error)) from error
+    identity = DirectoryIdentity(
+        form.server_id, form.incarnation, form.cluster_id, form.format_version
+    )
+    if _checksum(identity) != form.checksum:
+        raise _damaged(path, "its checksum does not match its content")
+    return identity
+
+
+@define(eq=False)
+class DataDirectory:
+    """A data directory that this process holds. Make it with `open`, end with `release`."""
+
+    path: str
+    identity: DirectoryIdentity
+    _files: Files
+    _lock: int | None = field(repr=False)
+
+    @classmethod
+    def open(
+        cls, path: str, server_id: str, cluster_id: str = "", files: Files | None = None
+    ) -> DataDirectory:
+        """Create the directory if need be, lock it, and read or write its identity. Blocks.
+
+        With a `cluster_id`, a directory that belongs to no cluster yet is given it, and one
+        that belongs to another is refused. Only an id that is derived from the lines of a file
+        gives way to the directory's, since such a line may be edited
+        (`raft.storage.directory.bootstrap`).
+
+        Raises:
+            BadConfiguration: it is in use, unsafe, another server's or cluster's, or newer.
+            StorageDamaged: its identity is unreadable or missing beside a log.
+            StorageFailed, StorageFull: the disk refused.
+        """
+        files = files or RealFiles()
+        path = os.path.abspath(path)
+        try:
+            _make_private(path)
+            lock = _take_lock(path)
+        except OSError as error:
+            raise failure(path, error, "opening the data directory") from error
+        return cls.load(path, server_id, cluster_id, files, lock)
+
+    @classmethod
+    def load(
+        cls, path: str, server_id: str, cluster_id: str, files: Files, lock: int | None = None
+    ) -> DataDirectory:
+        """Do what `open` does in a directory that is there, and held by `lock`. Blocks.
+
+        The lock is closed if this fails; it is None if no other process can reach `files`.
+        """
+        try:
+            rewriting.finish(files, path)
+            if survivor.finish(files, path):
+                _log.warn("{path}: finished a recovery that was begun before", path=path)
+            identity = _load(files, path) or _create(files, path, server_id, cluster_id)
+            opened = cls(path, identity, files, lock)
+            opened._check(server_id, "" if is_derived(cluster_id) else cluster_id, first_too=True)
+            if cluster_id and not identity.cluster_id:
+                opened.set_cluster_id(cluster_id)
+            elif is_derived(cluster_id):
+                opened._follow_file(cluster_id)
+            return opened
+        except OSError as error:
+            _close(lock)
+            raise failure(path, error, "reading or writing the identity") from error
+        except BaseException:
+            _close(lock)
+            raise
+
+    @classmethod
+    def claim(cls, path: str, files: Files | None = None, shared: bool = False) -> DataDirectory:
+        """Lock a data directory that is there, of any server; make nothing. Blocks.
+
+        A `shared` lock is for reading: it writes nothing, and any user who may read can take it.
+
+        Raises:
+            BadConfiguration: it is none, it is in use, or it belongs to another user.
+            StorageDamaged: its identity is unreadable.
+            StorageFailed: the disk refused.
+        """
+        files = files or RealFiles()
+        path = os.path.abspath(path)
+        if os.path.isdir(path) and not os.access(path, os.R_OK | os.X_OK, effective_ids=True):
+            raise BadConfiguration(f"{path} cannot be read: run this as the user of its server")
+        if not os.path.lexists(os.path.join(path, IDENTITY_NAME)):
+            raise BadConfiguration(f"{path} is no data directory: it has no file {IDENTITY_NAME!r}")
+        try:
+            if not shared:
+                _check_owned(path)
+            lock = _share_lock(path) if shared else _take_lock(path)
+        except OSError as error:
+            raise failure(path, error, "locking the data directory") from error
+        try:
+            identity = _load(files, path)
+            if identity is None:
+                raise BadConfiguration(f"{path} has no identity: it was just removed")
+            return cls(path, identity, files, lock)
+        except OSError as error:
+            _close(lock)
+            raise failure(path, error, "reading the identity") from error
+        except BaseException:
+            _close(lock)
+            raise
+
+    @property
+    def files(self) -> Files:
+        """The file system that the directory is on."""
+        return self._files
+
+    def set_cluster_id(self, cluster_id: str) -> None:
+        """Make the server a member of `cluster_id`, durably and for good. Blocks."""
+        if self.identity.cluster_id == cluster_id:
+            return
+        self._check(self.identity.server_id, cluster_id)
+        self._write_cluster_id(cluster_id)
+
+    def _follow_file(self, cluster_id: str) -> None:
+        """Belong to the cluster of the file, if nothing was voted or committed in another."""
+        mine = self.identity.cluster_id
+        if cluster_id == mine.partition("+")[0]:
+            return
+        if forget_founding(self._files, self.path, self.identity.incarnation):
+            self._write_cluster_id(cluster_id)
+            _log.info(
+                "{path}: nothing was ever committed in cluster {old}; this server founds cluster "
+                "{new} by its file",
+                path=self.path,
+                old=mine,
+                new=cluster_id,
+            )
+
+    def _write_cluster_id(self, cluster_id: str) -> None:
+        identity = evolve(self.identity, cluster_id=cluster_id)
+        try:
+            replace_file(self._files, self.path, IDENTITY_NAME, encode_identity(identity))
+        except OSError as error:
+            raise failure(self.path, error, "writing the identity") from error
+        self.identity = identity
+
+    def begin_life(self) -> Lives:
+        """Note durably that a server starts from here once more; return all its starts. Blocks.
+
+        Raises:
+            StorageDamaged: they are unreadable.
+            StorageFailed, StorageFull: the disk refused.
+        """
+        return begin_life(self._files, self.path)
+
+    def peer_lives(self) -> dict[str, tuple[str, Lives]]:
+        """Return what was seen of other servers' starts. Blocks."""
+        return read_peers(self._files, self.path)
+
+    def note_peers(self, peers: PeerLives) -> None:
+        """Note durably what was seen of other servers' starts. Blocks.
+
+        Raises:
+            StorageFailed, StorageFull: the disk refused.
+        """
+        write_peers(self._files, self.path, peers)
+
+    def divergence(self) -> Divergence | None:
+        """Return the note that this server's state has diverged, or None. Blocks.
+
+        Raises:
+            StorageDamaged: it is unreadable.
+            StorageFailed: the disk refused.
+        """
+        return read_divergence(self._files, self.path)
+
+    def note_divergence(self, found: Divergence) -> None:
+        """Note durably that this server's state has diverged. Blocks.
+
+        Raises:
+            StorageFailed, StorageFull: the disk refused.
+        """
+        write_divergence(self._files, self.path, found)
+
+    def release(self) -> None:
+        """Let go of the lock; a second call does nothing."""
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def _check(self, server_id: str, cluster_id: str, first_too: bool = False) -> None:
+        """Refuse another's directory; with `first_too` its cluster's first id is right too."""
+        mine = self.identity
+        if mine.server_id != server_id:
+            raise BadConfiguration(
+                f"{self.path} belongs to server {mine.server_id!r}, not {server_id!r}: give the "
+                "server its own name back, or a data directory of its own, which begins empty"
+            )
+        # After a recovery a node's file still has the old members, and so the old id.
+        known = {mine.cluster_id}
+        if first_too:
+            known.add(mine.cluster_id.partition("+")[0])
+        if cluster_id and mine.cluster_id and cluster_id not in known:
+            raise BadConfiguration(
+                f"{self.path} belongs to cluster {mine.cluster_id!r}, not {cluster_id!r}: give "
+                "the node that cluster's id. With an empty data directory it would begin without "
+                "the data that is here"
+            )
+
+
+def _make_private(path: str) -> None:
+    try:
+        os.mkdir(path, 0o700)
+        # The umask may have taken the owner's own rights away.
+        os.chmod(path, 0o700)
+        _sync_parent(path)
+        return
+    except FileExistsError:
+        pass
+    except FileNotFoundError as error:
+        raise BadConfiguration(
+            f"{path} cannot be created: {os.path.dirname(path)} does not exist; create it first"
+        ) from error
+    found = _check_owned(path)
+    if stat.S_IMODE(found.st_mode) != 0o700:
+        os.chmod(path, 0o700)
+    if not os.path.lexists(os.path.join(path, IDENTITY_NAME)):
+        # The start that made the directory may have ended before the sync.
+        _sync_parent(path)
+
+
+def _sync_parent(path: str) -> None:
+    """Bring the directory's own name to the disk; the one above may be reached over a link."""
+    with contextlib.suppress(PermissionError):
+        # A process that may not read the directory above did not make this one.
+        RealFiles().sync_directory(os.path.realpath(os.path.dirname(path)))
+
+
+def _check_owned(path: str) -> os.stat_result:
+    """Refuse a path that is no directory, another user's, or writable for everyone."""
+    found = os.lstat(path)
+    if not stat.S_ISDIR(found.st_mode):
+        what = "a symbolic link" if stat.S_ISLNK(found.st_mode) else "no directory"
+        raise BadConfiguration(f"{path} is {what}: name the data directory itself")
+    if found.st_uid != os.geteuid():
+        raise BadConfiguration(
+            f"{path} is owned by user {found.st_uid}, the server runs as {os.geteuid()}: run it as "
+            f"that user, or: chown -R {os.geteuid()} {path}"
+        )
+    if found.st_mode & stat.S_IWOTH:
+        raise BadConfiguration(
+            f"{path} has mode {stat.S_IMODE(found.st_mode):04o}, anyone can write to it: check "
+            "what is in it, then chmod 0700"
+        )
+    return found
+
+
+def _take_lock(path: str) -> int:
+    name = os.path.join(path, LOCK_NAME)
+    flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+    fd = os.open(name, flags, 0o600)
+    try:
+        os.fchmod(fd, 0o600)
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        # Anything but a process id, or the zeros that a crash leaves, is somebody else's content.
+        if not os.pread(fd, 32, 0).strip(b"0123456789\n\0") and os.fstat(fd).st_size < 32:
+            os.ftruncate(fd, 0)
+            os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
+    except OSError as error:
+        holder, has_readers = _holder(fd), _try_to_share(fd)
+        os.close(fd)
+        if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
+            raise
+        if has_readers:
+            raise BadConfiguration(
+                f"{path} is being read by `raft replay` or `raft log`: wait until it ends"
+            ) from error
+        raise BadConfiguration(
+            f"{path} is in use by process {holder}: stop that server, if this "
+            "one is to go on with its data; a server of its own begins with an empty directory"
+        ) from error
+    return fd
+
+
+def _share_lock(path: str) -> int | None:
+    """Keep servers out while the directory is read; None for a copy without the lock file."""
+    flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+    try:
+        fd = os.open(os.path.join(path, LOCK_NAME), flags)
+    except FileNotFoundError:
+        return None
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        holder = _holder(fd)
+        os.close(fd)
+        if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
+            raise
+        raise BadConfiguration(
+            f"{path} is in use by process {holder}: stop that server first"
+        ) from error
+    return fd
+
+
+def _try_to_share(fd: int) -> bool:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
+
+
+def _holder(fd: int) -> str:
+    return os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
+
+
+def _close(lock: int | None) -> None:
+    if lock is not None:
+        os.close(lock)
+
+
+def _load(files: Files, path: str) -> DirectoryIdentity | None:
+    name = os.path.join(path, IDENTITY_NAME)
+    with contextlib.suppress(FileNotFoundError):
+        files.unlink(name + ".tmp")
+    try:
+        fd = files.open(name)
+    except FileNotFoundError:
+        strays = [n for n in files.names(path) if n.endswith((".wal", ".snap"))]
+        if strays:
+            raise _damaged(name, f"it is missing beside {strays[0]}") from None
+        return None
+    try:
+        content = read_all(files, fd, MOST_IDENTITY_BYTES, 0)
+    finally:
+        files.close(fd)
+    # The name may be visible and not yet on disk.
+    files.sync_directory(path)
+    return decode_identity(content, name)
+
+
+def _create(files: Files, path: str, server_id: str, cluster_id: str) -> DirectoryIdentity:
+    identity = DirectoryIdentity(server_id, secrets.token_hex(8), cluster_id)
+    replace_file(files, path, IDENTITY_NAME, encode_identity(identity))
+    return identity
+
+
+def _checksum(identity: DirectoryIdentity) -> str:
+    fields = (
+        str(identity.format_version),
+        identity.cluster_id,
+        identity.server_id,
+        identity.incarnation,
+    )
+    return f"{crc32(chr(0).join(fields).encode()):08x}"
+
+
+def _damaged(path: str, reason: str) -> StorageDamaged:
+    return StorageDamaged(
+        path,
+        0,
+        f"the identity is unusable: {reason}; restore it from a backup of this very directory, or "
+        "remove this server and add it again with an empty directory",
+    )

@@ -1,0 +1,259 @@
+"""The repair of a damaged log: good entries stay, the leader sends the rest again [RULES D1].
+
+A server whose log is damaged in the middle has acknowledged entries that it can no longer show, and
+that may be committed through it. It may go on all the same if three things are certain: how far its
+log went, by (term, index) of the last entry; its term and vote; and a state of its log from before
+the damage (`raft.storage.repair.plan` finds them, or refuses). It then votes as though it still had
+that last entry, does not campaign, and takes the rest from a leader, until its log is as long
+again. Its vote elects no other candidate than before the damage: of a voter's log, only the last
+entry counts in elections.
+
+The changes in the directory are first written to the file `repair`, as a whole. The process that
+opens the directory next finishes them, and each step may be taken twice. Damaged segments are never
+removed: they get another name, and stay for inspection.
+
+`repair` is one JSON object:
+
+    format_version  1
+    state           moving, writing, fetching or done
+    has_hard_state  whether `current_term` and `voted_for` are to be written
+    last_term       term and index of the last entry that the log had, or 0
+    last_index
+    snapshot_index  the snapshot behind which the log begins again, or 0
+    snapshot_term
+    names           the segments that were moved away
+    suffix          the end of their new names
+    damages         what was damaged, as text
+    begun_at        in seconds since 1970
+    checksum        CRC-32 of the object without line breaks and with an empty checksum, as 8
+                    hexadecimal digits
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+from zlib import crc32
+
+import msgspec
+from attrs import evolve, frozen
+from twisted.logger import Logger
+
+from raft.core.outputs import HardState
+from raft.errors import BadConfiguration, StorageDamaged
+from raft.storage.files import Files, read_all, replace_file
+from raft.storage.wal.recovery import Recovery
+from raft.storage.wal.writer import MarkSave
+
+_log = Logger(namespace="raft.storage")
+
+REPAIR_NAME: Final = "repair"
+FORMAT_VERSION: Final = 1
+MOST_BYTES: Final = 1 << 20
+SEGMENT_SIZE_BYTES: Final = 16 << 20
+
+MOVING, WRITING, FETCHING, DONE = "moving", "writing", "fetching", "done"
+
+
+@frozen
+class Repair:
+    """The repair of a damaged log that is under way, or was the last.
+
+    Attributes:
+        state: "moving" segments out of the way, "writing" the facts that the log lost,
+            "fetching" from the leader, or "done".
+        hard_state: the server's, from before; None if the log still has it.
+        last: (term, index) of the last entry that the log had; zeros if nothing is lost.
+        snapshot: (index, term) of the snapshot after which the log begins again; zeros for none.
+        names: of the segments that are moved out of the way.
+        suffix: the end of their new names.
+        damages: where the log was damaged, for people.
+        begun_at: in seconds since 1970.
+    """
+
+    state: str
+    hard_state: HardState | None
+    last: tuple[int, int]
+    snapshot: tuple[int, int]
+    names: tuple[str, ...]
+    suffix: str
+    damages: tuple[str, ...]
+    begun_at: int
+
+    @property
+    def set_aside(self) -> tuple[str, ...]:
+        """The present names of the damaged segments."""
+        return tuple(name + self.suffix for name in self.names)
+
+
+class _VersionForm(msgspec.Struct):
+    format_version: int
+
+
+class _RepairForm(msgspec.Struct, forbid_unknown_fields=True):
+    format_version: int
+    state: str
+    has_hard_state: bool
+    current_term: int
+    voted_for: str | None
+    last_term: int
+    last_index: int
+    snapshot_index: int
+    snapshot_term: int
+    names: tuple[str, ...]
+    suffix: str
+    damages: tuple[str, ...]
+    begun_at: int
+    checksum: str = ""
+
+
+def encode_repair(repair: Repair) -> bytes:
+    """Return the file's bytes: one JSON object, for operators to read."""
+    vote = repair.hard_state or HardState()
+    form = _RepairForm(
+        FORMAT_VERSION,
+        repair.state,
+        repair.hard_state is not None,
+        vote.current_term,
+        vote.voted_for,
+        *repair.last,
+        *repair.snapshot,
+        repair.names,
+        repair.suffix,
+        repair.damages,
+        repair.begun_at,
+    )
+    form.checksum = _checksum(form)
+    return msgspec.json.format(msgspec.json.encode(form), indent=2) + b"\n"
+
+
+def decode_repair(content: bytes, path: str) -> Repair:
+    """Return the repair in a file's bytes.
+
+    Raises BadConfiguration for a newer format, StorageDamaged for anything else.
+    """
+    try:
+        version = msgspec.json.decode(content, type=_VersionForm).format_version
+        if version > FORMAT_VERSION:
+            raise BadConfiguration(
+                f"{path} has format {version}, this program knows up to {FORMAT_VERSION}: start it "
+                "with the newer version that wrote it"
+            )
+        form = msgspec.json.decode(content, type=_RepairForm)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise _damaged(path, str(error)) from error
+    found, form.checksum = form.checksum, ""
+    if found != _checksum(form) or form.state not in (MOVING, WRITING, FETCHING, DONE):
+        raise _damaged(path, "its checksum does not match its content")
+    hard_state = HardState(form.current_term, form.voted_for) if form.has_hard_state else None
+    return Repair(
+        form.state,
+        hard_state,
+        (form.last_term, form.last_index),
+        (form.snapshot_index, form.snapshot_term),
+        form.names,
+        form.suffix,
+        form.damages,
+        form.begun_at,
+    )
+
+
+def _checksum(form: _RepairForm) -> str:
+    return f"{crc32(msgspec.json.encode(form)):08x}"
+
+
+def _damaged(path: str, reason: str) -> StorageDamaged:
+    return StorageDamaged(
+        path,
+        0,
+        f"the notes on a repair are unusable: {reason}; remove this server from the cluster and "
+        "add it again with an empty directory",
+    )
+
+
+def begin(files: Files, directory: str, repair: Repair) -> None:
+    """Note the repair durably: from now on it must be finished; `finish` does so. Blocks."""
+    replace_file(files, directory, REPAIR_NAME, encode_repair(repair))
+
+
+def load(files: Files, directory: str) -> Repair | None:
+    """Return the repair of a directory that is under way, or was the last; None if none was.
+
+    Raises:
+        BadConfiguration: a newer version of this library wrote it.
+        StorageDamaged: it is unreadable.
+        OSError: the disk refused.
+    """
+    path = os.path.join(directory, REPAIR_NAME)
+    try:
+        fd = files.open(path)
+    except FileNotFoundError:
+        return None
+    try:
+        content = read_all(files, fd, MOST_BYTES, 0)
+    finally:
+        files.close(fd)
+    return decode_repair(content, path)
+
+
+def finish(
+    files: Files,
+    directory: str,
+    incarnation: str,
+    segment_size_bytes: int = SEGMENT_SIZE_BYTES,
+) -> Repair | None:
+    """Do the steps that are left, if any; return the last repair. Blocks.
+
+    The caller holds the directory's lock, and has not opened the log yet.
+
+    Raises:
+        BadConfiguration, StorageDamaged: the server cannot go on with these files.
+        OSError: the disk refused; call it again once it does not.
+    """
+    repair = load(files, directory)
+    if repair is None or repair.state in (FETCHING, DONE):
+        return repair
+    # The name may be visible and not yet on disk: sync it before the next steps.
+    files.sync_directory(directory)
+    if repair.state == MOVING:
+        there = set(files.names(directory))
+        for name in repair.names:
+            if name in there:
+                path = os.path.join(directory, name)
+                files.rename(path, path + repair.suffix)
+        files.sync_directory(directory)
+        after = FETCHING if repair.last > (0, 0) else DONE
+        repair = _advance(files, directory, repair, WRITING if repair.hard_state else after)
+    if repair.state == WRITING:
+        owner = int(incarnation, 16) if incarnation else 0
+        _write(files, directory, repair, owner, segment_size_bytes)
+        repair = _advance(files, directory, repair, FETCHING)
+    return repair
+
+
+def _advance(files: Files, directory: str, repair: Repair, state: str) -> Repair:
+    _log.info("{path}: the repair is {state}", path=directory, state=state)
+    repair = evolve(repair, state=state)
+    begin(files, directory, repair)
+    return repair
+
+
+def _write(
+    files: Files, directory: str, repair: Repair, incarnation: int, segment_size_bytes: int
+) -> None:
+    """Write term, vote and beginning into the remaining log, unless they are there."""
+    writer = Recovery(files, directory, segment_size_bytes, incarnation).run()
+    try:
+        next_index, mark = writer.ledger.next_index, writer.ledger.mark
+        writer.write([(1, repair.hard_state, None, next_index, next_index, b"")])
+        index, term = repair.snapshot
+        if index and (mark is None or mark.index < index):
+            writer.write_mark(MarkSave(2, index, term, False, index + 1))
+        writer.seal()
+    finally:
+        writer.close()
+
+
+def end(files: Files, directory: str, repair: Repair) -> Repair:
+    """Note durably that the log is whole again; return the repair as it is noted. Blocks."""
+    return _advance(files, directory, repair, DONE)

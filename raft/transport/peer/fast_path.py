@@ -1,0 +1,56 @@
+"""The fast path for a read that holds one steady-state message: one expression parses it.
+
+These are the boxes of `wire.cut_append` and of an acknowledgement, with their keys in our order.
+All other bytes go to the parser of boxes, which makes the same messages of these.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from raft.core.messages import AppendEntries, AppendEntriesResult, Entries
+from raft.transport.boxes import pair
+
+_LENGTHS: Final = b"|".join(rb"\x%02x[\d.]{%d}\x00" % (size, size) for size in range(1, 19))
+"""A length byte, that number of characters, and the first byte of the next key's length."""
+
+
+def _numbers(*keys: bytes, form: bytes = rb"\d+") -> bytes:
+    return b"".join(
+        rb"\x00\x%02x%b\x00(?=%b).(%b)" % (len(key), key, _LENGTHS, form) for key in keys
+    )
+
+
+_match_append: Final = re.compile(
+    re.escape(pair(b"_command", b"AppendEntries"))
+    + _numbers(b"term", b"prev_log_index", b"prev_log_term", b"leader_commit", b"sequence")
+    + rb"\x00\x07records..",
+    re.DOTALL,
+).match
+_match_result: Final = re.compile(
+    re.escape(pair(b"_command", b"AppendEntriesResult"))
+    + _numbers(b"term")
+    + re.escape(pair(b"success", b"True"))
+    + _numbers(b"match_index", b"sequence", b"last_log_index")
+    + _numbers(b"promise_seconds", form=rb"\d{1,4}\.\d+")
+    + rb"\x00\x00",
+    re.DOTALL,
+).fullmatch
+
+
+def lone_message(octets: bytes) -> tuple[AppendEntries | AppendEntriesResult, bytes] | None:
+    """Return the message and its records if `octets` are one such box, and nothing else."""
+    if found := _match_result(octets):
+        term, match, sequence, last = map(int, found.group(1, 2, 3, 4))
+        return AppendEntriesResult(term, True, match, sequence, last, 0, 0, float(found[5])), b""
+    if found := _match_append(octets):
+        at = found.end()
+        if (
+            len(octets) == at + (octets[at - 2] << 8 | octets[at - 1]) + 2
+            and octets[-2:] == b"\0\0"
+        ):
+            term, index, prev_term, commit, sequence = map(int, found.groups())
+            message = AppendEntries(term, index, prev_term, Entries(index + 1), commit, sequence)
+            return message, octets[at:-2]
+    return None

@@ -1,0 +1,208 @@
+"""Incoming peer connections: the handshake, and then the messages."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define, field, frozen
+
+from raft.core.messages import KeepAlive, Message
+from raft.transport import wire
+from raft.transport.boxes import (
+    BOX_BYTES,
+    BOX_KEYS,
+    HANDSHAKE_BOX_BYTES,
+    HANDSHAKE_KEYS,
+    Box,
+    BoxParser,
+)
+from raft.transport.connection import BoxConnection, Counters
+from raft.transport.greeting import (
+    Greeting,
+    Identity,
+    encode_answer,
+    encode_refusal,
+    objection,
+    read_greeting,
+)
+from raft.transport.peer.fast_path import lone_message
+from raft.transport.tls.causes import PLAINTEXT
+from raft.transport.tls.node_side import NodeTls
+
+LARGEST_CHUNK_BYTES: Final = 1 << 20
+"""The largest chunk of a snapshot: it must fit into one box."""
+
+Receive = Callable[[str, Message, bytes, wire.SnapshotChunk | None], object]
+
+
+@define
+class Assembly:
+    """The fragments of one message that is still arriving."""
+
+    term: int = 0
+    sequence: int = 0
+    _content: bytearray = field(factory=bytearray)
+    """All of it in one piece: a peer that cuts its message into crumbs costs no more than that."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The number of bytes that have arrived."""
+        return len(self._content)
+
+    def add(self, fragment: wire.Fragment, limit_bytes: int) -> None:
+        """Add the next fragment; raise `BadMessage` if it does not follow or is too much."""
+        if fragment.offset_bytes == 0:
+            self.clear()
+            self.term, self.sequence = fragment.term, fragment.sequence
+        elif (fragment.term, fragment.sequence) != (self.term, self.sequence) or (
+            fragment.offset_bytes != self.size_bytes
+        ):
+            raise wire.BadMessage(
+                f"a fragment at {fragment.offset_bytes} of message {fragment.sequence} after "
+                f"{self.size_bytes} bytes of message {self.sequence}"
+            )
+        if self.size_bytes + len(fragment.piece) > limit_bytes:
+            raise wire.BadMessage(f"fragments of more than {limit_bytes} bytes")
+        self._content += fragment.piece
+
+    def take(self, box: Box) -> bytes:
+        """Return the fragments before the rest in `box`, and forget them."""
+        if (box.get(b"term"), box.get(b"sequence")) != (
+            b"%d" % self.term,
+            b"%d" % self.sequence,
+        ):
+            raise wire.BadMessage("fragments of another message came before")
+        before = bytes(self._content)
+        self.clear()
+        return before
+
+    def clear(self) -> None:
+        """Drop all."""
+        self._content = bytearray()
+
+
+@frozen
+class IncomingHooks:
+    """The network's part in an incoming connection."""
+
+    identity: Callable[[], Identity]
+    judge: Callable[[Greeting], str | None]
+    exclusion: Callable[[Greeting], int]
+    """The index of the configuration without the server that greets; 0 if it is a member."""
+    greeted: Callable[[Incoming], object]
+    receive: Receive
+    contact: Callable[[str, int], object]
+    message_bytes: int
+    compare: Callable[[str, wire.StateDigest], object] = lambda _sender, _digest: None
+    outlived: Callable[[Greeting], bool] = lambda _greeting: False
+    """Whether a refused server is told that its cluster lives without it."""
+    stranger: Callable[[Greeting], object] = lambda _greeting: None
+    """Called with each greeting that is refused because of its cluster or its servers."""
+    receive_alone: Receive | None = None
+    """Takes an ordinary message that was read alone, in place of `receive`."""
+    report: Callable[[str, bytes], object] = lambda _sender, _content: None
+
+
+class Incoming(BoxConnection):
+    """Takes nothing before the greeting, and then knows the sender of each message.
+
+    Attributes:
+        speaker: the peer's id once it has greeted, else empty.
+        greeting: the peer's, once it was let in.
+        keepalive_received: called with the peer's id at each of its keepalives.
+    """
+
+    def __init__(
+        self, hooks: IncomingHooks, counters: Counters, tls: NodeTls | None = None
+    ) -> None:
+        """Wait for the greeting."""
+        super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
+        self.greeting: Greeting | None = None
+        self.keepalive_received: Callable[[str], object] = lambda _sender: None
+        self._hooks = hooks
+        self._receive = hooks.receive
+        self._receive_alone = hooks.receive_alone or hooks.receive
+        self._assembly = Assembly()
+        self._node_tls = tls
+        if tls is not None:
+            self.expect_tls(tls.peer_session, tls.turns)
+
+    def dataReceived(self, data: bytes) -> None:
+        """Hand a lone ordinary message on at once; parse everything else."""
+        is_plain = self.is_greeted and self.parser.is_between_boxes and not self._reads_much
+        if is_plain and (lone := lone_message(data)):
+            self._receive_alone(self.speaker, *lone, None)
+        else:
+            super().dataReceived(data)
+
+    def box_received(self, box: Box) -> None:
+        """Hand a message on, with its sender; a fragment counts as contact."""
+        if not self.is_greeted:
+            self._greet(box)
+            return
+        if b"_ask" in box:
+            raise wire.BadMessage("a question where only messages are taken")
+        command = box.get(b"_command")
+        if command == b"AppendFragment" and b"keepalive" not in box:
+            fragment = wire.decode_fragment(box)
+            self._assembly.add(fragment, self._hooks.message_bytes)
+            self._hooks.contact(self.speaker, fragment.term)
+            return
+        if command == b"Report":
+            self._hooks.report(self.speaker, box.get(b"report", b""))
+            return
+        if command == b"StateDigest":
+            self._hooks.compare(self.speaker, wire.decode_digest(box))
+            return
+        before = self._assembly.take(box) if b"fragment_bytes" in box else b""
+        message, records, chunk = wire.decode(box, before)
+        if type(message) is KeepAlive:
+            self.keepalive_received(self.speaker)
+        self._receive(self.speaker, message, records, chunk)
+
+    def _greet(self, box: Box) -> None:
+        ask = box.get(b"_ask", b"")
+        if box.get(b"_command") != b"Hello" or not ask:
+            raise wire.BadMessage("something else than a greeting came first")
+        greeting = read_greeting(box)
+        # First of all: the hooks act on what a greeting says, even if they refuse it.
+        if (unproven := self._unproven(greeting)) is not None:
+            self._refuse(ask, greeting, unproven, False)
+            return
+        objected = objection(self._hooks.identity(), greeting, "peer")
+        if objected is not None:
+            self._hooks.stranger(greeting)
+        reason = objected or self._hooks.judge(greeting)
+        if reason is not None:
+            # Tell it also if another cluster's id came from a line that was edited in its file.
+            self._refuse(ask, greeting, reason, self._hooks.outlived(greeting))
+            return
+        self.is_greeted = True
+        self.speaker, self.greeting = greeting.server_id, greeting
+        self.parser.limit_bytes = BOX_BYTES
+        self.parser.limit_keys = BOX_KEYS
+        excluded_index = self._hooks.exclusion(greeting)
+        self.post(encode_answer(self._hooks.identity(), ask, excluded_index))
+        self.flush()
+        self._hooks.greeted(self)
+
+    def _unproven(self, greeting: Greeting) -> str | None:
+        """Return why the speaker may be another than it says, or None [SECURITY 5]."""
+        node_tls = self._node_tls
+        if node_tls is None:
+            return None
+        if self.tls is not None:
+            return node_tls.peer_objection(self.tls.certificate, greeting.server_id)
+        return PLAINTEXT if self.is_plaintext and not node_tls.allow_plaintext else None
+
+    def _refuse(self, ask: bytes, greeting: Greeting, reason: str, is_outlived: bool) -> None:
+        self.counters.refused += 1
+        self.post(encode_refusal(reason, ask, is_outlived))
+        self.counters.log.warn(
+            "Refused {peer}, which calls itself {server}: {reason}",
+            peer=self.peer_text(),
+            server=greeting.server_id,
+            reason=reason,
+        )
+        self.finish(f"refused: {reason}")

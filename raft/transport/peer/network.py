@@ -1,0 +1,505 @@
+"""The peer network: one connection to every other node, and the messages from theirs.
+
+Each server dials each peer and sends all its messages, requests and results, over the
+connection that it dialled; the others' messages arrive over the connections that they dialled. So a
+connection carries one direction, and only its sender opens and closes it.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from attrs import evolve, frozen
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
+from twisted.internet.interfaces import IListeningPort
+from twisted.internet.protocol import Factory
+
+from raft.core.messages import Message
+from raft.errors import BadConfiguration
+from raft.transport.connection import Counters, Sweep, finish_all
+from raft.transport.endpoints import parse_dial, server_endpoint
+from raft.transport.greeting import Greeting, Identity, objection
+from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks, Receive
+from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
+from raft.transport.peer.stalled_writes import StalledWrites
+from raft.transport.strangers import pace_accepts, surplus_stranger
+from raft.transport.tls.node_side import NodeTls
+from raft.transport.wire import SnapshotChunk, StateDigest
+
+__all__ = ["Greeting", "Identity", "PeerLimits", "PeerNetwork", "SnapshotChunk"]
+
+
+@frozen
+class PeerLimits:
+    """Bounds of the traffic between servers; times in seconds, sizes in bytes.
+
+    Attributes:
+        message_bytes: the largest records of one AppendEntries, in all its fragments.
+        queue_bytes: the most bytes that may wait for one peer before messages to it are dropped.
+        connect_seconds: how long a connect may take, with the look-up of the name.
+        handshake_seconds: how long the handshake may take, on either side. A peer may lose its
+            power between the question and its answer.
+        box_seconds: how long one box may take to arrive.
+        stall_seconds: after this time without a byte taken, a connection is closed.
+        unacknowledged_seconds: the same without an acknowledgement by the other computer.
+        redial_seconds: the longest wait between two dials.
+        strangers: connections that may wait for their handshake at one time; the
+            oldest goes when one more arrives.
+        connections: accepted connections in all.
+    """
+
+    message_bytes: int = 16 << 20
+    queue_bytes: int = 32 << 20
+    connect_seconds: float = 5.0
+    handshake_seconds: float = 2.0
+    box_seconds: float = 30.0
+    stall_seconds: float = 10.0
+    unacknowledged_seconds: float = 2.0
+    redial_seconds: float = 1.0
+    strangers: int = 64
+    connections: int = 256
+
+    @property
+    def tick_seconds(self) -> float:
+        """The interval of the checks: a part of the shortest time limit."""
+        return min(1.0, min(self.handshake_seconds, self.box_seconds, self.stall_seconds) / 4)
+
+
+class PeerNetwork:
+    """All connections of one server with its peers.
+
+    Everything is called in the reactor's thread. `receive`, `contact`, `connected` and
+    `disconnected` must not raise.
+
+    Attributes:
+        identity: this server's identity; replace it when the cluster id becomes known.
+        counters: the events so far.
+        stalled: lets another thread send while the reactor's thread is blocked.
+    """
+
+    _tls: NodeTls | None = None
+
+    def __init__(
+        self,
+        reactor: Any,
+        identity: Identity,
+        receive: Callable[[str, Message, bytes, SnapshotChunk | None], object],
+        connected: Callable[[str], object] = lambda _peer: None,
+        disconnected: Callable[[str], object] = lambda _peer: None,
+        contact: Callable[[str, int], object] = lambda _sender, _term: None,
+        accept: Callable[[Greeting], str | None] = lambda _greeting: None,
+        limits: PeerLimits | None = None,
+        chance: random.Random | None = None,
+        exclusion: Callable[[Greeting], int] = lambda _greeting: 0,
+        term: Callable[[], int] = lambda: 0,
+        is_member: Callable[[str], bool] = lambda _server: True,
+        compare: Callable[[str, StateDigest], object] = lambda _sender, _digest: None,
+        committed: Callable[[], bool] = lambda: False,
+        outlived: Callable[[Greeting], bool] = lambda _greeting: False,
+        told_outlived: Callable[[str], object] = lambda _peer: None,
+        member_index: Callable[[], int] = lambda: 0,
+        stranger: Callable[[Greeting], object] = lambda _greeting: None,
+        is_new: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Connect to no server yet.
+
+        Args:
+            reactor: for time, names and sockets.
+            identity: this server's identity.
+            receive: called with (sender's id, message, records, snapshot chunk). The entries
+                of an AppendEntries are empty but for their start: the receiver
+                summarises `records`.
+            connected: called with a peer's id once messages can be sent to it.
+            disconnected: called when they no longer can: the last messages may be lost.
+            contact: called with (sender's id, term) at each fragment of a message that is
+                still arriving: it counts as hearing that leader.
+            accept: asked about each greeting, of both directions, that is otherwise right;
+                a text refuses it.
+            exclusion: asked about each greeting that is let in: returns the index of the committed
+                configuration without that server, or 0. The server is told it.
+            limits: the bounds.
+            chance: draws the jitter of reconnections.
+            is_member: asked about a server's id if there is no place for one more
+                connection: a server that is no member makes room.
+            term: returns the last term that is durable, for greetings; 0 for none.
+            compare: called with (sender's id, digest) at each digest of another server.
+            committed: tells for greetings whether a leader of this server's cluster has
+                committed an entry.
+            outlived: asked about each greeting that is refused: whether its server is told
+                that its cluster lives without it.
+            told_outlived: called with the id of a peer that says so of this server.
+            member_index: tells for greetings the index of the committed configuration that names
+                this very directory.
+            stranger: called with each greeting that is refused because of another cluster.
+            is_new: tells for greetings whether this server's log has no entry of a leader.
+        """
+        self.identity = identity
+        self.counters = Counters()
+        self.limits = limits or PeerLimits()
+        self._reactor = reactor
+        self._connected, self._disconnected = connected, disconnected
+        self._accept = accept
+        self._is_member = is_member
+        self._term = term
+        self._committed = committed
+        self._told_outlived = told_outlived
+        self._member_index, self._is_new = member_index, is_new
+        self._chance = chance or random.Random()
+        self._links: dict[str, PeerLink] = {}
+        self._dirty: dict[str, Outgoing] = {}
+        self.stalled = StalledWrites(self._links)
+        self._flush_call: Any = None
+        self.gathers = False
+        """Whether `flush` follows at once: more is being sent."""
+        self._incoming: dict[Incoming, str] = {}
+        """Accepted connections, the oldest first, and the host of each."""
+        self._outgoing: dict[Outgoing, None] = {}
+        self._ports: list[IListeningPort] = []
+        self._stopped = False
+        calls = (accept, exclusion, self._greeted, receive, contact)
+        size = self.limits.message_bytes
+        self._hooks = IncomingHooks(self._speaking, *calls, size, compare, outlived, stranger)
+        self._tick_seconds = self.limits.tick_seconds
+        self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
+
+    def secure(self, tls: NodeTls) -> None:
+        """Listen and dial with `tls`; call it before either."""
+        self._tls = tls
+        tls.reviews.append(lambda: tls.review_peers([*self._incoming, *self._outgoing]))
+
+    def take_lone_messages(self, receive: Receive) -> None:
+        """Call this `receive` if one read held one ordinary message; call it before `listen`."""
+        self._hooks = evolve(self._hooks, receive_alone=receive)
+
+    def take_reports(self, report: Callable[[str, bytes], object]) -> None:
+        """Call `report` with the sender and content of each `Report`; call it before `listen`."""
+        self._hooks = evolve(self._hooks, report=report)
+
+    def _speaking(self) -> Identity:
+        return evolve(
+            self.identity,
+            term=self._term(),
+            committed=self._committed(),
+            member_index=self._member_index(),
+            is_new=self._is_new(),
+        )
+
+    # -- Sending ---------------------------------------------------------------------------
+
+    def set_peers(self, addresses: Mapping[str, str]) -> None:
+        """Keep connections to exactly these peers, by id; dial again if an address changed.
+
+        This server's own id is left out.
+
+        Raises:
+            BadConfiguration: an address is none; nothing was changed.
+        """
+        wanted = {
+            peer: address for peer, address in addresses.items() if peer != self.identity.server_id
+        }
+        for address in wanted.values():
+            parse_dial(address)
+        for peer, link in list(self._links.items()):
+            if wanted.get(peer) != link.address:
+                self._drop(peer)
+        for peer, address in wanted.items():
+            if peer not in self._links and not self._stopped:
+                self._links[peer] = link = PeerLink(
+                    self._reactor,
+                    peer,
+                    address,
+                    self._open_connection,
+                    self.limits.connect_seconds,
+                    RedialBackoff(self._chance, most_seconds=self.limits.redial_seconds),
+                    self.counters.log,
+                    self._tls,
+                )
+                link.start()
+
+    def _drop(self, peer: str) -> None:
+        link = self._links.pop(peer)
+        connection = link.ready
+        link.stop()
+        if link.connection is not None and link.connection.transport is not None:
+            link.connection.finish("this peer was dropped, or its address changed")
+        if connection is not None:
+            self._dirty.pop(peer, None)
+            self._disconnected(peer)
+
+    def send(
+        self, peer: str, message: Message, records: bytes = b"", chunk: SnapshotChunk | None = None
+    ) -> bool:
+        """Send `message` at the end of this turn, or at `flush`.
+
+        Returns False, and drops it, if `peer` is not connected or too much waits for it.
+
+        Raises:
+            BadConfiguration: `records` or the chunk is larger than any receiver would take.
+        """
+        link = self._links.get(peer)
+        connection = link.connection if link is not None else None
+        if len(records) > self.limits.message_bytes:
+            raise BadConfiguration(
+                f"{len(records)} bytes of records in one message, the limit is "
+                f"{self.limits.message_bytes} (message_bytes)"
+            )
+        if chunk is not None and len(chunk.chunk) > LARGEST_CHUNK_BYTES:
+            raise BadConfiguration(
+                f"a snapshot chunk of {len(chunk.chunk)} bytes, the limit is {LARGEST_CHUNK_BYTES}"
+            )
+        if connection is None or not connection.send(message, records, chunk):
+            self.counters.dropped += 1
+            return False
+        if not self.gathers:
+            self._flush_soon()
+        self._dirty[peer] = connection
+        return True
+
+    def send_digest(self, peer: str, digest: StateDigest) -> bool:
+        """Send `digest` as `send` would; return False if `peer` compares none, or others."""
+        own = self.identity.digests
+        return self._post(peer, lambda to, said: said.digests == own and to.send_digest(digest))
+
+    def send_report(self, peer: str, content: bytes) -> bool:
+        """Send a `Report` as `send` would; return False if `peer` takes and sends none."""
+        return self._post(peer, lambda to, said: said.reports and to.send_report(content))
+
+    def _post(self, peer: str, post: Callable[[Outgoing, Greeting], bool]) -> bool:
+        connection = self._links[peer].ready if peer in self._links else None
+        if not (connection and connection.answer and post(connection, connection.answer)):
+            return False
+        self._flush_soon()
+        self._dirty[peer] = connection
+        return True
+
+    def _flush_soon(self) -> None:
+        if self._flush_call is None and not self.gathers:
+            self._flush_call = self._reactor.callLater(0, self._flush_late)
+
+    def flush(self) -> None:
+        """Write what was sent in this turn: one `transport.write` for each peer."""
+        self.gathers = False
+        call, self._flush_call = self._flush_call, None
+        if call is not None:
+            # It would cost the reactor a turn without any work.
+            call.cancel()
+        dirty = self._dirty
+        if dirty:
+            self._dirty = {}
+            for connection in dirty.values():
+                connection.flush()
+
+    def _flush_late(self) -> None:
+        self._flush_call = None
+        self.flush()
+
+    def is_connected(self, peer: str) -> bool:
+        """Tell whether the handshake with `peer` is done and messages can be sent."""
+        link = self._links.get(peer)
+        return link is not None and link.ready is not None
+
+    def greeting_of(self, peer: str) -> Greeting | None:
+        """Return the greeting of `peer` on the present connection; None without one."""
+        link = self._links.get(peer)
+        connection = link.ready if link is not None else None
+        return connection.answer if connection is not None else None
+
+    def redial(self, peer: str) -> None:
+        """Dial `peer` again, to find out which server answers at its address."""
+        link = self._links.get(peer)
+        if link is not None and link.ready is not None:
+            link.ready.abandon("it is dialled anew: somebody else says that it is this server")
+
+    def _open_connection(self, link: PeerLink) -> Outgoing:
+        connection = Outgoing(
+            link.peer,
+            self._speaking,
+            self._accept,
+            lambda: self._outgoing_opened(connection),
+            lambda: self._outgoing_greeted(link, connection),
+            self.counters,
+            self.limits.queue_bytes,
+            lambda: self._told_outlived(link.peer),
+        )
+        connection.closed.addCallback(self._outgoing_lost, link, connection)
+        return connection
+
+    def _outgoing_opened(self, connection: Outgoing) -> None:
+        self._outgoing[connection] = None
+        connection.sweep = self._sweep
+        self._sweep.wake()
+
+    def _outgoing_greeted(self, link: PeerLink, connection: Outgoing) -> None:
+        if self._links.get(link.peer) is not link:
+            return
+        connection.give_up_unacknowledged(self.limits.unacknowledged_seconds)
+        self.counters.connected += 1
+        link.greeted()
+        self.counters.log.tell(
+            "Connected to server {peer} at {address}",
+            link.peer,
+            peer=link.peer,
+            address=link.address,
+        )
+        self._connected(link.peer)
+
+    def _outgoing_lost(self, text: str, link: PeerLink, connection: Outgoing) -> str:
+        self._outgoing.pop(connection, None)
+        if self._dirty.get(link.peer) is connection:
+            del self._dirty[link.peer]
+        if connection.is_greeted and self._links.get(link.peer) is link:
+            self._disconnected(link.peer)
+        return text
+
+    # -- Receiving -------------------------------------------------------------------------
+
+    def listen(self, address: str) -> Deferred[IListeningPort]:
+        """Accept peers on `address`, an endpoint string.
+
+        Raises:
+            BadConfiguration: `address` is none. The Deferred fails if the port is taken.
+        """
+        endpoint = server_endpoint(self._reactor, address, private=self._tls is not None)
+        return endpoint.listen(_IncomingFactory(self)).addCallback(self._listening)
+
+    def _listening(self, port: IListeningPort) -> IListeningPort:
+        if self._tls is not None:
+            pace_accepts(port)
+        self._ports.append(port)
+        return port
+
+    def admit(self, host: str = "") -> Incoming | None:
+        """Return the protocol for one more connection from `host`, or None to close it."""
+        self._make_room()
+        if self._stopped or len(self._incoming) >= self.limits.connections:
+            self.counters.refused += 1
+            return None
+        connection = Incoming(self._hooks, self.counters, self._tls)
+        self._incoming[connection] = host
+        # The connection to a busy peer may time out. The next must wait when its call returns.
+        connection.keepalive_received = self._hurry
+        self.counters.accepted += 1
+        connection.closed.addCallback(self._incoming_lost, connection)
+        connection.sweep = self._sweep
+        self._sweep.wake()
+        return connection
+
+    def _make_room(self) -> None:
+        """Close a connection if there is no place for one more.
+
+        Members must not be kept out: not by silent connections, of which the oldest one of the
+        host with the most goes, and not by servers that are no members.
+        """
+        if (oldest := surplus_stranger(self._incoming, self.limits.strangers)) is not None:
+            self._send_away(oldest, "too many connections without a handshake")
+        elif len(self._incoming) >= self.limits.connections:
+            for each in self._incoming:
+                if (each.is_greeted or each.is_proven) and not self._is_member(each.speaker):
+                    self._send_away(each, "too many connections, and it is no member")
+                    return
+
+    def _send_away(self, connection: Incoming, reason: str) -> None:
+        self.counters.refused += 1
+        connection.abandon(reason)
+        self._incoming.pop(connection, None)
+
+    def _greeted(self, connection: Incoming) -> None:
+        # Bytes of a connection that its sender has given up must not mix with the new one's.
+        for other in list(self._incoming):
+            if other is not connection and other.speaker == connection.speaker:
+                other.finish("the same server has dialled again")
+                other._abort()
+        # A server that dials is up: a cluster that starts need not sit out its pauses.
+        self._hurry(connection.speaker)
+
+    def _hurry(self, peer: str) -> None:
+        """Dial `peer` at once if the next dial waits, because it is known to be up."""
+        if peer in self._links:
+            self._links[peer].hurry()
+
+    def _incoming_lost(self, text: str, connection: Incoming) -> str:
+        self._incoming.pop(connection, None)
+        return text
+
+    def refuse(self, sender: str, reason: str) -> None:
+        """Close the connection of `sender`, because of a wrong message; it may dial again."""
+        for connection in list(self._incoming):
+            if connection.speaker == sender:
+                self.counters.malformed += 1
+                connection.abandon(reason)
+
+    def dismiss(self, is_outsider: Callable[[str], bool], reason: str) -> None:
+        """Close the connections of outsiders: when they dial again, they are told so."""
+        for connection in list(self._incoming):
+            if connection.is_greeted and is_outsider(connection.speaker):
+                connection.finish(reason)
+
+    def review(self, judge: Callable[[Greeting], str | None]) -> None:
+        """Close connections with servers that would not be let in again.
+
+        `judge` returns the reason, or None, as `accept` does. The other demands on a greeting are
+        checked as well: this server's own identity may have changed.
+        """
+        for incoming in list(self._incoming):
+            if incoming.greeting is not None and incoming.is_open:
+                self._review(incoming, incoming.greeting, "", judge)
+        for link in list(self._links.values()):
+            if link.ready is not None and link.ready.answer is not None:
+                self._review(link.ready, link.ready.answer, link.peer, judge)
+
+    def _review(
+        self,
+        connection: Incoming | Outgoing,
+        greeting: Greeting,
+        expected: str,
+        judge: Callable[[Greeting], str | None],
+    ) -> None:
+        reason = objection(self.identity, greeting, "peer", expected) or judge(greeting)
+        if reason is not None:
+            self.counters.refused += 1
+            connection.abandon(reason)
+
+    # -- Time and end ----------------------------------------------------------------------
+
+    def _tick(self) -> bool:
+        limits = self.limits
+        greet, box, stall = (
+            math.ceil(seconds / self._tick_seconds)
+            for seconds in (limits.handshake_seconds, limits.box_seconds, limits.stall_seconds)
+        )
+        for connection in [*self._incoming, *self._outgoing]:
+            connection.tick(greet, box, stall)
+        return any(each.needs_ticks for each in (*self._incoming, *self._outgoing))
+
+    def stop(self) -> Deferred[None]:
+        """Close ports and connections, dial no more; fires when all are closed.
+
+        Messages are still written, for at most a second.
+        """
+        self._stopped = True
+        self.flush()
+        for link in self._links.values():
+            link.stop()
+        self._links.clear()
+        self._sweep.stop()
+        if self._flush_call is not None:
+            self._flush_call.cancel()
+            self._flush_call = None
+        waits: list[Deferred[Any]] = [maybeDeferred(port.stopListening) for port in self._ports]
+        self._ports.clear()
+        made = [each for each in [*self._outgoing, *self._incoming] if each.transport is not None]
+        waits.append(finish_all(self._reactor, made, "this server stops"))
+        return DeferredList(waits).addCallback(lambda _: None)
+
+
+class _IncomingFactory(Factory):
+    noisy = False
+
+    def __init__(self, network: PeerNetwork) -> None:
+        self._network = network
+
+    def buildProtocol(self, addr: Any) -> Incoming | None:
+        return self._network.admit(getattr(addr, "host", ""))

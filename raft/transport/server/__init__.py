@@ -1,0 +1,1 @@
+"""The node's end of client connections: the listener, the protocol and authorization."""

@@ -1,0 +1,253 @@
+"""The listener for clients: it admits them, and writes their answers at the end of a turn.
+
+Answers of one turn leave in one write for each connection. `questions` serves one connection.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from attrs import evolve
+from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
+from twisted.internet.interfaces import IListeningPort
+from twisted.internet.protocol import Factory
+from twisted.internet.selectreactor import SelectReactor
+from twisted.logger import Logger
+
+from raft.interfaces import IClientService
+from raft.runtime.monotonic_reactor import MonotonicReactor
+from raft.transport.connection import Counters, Sweep, finish_all
+from raft.transport.endpoints import server_endpoint
+from raft.transport.greeting import Identity
+from raft.transport.server.authorization import AuthorizingServer
+from raft.transport.server.protocol import ClientLimits, ClientServer
+from raft.transport.server.turns import NodeTurns, ReadingTurns
+from raft.transport.strangers import pace_accepts, surplus_stranger
+from raft.transport.tls.node_side import NodeTls
+
+__all__ = ["OTHER_FILES", "ClientLimits", "ClientListener", "most_connections"]
+
+OTHER_FILES: Final = 512
+"""What a node may have open besides the connections of clients."""
+FD_SETSIZE: Final = 1024
+"""select(2) cannot watch descriptors from this number on."""
+
+
+def most_connections(reactor: Any, wanted: int) -> int:
+    """Return how many of `wanted` clients `reactor` can watch beside the node's other sockets.
+
+    Past its limit the select reactor drops every new connection, also those of peers and probes.
+    """
+    real = reactor.reactor if isinstance(reactor, MonotonicReactor) else reactor
+    return min(wanted, FD_SETSIZE - OTHER_FILES) if isinstance(real, SelectReactor) else wanted
+
+
+class ClientListener:
+    """Accepts clients and hands their questions to an `IClientService`.
+
+    Attributes:
+        identity: this server's identity; replace it when the cluster id becomes known.
+        counters: the events so far.
+        reading: the time in which clients are read; `flush` begins it again.
+        unflushed: the connections with answers for the next `flush`.
+    """
+
+    log = Logger()
+
+    def __init__(
+        self,
+        reactor: Any,
+        identity: Identity,
+        service: Any,
+        limits: ClientLimits | None = None,
+        told: Callable[[Identity], Identity] = lambda identity: identity,
+        tls: NodeTls | None = None,
+    ) -> None:
+        """Serve `service`, an `IClientService`; clients are greeted with `told(identity)`."""
+        self.identity = identity
+        self._told = told
+        self.counters = Counters()
+        self.limits = limits or ClientLimits()
+        most = most_connections(reactor, self.limits.connections)
+        self._is_capped = most < self.limits.connections
+        if self._is_capped:
+            self.limits = evolve(self.limits, connections=most)
+        self.service: Any = IClientService(service)
+        self._reactor = reactor
+        self._connections: dict[ClientServer, str] = {}
+        self._addresses: Counter[str] = Counter()
+        self.unflushed: dict[ClientServer, None] = {}
+        self._flush_call: Any = None
+        self._ports: list[IListeningPort] = []
+        self._stopped = False
+        self.reading = ReadingTurns(reactor)
+        self._tick_seconds = min(1.0, self.limits.first_seconds / 4, self.limits.stall_seconds / 4)
+        self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
+        self._tls = tls
+        self._strangers: dict[ClientServer, str] = {}
+        if tls is not None:
+            tls.reviews.append(self._review)
+
+    def follow(self, turns: NodeTurns) -> None:
+        """Let questions reach `turns` at once; each of them ends with `flush`."""
+        self.reading.node = turns
+
+    def listen(self, address: str) -> Deferred[IListeningPort]:
+        """Accept clients on `address`, an endpoint string; may be called several times.
+
+        Raises:
+            BadConfiguration: `address` is none. The Deferred fails if the port is taken.
+        """
+        endpoint = server_endpoint(self._reactor, address, private=self._tls is not None)
+        return endpoint.listen(_ClientFactory(self)).addCallback(self._listening)
+
+    def _listening(self, port: IListeningPort) -> IListeningPort:
+        if self._is_capped:
+            self.log.warn(
+                "The select reactor limits this node to {most} clients; for more, start twistd "
+                "with --reactor=kqueue (macOS, BSD) or --reactor=epoll (Linux)",
+                most=self.limits.connections,
+            )
+        # A client that makes way for a new one keeps its descriptor until the next turn.
+        if self._tls is not None or self._is_capped:
+            pace_accepts(port)
+        self._ports.append(port)
+        return port
+
+    @property
+    def connection_count(self) -> int:
+        """The number of connected clients."""
+        return len(self._connections)
+
+    def admit(self, host: str) -> ClientServer | None:
+        """Return the protocol for one more connection from `host`, or None to close it."""
+        limits = self.limits
+        if len(self._strangers) >= limits.strangers:
+            self._bound_strangers()
+        if len(self._connections) >= limits.connections:
+            self._make_room()
+        if (
+            self._stopped
+            or len(self._connections) >= limits.connections
+            or (host and self._addresses[host] >= limits.connections_of_address)
+        ):
+            self.counters.refused += 1
+            return None
+        make = ClientServer if self._tls is None else partial(AuthorizingServer, self._tls)
+        connection = make(
+            *(
+                self.service,
+                lambda: self._told(self.identity),
+                limits,
+                self.counters,
+                self._answered,
+            ),
+            turns=self.reading,
+        )
+        self._connections[connection] = host
+        if self._tls is not None:
+            self._strangers[connection] = host
+        self._addresses[host] += 1
+        self.counters.accepted += 1
+        connection.closed.addCallback(self._lost, connection)
+        connection.sweep = self._sweep
+        self._sweep.wake()
+        return connection
+
+    def _bound_strangers(self) -> None:
+        for known in [each for each in self._strangers if each.is_greeted]:
+            del self._strangers[known]
+        surplus = surplus_stranger(self._strangers, self.limits.strangers)
+        if surplus is not None:
+            self.counters.refused += 1
+            surplus.abandon("too many connections without a handshake")
+            self._forget(surplus)
+
+    def _review(self) -> None:
+        for connection in list(self._connections):
+            connection.review()
+
+    def _make_room(self) -> None:
+        # Clients that have not asked anything yet must not keep others out.
+        silent = next((each for each in self._connections if not each.is_greeted), None)
+        if silent is not None:
+            silent.abandon("too many connections, and this one has asked nothing yet")
+            self._forget(silent)
+
+    def _lost(self, text: str, connection: ClientServer) -> str:
+        self.unflushed.pop(connection, None)
+        self._forget(connection)
+        return text
+
+    def _forget(self, connection: ClientServer) -> None:
+        self._strangers.pop(connection, None)
+        host = self._connections.pop(connection, None)
+        if host is not None:
+            self._addresses[host] -= 1
+            if not self._addresses[host]:
+                del self._addresses[host]
+
+    def _answered(self, connection: ClientServer) -> None:
+        node = self.reading.node
+        if self._flush_call is None and not (node is not None and node.is_taking):
+            self._flush_call = self._reactor.callLater(0, self._flush_late)
+        self.unflushed[connection] = None
+
+    def flush(self) -> None:
+        """Write the answers given in this turn: one `transport.write` for each connection."""
+        self.reading.ended()
+        call, self._flush_call = self._flush_call, None
+        if call is not None:
+            # It would cost the reactor a turn without any work.
+            call.cancel()
+        dirty = self.unflushed
+        if dirty:
+            self.unflushed = {}
+            for connection in dirty:
+                connection.flush()
+
+    def _flush_late(self) -> None:
+        self._flush_call = None
+        self.flush()
+
+    def _tick(self) -> bool:
+        first, stall = (
+            math.ceil(seconds / self._tick_seconds)
+            for seconds in (self.limits.first_seconds, self.limits.stall_seconds)
+        )
+        for connection in list(self._connections):
+            connection.tick(first, stall, stall)
+        return any(each.needs_ticks for each in self._connections)
+
+    def stop_listening(self) -> Deferred[None]:
+        """Accept no more connections; those that are open go on."""
+        waits = [maybeDeferred(port.stopListening) for port in self._ports]
+        self._ports.clear()
+        return DeferredList(waits).addCallback(lambda _: None)
+
+    def stop(self) -> Deferred[None]:
+        """Close ports and connections, after all answers are written."""
+        self._stopped = True
+        self.flush()
+        self._sweep.stop()
+        self.reading.stop()
+        if self._flush_call is not None:
+            self._flush_call.cancel()
+            self._flush_call = None
+        made = [each for each in self._connections if each.transport is not None]
+        waits = [self.stop_listening(), finish_all(self._reactor, made, "this server stops")]
+        return DeferredList(waits).addCallback(lambda _: None)
+
+
+class _ClientFactory(Factory):
+    noisy = False
+
+    def __init__(self, listener: ClientListener) -> None:
+        self._listener = listener
+
+    def buildProtocol(self, addr: Any) -> ClientServer | None:
+        return self._listener.admit(getattr(addr, "host", ""))

@@ -1,0 +1,432 @@
+"""The node's protocol on one client connection: requests and their responses.
+
+Batches of writes and reads are the hot path: parsed and dispatched by hand, handed to
+the service whole, and answered by one callback with bytes that are packed already. The rare
+questions go by their declaration in `commands`. A node stops reading from a client that sends
+faster than it is answered, or does not read its answers, until that changes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from typing import Any, Final
+
+from attrs import frozen
+from twisted.internet.defer import maybeDeferred
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from raft.errors import BadCommand, RaftError, Refused
+from raft.interfaces import PLAIN_TERMS, IWaitService, ReadTerms, Stated
+from raft.numbering import SessionCall
+from raft.transport import commands
+from raft.transport.arguments import BadValue, describe_error, unpack_commands
+from raft.transport.boxes import (
+    BOX_KEYS,
+    KEY_BYTES,
+    PIECE_BYTES,
+    Box,
+    BoxParser,
+    answer_box,
+    close_box,
+    encode_box,
+    gather,
+    pair,
+)
+from raft.transport.commands import Question
+from raft.transport.connection import Counters
+from raft.transport.greeting import (
+    Identity,
+    encode_answer,
+    encode_refusal,
+    objection,
+    read_greeting,
+)
+from raft.transport.server.turns import PatientConnection, ReadingTurns
+from raft.transport.wire import BadMessage
+
+LONGEST_TIMEOUT_MS: Final = 86_400_000
+"""A question may wait for a day at most."""
+TAG_BYTES: Final = 64
+"""The longest tag (`_ask`) of a question."""
+FIRST_ANSWER_BYTES: Final = 256 << 10
+"""The room that is kept for the answer to a read, until a connection's answers are known."""
+LEAST_ANSWER_BYTES: Final = 64 << 10
+"""The least room that is kept for one: the next answer may be larger than all before it."""
+
+
+@frozen
+class ClientLimits:
+    """Bounds of the cost of clients; times in seconds, sizes in bytes.
+
+    Attributes:
+        box_bytes: the largest question.
+        in_flight_bytes: questions of one connection without an answer. Above it the node reads no
+            more from the connection.
+        in_flight: the same as a number of boxes.
+        queue_bytes: answers that one connection has not read. Above it the node closes it.
+            Reads wait while their answers might take more than half of it.
+        first_seconds: how long a connection may take to its first question.
+        stall_seconds: how long a box may take to arrive, or an answer to be taken.
+        connections: connections in all.
+        connections_of_address: connections from one address.
+        timeout_seconds: the timeout of a question that names none.
+        strangers: with TLS, connections that have not proved a name yet; the oldest goes.
+    """
+
+    box_bytes: int = (4 << 20) + (64 << 10)
+    in_flight_bytes: int = 16 << 20
+    in_flight: int = 4096
+    queue_bytes: int = 32 << 20
+    first_seconds: float = 5.0
+    stall_seconds: float = 30.0
+    connections: int = 4096
+    connections_of_address: int = 2048
+    timeout_seconds: float = 3.0
+    strangers: int = 256
+
+
+class ClientServer(PatientConnection):
+    """One client's connection, on the node's side."""
+
+    def __init__(
+        self,
+        service: Any,
+        identity: Callable[[], Identity],
+        limits: ClientLimits,
+        counters: Counters,
+        answered: Callable[[ClientServer], object],
+        turns: ReadingTurns,
+    ) -> None:
+        """Hand questions to `service`, an `IClientService`, as `turns` has time.
+
+        `answered` is called when there is something to `flush` at the end of the turn.
+        """
+        keys = max(BOX_KEYS, 64 + limits.box_bytes // PIECE_BYTES)
+        super().__init__(BoxParser(limits.box_bytes, keys), counters, turns)
+        self._service = service
+        self._identity = identity
+        self._answered = answered
+        self._limits = limits
+        self._in_flight = 0
+        self._in_flight_bytes = 0
+        self._is_reading = True
+        self._held_reads: deque[tuple[Box, int]] = deque()
+        self._open_reads = 0
+        self._answer_bytes = FIRST_ANSWER_BYTES
+        # As a rule a client has only one timeout, which need not be read again in each box.
+        self._last_timeout = b"0", 0.0
+
+    # -- Questions -------------------------------------------------------------------------
+
+    def box_received(self, box: Box) -> None:
+        """Dispatch one question; anything else is malformed."""
+        command = box.get(b"_command")
+        ask = box.get(b"_ask")
+        if command is None or not ask or len(ask) > TAG_BYTES:
+            raise BadMessage("a box that is no question")
+        self.is_greeted = True
+        if command == b"Write":
+            self._batch(ask, box, b"commands")
+        elif command == b"Read":
+            if self._held_reads or self.is_paused or (self._open_reads and not self._has_room()):
+                self._hold(box)
+            else:
+                self._batch(ask, box, b"queries")
+        elif command == b"Wait":
+            self._wait(ask, box)
+        elif command == b"Hello":
+            self._greet(ask, box)
+        else:
+            question = _QUESTIONS.get(command)
+            if question is None:
+                self._refuse_unknown(ask, command)
+            else:
+                self._ask_rarely(ask, box, question)
+
+    def _batch(self, ask: bytes, box: Box, key: bytes) -> None:
+        try:
+            packed = gather(box, key)
+            items = unpack_commands(packed)
+            timeout_seconds = self._timeout_seconds(box)
+            terms, stated = _terms(box) if key == b"queries" else (None, b"with_index" in box)
+            session = _session(box) if b"session" in box else None
+        except (KeyError, BadValue, BadCommand) as error:
+            self._answer_error(ask, BadCommand(f"{key.decode()}: {_text(error)}"))
+            return
+        size_bytes = len(packed)
+        self._began(size_bytes)
+        answer = self._answerer(ask, size_bytes, stated, terms is not None)
+        try:
+            if terms is not None:
+                self._open_reads += 1
+                answer.connection = self  # type: ignore[attr-defined]
+                self._service.read_batch(items, timeout_seconds, terms, answer)
+            elif session is not None:
+                with_index = box.get(b"with_index") == b"True"
+                self._service.write_batch(items, timeout_seconds, answer, with_index, session)
+            elif stated:
+                with_index = box[b"with_index"] == b"True"
+                self._service.write_batch(items, timeout_seconds, answer, with_index)
+            else:
+                self._service.write_batch(items, timeout_seconds, answer)
+        except RaftError as error:
+            answer(error)
+        except Exception:
+            self._log_failure(box)
+            answer(None)
+
+    def _wait(self, ask: bytes, box: Box) -> None:
+        """Hand on a query that waits. It is not in flight: it must not stop the reading."""
+
+        def answer(outcome: bytes | Stated | RaftError) -> None:
+            if isinstance(outcome, Stated):
+                head = pair(b"_answer", ask) + _statement(outcome)
+                self._answer(close_box(head, b"results", outcome.results))
+            else:
+                self._answer_error(ask, outcome)
+
+        try:
+            if not IWaitService.providedBy(self._service):
+                raise Refused("this node holds no queries")
+            query, min_index = gather(box, b"query"), box.get(b"min_index", b"0")
+            seconds = self._timeout_seconds(box)
+            self._service.wait_for(bytes(query), seconds, _whole(b"min_index", min_index), answer)
+        except (KeyError, BadValue) as error:
+            answer(BadCommand(f"Wait: {_text(error)}"))
+        except RaftError as error:
+            answer(error)
+
+    def _answerer(
+        self, ask: bytes, size_bytes: int, stated: bool, is_read: bool = False
+    ) -> Callable[[bytes | Stated | RaftError | None], None]:
+        is_answered = False
+
+        def answer(outcome: bytes | Stated | RaftError | None) -> None:
+            nonlocal is_answered
+            if is_answered:
+                return
+            is_answered, before = True, self.queued_bytes
+            if isinstance(outcome, bytes):
+                self._answer(answer_box(ask, outcome))
+            elif isinstance(outcome, Stated):
+                head = pair(b"_answer", ask) + (_statement(outcome) if stated else b"")
+                self._answer(close_box(head, b"results", outcome.results))
+            else:
+                self._answer_error(ask, outcome)
+            if is_read:
+                self._open_reads -= 1
+                fading = self._answer_bytes * 15 // 16
+                self._answer_bytes = max(self.queued_bytes - before, fading, LEAST_ANSWER_BYTES)
+                if self._held_reads:
+                    self._turns.wait(self)
+            self._ended(size_bytes)
+
+        return answer
+
+    def _timeout_seconds(self, box: Box) -> float:
+        text = box.get(b"timeout_ms")
+        if text is None:
+            return self._limits.timeout_seconds
+        if text == self._last_timeout[0]:
+            return self._last_timeout[1]
+        if not text.isdigit() or len(text) > 9 or int(text) > LONGEST_TIMEOUT_MS:
+            raise BadValue(f"timeout_ms is {text[:40]!r}, not a number up to {LONGEST_TIMEOUT_MS}")
+        self._last_timeout = text, int(text) / 1000
+        return self._last_timeout[1]
+
+    def _greet(self, ask: bytes, box: Box) -> None:
+        greeting = read_greeting(box)
+        identity = self._identity()
+        reason = objection(identity, greeting, "client")
+        if reason is None:
+            self._answer(encode_answer(identity, ask))
+        else:
+            self.refuse(ask, reason)
+
+    def review(self) -> None:
+        """Close the connection if its client may be here no longer; without TLS all may."""
+
+    def refuse(self, ask: bytes, reason: str) -> None:
+        """Answer the question `ask` with `reason`, and close."""
+        self.counters.refused += 1
+        self.counters.log.warn(
+            "Refused the client at {peer}: {reason}", peer=self.peer_text(), reason=reason
+        )
+        self.post(encode_refusal(reason, ask))
+        self.finish(f"refused: {reason}")
+
+    def _refuse_unknown(self, ask: bytes, command: bytes) -> None:
+        # As stock AMP does: the connection stays open.
+        name = command[:40].decode("utf-8", "replace")
+        self._answer(_error_box(ask, amp.UNHANDLED_ERROR_CODE, f"Unhandled Command: {name}"))
+
+    # -- Rare questions --------------------------------------------------------------------
+
+    def _ask_rarely(self, ask: bytes, box: Box, question: type[Question]) -> None:
+        self._began(0)
+        asked = maybeDeferred(self._respond, question, box)
+        asked.addCallback(self._answer_rarely, question, ask)
+        asked.addErrback(self._fail_rarely, ask, box)
+        asked.addBoth(lambda _: self._ended(0))
+
+    def _respond(self, question: type[Question], box: Box) -> Any:
+        try:
+            arguments = question.parseArguments(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
+            timeout_seconds = self._timeout_seconds(box)
+        except (KeyError, ValueError, TypeError) as error:
+            # AMP's Boolean raises TypeError for what is neither True nor False.
+            raise BadCommand(f"{question.__name__}: {error}") from error
+        return question.ask(self._service, arguments, timeout_seconds)
+
+    def _answer_rarely(self, answer: Any, question: type[Question], ask: bytes) -> None:
+        box = question.makeResponse(question.response_of(answer), None)  # type: ignore[no-untyped-call]
+        self._answer(encode_box([(b"_answer", ask), *box.items()]))
+
+    def _fail_rarely(self, failure: Failure, ask: bytes, box: Box) -> None:
+        if failure.check(RaftError):
+            self._answer_error(ask, failure.value)
+            return
+        self._log_failure(box, failure)
+        self._answer_error(ask, None)
+
+    def _log_failure(self, box: Box, failure: Failure | None = None) -> None:
+        self.counters.log.failure(
+            "The service failed at {command}",
+            failure or Failure(),
+            command=box[b"_command"].decode("utf-8", "replace"),
+        )
+
+    # -- Answers ---------------------------------------------------------------------------
+
+    def _answer_error(self, ask: bytes, error: Any) -> None:
+        if isinstance(error, RaftError):
+            self.counters.errors[error.code] += 1
+            self._answer(_error_box(ask, error.code.encode(), describe_error(error).decode()))
+        else:
+            # The text of an unforeseen exception may hold secrets: it stays here.
+            self._answer(_error_box(ask, b"ERROR", '{"message": "the node failed at this"}'))
+
+    def _answer(self, box: bytes) -> None:
+        if not self.is_open:
+            return
+        self.post(box)
+        if self.queued_bytes > self._limits.queue_bytes and self.is_paused:
+            self.counters.stalled += 1
+            self.abandon(f"it has not taken {self.queued_bytes} bytes of answers")
+            return
+        self._answered(self)
+
+    # -- Pressure --------------------------------------------------------------------------
+
+    def _has_room(self) -> bool:
+        """Tell whether one more read may begin: a small one can have a large answer."""
+        expected_bytes = self.queued_bytes + self._open_reads * self._answer_bytes
+        return not self._open_reads or expected_bytes < self._limits.queue_bytes // 2
+
+    def _hold(self, box: Box) -> None:
+        size_bytes = sum(map(len, box.values())) + KEY_BYTES * len(box)
+        self._held_reads.append((box, size_bytes))
+        self._began(size_bytes)
+
+    def catch_up(self) -> None:
+        """Begin the reads that have waited for room, then parse what has waited for time."""
+        while self._held_reads and self.is_open and not self.is_paused and self._has_room():
+            box, size_bytes = self._held_reads.popleft()
+            self._batch(box[b"_ask"], box, b"queries")
+            self._ended(size_bytes)
+        if self.is_late:
+            super().catch_up()
+
+    def _began(self, size_bytes: int) -> None:
+        self._in_flight += 1
+        self._in_flight_bytes += size_bytes
+        limits = self._limits
+        if self._in_flight >= limits.in_flight or self._in_flight_bytes >= limits.in_flight_bytes:
+            self.regulate()
+
+    def _ended(self, size_bytes: int) -> None:
+        self._in_flight -= 1
+        self._in_flight_bytes -= size_bytes
+        if not self._is_reading:
+            self.regulate()
+
+    def regulate(self) -> None:
+        """Read while nothing waits, the client takes its answers, and the bounds are kept."""
+        limits = self._limits
+        full = (
+            self.is_paused
+            or self.is_late
+            or self._in_flight >= limits.in_flight
+            or self._in_flight_bytes >= limits.in_flight_bytes
+        )
+        if full == self._is_reading and self.is_open:
+            self._is_reading = not full
+            if full:
+                self.transport.pauseProducing()
+            else:
+                self.transport.resumeProducing()
+
+    def pauseProducing(self) -> None:
+        """Read no more questions: the client does not take its answers."""
+        super().pauseProducing()
+        self.regulate()
+
+    def resumeProducing(self) -> None:
+        """Read again: the client takes its answers."""
+        super().resumeProducing()
+        if self._held_reads:
+            self._turns.wait(self)
+        self.regulate()
+
+
+def _terms(box: Box) -> tuple[ReadTerms, bool]:
+    """Return the terms of a read, and whether its answer must tell the index and age."""
+    word, index, age_ms = box.get(b"consistency"), box.get(b"min_index"), box.get(b"max_age_ms")
+    if word is None and index is None and age_ms is None:
+        return PLAIN_TERMS, False
+    age = None if age_ms is None else _whole(b"max_age_ms", age_ms) / 1000
+    text = "" if word is None else word.decode("utf-8", "replace")
+    return ReadTerms(text, _whole(b"min_index", index or b"0"), age), True
+
+
+def _session(box: Box) -> SessionCall:
+    """Return the place of a write's commands in their session; raise if a part is missing."""
+    sequence, low_mark = box[b"first_sequence"], box[b"low_mark"]
+    return SessionCall(
+        box[b"session"], _whole(b"first_sequence", sequence), _whole(b"low_mark", low_mark)
+    )
+
+
+def _whole(name: bytes, text: bytes) -> int:
+    if not text.isdigit() or len(text) > 19:
+        raise BadValue(f"{name.decode()} is {text[:40]!r}, not a whole number")
+    return int(text)
+
+
+def _text(error: Exception) -> str:
+    return ": ".join(map(str, error.args))
+
+
+def _statement(stated: Stated) -> bytes:
+    """Return the pairs with the index and the age of an answer's state."""
+    index = pair(b"index", b"%d" % stated.index)
+    if stated.age_seconds == math.inf:
+        return index
+    # Rounded up: the state is never younger than the answer says.
+    return index + pair(b"age_ms", b"%d" % math.ceil(stated.age_seconds * 1000))
+
+
+_QUESTIONS: Final = {question.commandName: question for question in commands.QUESTIONS}
+
+
+def _error_box(ask: bytes, code: bytes, description: str) -> bytes:
+    return encode_box(
+        [
+            (b"_error", ask),
+            (b"_error_code", code),
+            (b"_error_description", description.encode()),
+        ]
+    )

@@ -1,0 +1,92 @@
+"""The fast path for reading and writing under TLS, once the handshake is done.
+
+Twisted's layer gathers writes until the next turn of the reactor, and the socket waits one more.
+After each read it asks OpenSSL twice more, and each "nothing" is an exception. Here the ordinary
+case goes straight to OpenSSL's connection. Handshakes, errors and the end stay with the layer.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from OpenSSL import SSL
+from twisted.python.failure import Failure
+
+from raft.runtime.twisted_internals import EMPTY_BUFFERS, end_tls, write_buffers
+from raft.transport.boxes import Piece
+
+RECORD_BYTES: Final = 1 << 14
+"""The most plaintext in one record."""
+ADDED_BYTES: Final = 22
+"""What TLS 1.3 adds to the plaintext of a record, its header of 5 bytes included."""
+PORTION_BYTES: Final = 4 * RECORD_BYTES
+"""So much is encrypted at a time: OpenSSL's buffer keeps its largest size."""
+_ROOM_BYTES: Final = PORTION_BYTES * 3 // 2
+"""Holds an encrypted portion, even if the other side has asked for tiny records."""
+
+
+class TlsFastPath:
+    """Stands in for `dataReceived` and `write` of the TLS layer on a TCP transport."""
+
+    def __init__(self, transport: Any, protocol: Any) -> None:
+        """Give plaintext to `protocol` from here on; `can_bypass_tls` must hold."""
+        self._transport = transport
+        self._protocol = protocol
+        self._layer = layer = transport.protocol
+        self._tls: SSL.Connection = layer.getHandle()
+        layer.dataReceived = self._received
+        # Bytes that waited in the layer would be overtaken.
+        layer.write = lambda octets: self.write_pieces([octets])
+
+    def _received(self, octets: bytes) -> None:
+        tls, size = self._tls, len(octets)
+        tls.bio_write(octets)
+        pieces: list[bytes] = []
+        failure = None
+        try:
+            pieces += (tls.recv(RECORD_BYTES),)
+            is_all = size == len(pieces[0]) + ADDED_BYTES and (
+                octets[:5] == b"\x17\3\3%c%c" % ((size - 5) >> 8, (size - 5) & 255)
+            )
+            while not is_all:
+                pieces += (tls.recv(RECORD_BYTES),)
+        except SSL.WantReadError:
+            pass
+        except SSL.Error:
+            failure = Failure()
+        if pieces:
+            self._protocol.dataReceived(b"".join(pieces))
+        if failure is not None:
+            end_tls(self._layer, failure)
+
+    def write_pieces(self, pieces: list[Piece]) -> None:
+        """Encrypt `pieces`, and give them to the socket at once if nothing waits before them."""
+        layer, transport, tls = self._layer, self._transport, self._tls
+        plain = b"".join(pieces)
+        if layer.disconnecting or transport.disconnecting or not transport.connected or not plain:
+            return
+        try:
+            if len(plain) <= PORTION_BYTES:
+                tls.sendall(plain)
+                octets = tls.bio_read(_ROOM_BYTES)
+            else:
+                octets = self.encrypt(plain)
+        except SSL.Error:
+            end_tls(layer, Failure())
+            return
+        if write_buffers(transport) == EMPTY_BUFFERS:
+            try:
+                octets = octets[transport.socket.send(octets) :]
+            except OSError:
+                # The socket is full, or broken: the reactor will report that.
+                pass
+        if octets:
+            layer.transport.write(octets)
+
+    def encrypt(self, plain: bytes) -> bytes:
+        """Return the records of `plain`, which must be the next bytes that the socket gets."""
+        records = []
+        for at in range(0, len(plain), PORTION_BYTES):
+            self._tls.sendall(plain[at : at + PORTION_BYTES])
+            records.append(self._tls.bio_read(_ROOM_BYTES))
+        return b"".join(records)
