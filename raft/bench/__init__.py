@@ -1,7 +1,7 @@
-"""What `raft bench` is made of: load, and the clusters that it is put on.
+"""The implementation of `raft bench`.
 
-`load` keeps operations outstanding and takes their times; `worker` is the process or service
-that does so when told, and `loader` tells it; `inside` puts one into a node's own process;
-`facts` reads what the operating system knows; `stand` starts everything and measures a span of
-it. `workloads` names what is measured, `measures` by which room, and `rows` makes the figures.
+`workloads` defines what is measured, and `runner` measures it on one of the `clusters`. The
+`generators` issue operations and time them. They run in a `worker`, which `loader` controls, and
+which `inside` puts into a node's own process. `facts` reads the operating system's counters, and
+`rows` computes the results.
 """

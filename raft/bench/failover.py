@@ -9,9 +9,9 @@ from contextlib import suppress
 
 from twisted.internet.task import deferLater
 
+from raft.bench.clusters import LocalCluster
 from raft.bench.plan import START_SECONDS, Row, Task
 from raft.bench.rows import blank, over_runs
-from raft.bench.stand import Stand
 from raft.client import RaftClient
 from raft.errors import OutcomeUnknown
 
@@ -26,16 +26,16 @@ async def measure(task: Task) -> list[Row]:
         RaftError: no leader was elected.
     """
     gaps: list[float] = []
-    async with Stand(task) as stand:
-        before, begun = await stand.figures(), time.monotonic()
-        client = stand.cluster.client(timeout_seconds=WRITE_SECONDS)
+    async with LocalCluster(task) as target:
+        before, begun = await target.figures(), time.monotonic()
+        client = target.cluster.client(timeout_seconds=WRITE_SECONDS)
         try:
             for number in range(task.plan.kills):
                 task.note(f"W7: kill {number + 1} of {task.plan.kills}")
-                gaps.append(await _kill(stand, client))
+                gaps.append(await _kill(target, client))
         finally:
             await client.close()
-        used = stand.told(before, await stand.figures(), time.monotonic() - begun, 0.0)
+        used = target.told(before, await target.figures(), time.monotonic() - begun, 0.0)
     ordered = sorted(1000 * gap for gap in gaps)
     row = blank(task.workload, 1, task.workload.value_bytes[0])
     return [
@@ -58,13 +58,13 @@ def _rank(ordered: Sequence[float], share: float) -> float | None:
     return round(ordered[at], 1) if len(ordered) * (1 - share) >= 1 - 1e-9 else None
 
 
-async def _kill(stand: Stand, client: RaftClient) -> float:
+async def _kill(target: LocalCluster, client: RaftClient) -> float:
     """Kill the leader; return how long until a write issued later was acknowledged."""
-    cluster = stand.cluster
+    cluster = target.cluster
     leader = await cluster.wait_for_leader(START_SECONDS)
     await client.write(["set", "before", 1])
     # A leader is killed in calm: what came before must not be in the figure.
-    await deferLater(stand.task.reactor, CALM_SECONDS)
+    await deferLater(target.task.reactor, CALM_SECONDS)
     begun = time.monotonic()
     cluster.kill(leader)
     while True:

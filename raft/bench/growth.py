@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from raft.bench.clusters import LocalCluster
 from raft.bench.plan import Row, Task
 from raft.bench.rows import mebibytes, row_of
-from raft.bench.stand import Stand
 
 FIRST_DECADE = 3
 SPAN_SECONDS = 3600.0
@@ -25,42 +25,42 @@ async def measure(task: Task) -> list[Row]:
     """
     rows = []
     for size in task.plan.sizes:
-        async with Stand(task, size, name=f"cluster{size}") as stand:
-            rows += await _grown(stand)
+        async with LocalCluster(task, size, name=f"cluster{size}") as target:
+            rows += await _grown(target)
     return rows
 
 
-async def _grown(stand: Stand) -> list[Row]:
-    task = stand.task
+async def _grown(target: LocalCluster) -> list[Row]:
+    task = target.task
     outstanding, value_bytes = task.workload.points()[0]
-    await stand.start_load(outstanding, value_bytes)
+    await target.start_load(outstanding, value_bytes)
     rows = []
     for decade in range(FIRST_DECADE, task.plan.growth + 1):
-        task.note(f"W9: {stand.nodes} servers, up to 10^{decade} entries")
+        task.note(f"W9: {target.nodes} servers, up to 10^{decade} entries")
         entries = 10**decade
-        left = max(outstanding, entries - await stand.number(stand.leader, "last_index"))
-        run = await stand.measured(SPAN_SECONDS, left)
-        row = row_of(task.workload, outstanding, value_bytes, [run], stand.nodes)
+        left = max(outstanding, entries - await target.number(target.leader, "last_index"))
+        run = await target.measured(SPAN_SECONDS, left)
+        row = row_of(task.workload, outstanding, value_bytes, [run], target.nodes)
         rows.append(
             row
             | {
-                "text": f"{stand.nodes} servers, up to 10^{decade} entries",
-                "series": f"W9, {stand.nodes} servers",
+                "text": f"{target.nodes} servers, up to 10^{decade} entries",
+                "series": f"W9, {target.nodes} servers",
                 "axis": "entries written",
                 "at": entries,
-                "details": await _sizes(stand, row),
+                "details": await _sizes(target, row),
             }
         )
-    await stand.stop_load()
+    await target.stop_load()
     return rows
 
 
-async def _sizes(stand: Stand, row: Row) -> Row:
+async def _sizes(target: LocalCluster, row: Row) -> Row:
     """Return what the nodes hold: the largest of them, in MiB, and how the log stands."""
-    disk_bytes = max(disk_usage(node.data_directory) for node in stand.cluster.nodes.values())
-    status = await stand.cluster.status(stand.leader) or {}
+    disk_bytes = max(disk_usage(node.data_directory) for node in target.cluster.nodes.values())
+    status = await target.cluster.status(target.leader) or {}
     return {
-        "servers": stand.nodes,
+        "servers": target.nodes,
         "resident_mib": mebibytes(row["resident_bytes"]),
         "disk_mib": mebibytes(disk_bytes),
         **{key: status.get(key) for key in ("first_index", "last_index", "snapshot_count")},

@@ -7,10 +7,10 @@ import time
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from raft.bench.clusters import LocalCluster
 from raft.bench.plan import Row, Task
 from raft.bench.restarts import LONG_SECONDS, other_than_leader, until
 from raft.bench.rows import row_of
-from raft.bench.stand import Stand
 from raft.errors import Timeout
 
 FILL_BYTES = 4096
@@ -29,61 +29,63 @@ async def measure(task: Task) -> list[Row]:
         RaftError: no leader was elected, or the load failed, or no snapshot was installed.
     """
     outstanding, value_bytes = task.workload.points()[0]
-    async with Stand(task, settings=SETTINGS) as stand:
+    async with LocalCluster(task, settings=SETTINGS) as target:
         task.note(f"W8s: a state of {task.plan.megabytes} MB")
         fill_keys = max(1, task.plan.megabytes * MEGABYTE // FILL_BYTES)
-        await stand.start_load(
+        await target.start_load(
             outstanding, value_bytes, fill=True, fill_bytes=FILL_BYTES, fill_keys=fill_keys
         )
         await deferLater(task.reactor, task.plan.warm_up_seconds)
-        follower = other_than_leader(stand)
-        reached = await stand.number(follower, "last_index")
-        stand.cluster.kill(follower)
+        follower = other_than_leader(target)
+        reached = await target.number(follower, "last_index")
+        target.cluster.kill(follower)
         await deferLater(task.reactor, task.plan.warm_up_seconds)
-        await _leave_behind(stand, reached)
-        without = await stand.measured(task.plan.seconds)
+        await _leave_behind(target, reached)
+        without = await target.measured(task.plan.seconds)
         task.note("W8s: the snapshot, under load")
-        stand.cluster.node(follower).start()
-        await until(stand, follower, "last_applied", 0)
-        installing = Deferred.fromCoroutine(_installed(stand, follower, reached))
-        during = await stand.measured(task.plan.seconds)
+        target.cluster.node(follower).start()
+        await until(target, follower, "last_applied", 0)
+        installing = Deferred.fromCoroutine(_installed(target, follower, reached))
+        during = await target.measured(task.plan.seconds)
         seconds = await installing
-        sent_bytes = await stand.number(stand.leader, "snapshot_sent_bytes")
-        await stand.stop_load()
-    return _rows(stand, without, during, sent_bytes, seconds)
+        sent_bytes = await target.number(target.leader, "snapshot_sent_bytes")
+        await target.stop_load()
+    return _rows(target, without, during, sent_bytes, seconds)
 
 
-async def _installed(stand: Stand, follower: str, reached: int) -> float:
+async def _installed(target: LocalCluster, follower: str, reached: int) -> float:
     """Return how many seconds passed until a follower had a snapshot of more than it had."""
     begun = time.monotonic()
-    await until(stand, follower, "snapshot_index", reached + 1)
+    await until(target, follower, "snapshot_index", reached + 1)
     return time.monotonic() - begun
 
 
-async def _leave_behind(stand: Stand, reached: int) -> None:
+async def _leave_behind(target: LocalCluster, reached: int) -> None:
     """Let the leader take a snapshot, and begin its log behind entry `reached`."""
-    client = stand.cluster.client()
-    path = stand.directory / "backup"
+    client = target.cluster.client()
+    path = target.directory / "backup"
     try:
         # The leader's own log is the one that must begin later: the writer knows it.
         await client.write(["set", "leave behind", 1])
         for _ in range(MOST_SNAPSHOTS):
             await client.backup(str(path), LONG_SECONDS)
             path.unlink()
-            if await stand.number(stand.leader, "first_index") > reached + 1:
+            if await target.number(target.leader, "first_index") > reached + 1:
                 return
-            await deferLater(stand.task.reactor, AGAIN_SECONDS)
+            await deferLater(target.task.reactor, AGAIN_SECONDS)
     finally:
         await client.close()
     raise Timeout(False, f"the leader's log still begins before entry {reached}")
 
 
-def _rows(stand: Stand, without: Row, during: Row, sent_bytes: int, seconds: float) -> list[Row]:
-    outstanding, value_bytes = stand.task.workload.points()[0]
+def _rows(
+    target: LocalCluster, without: Row, during: Row, sent_bytes: int, seconds: float
+) -> list[Row]:
+    outstanding, value_bytes = target.task.workload.points()[0]
     rows = []
     for run, words in ((without, "without"), (during, "with it on its way")):
-        row = row_of(stand.task.workload, outstanding, value_bytes, [run], stand.nodes)
-        rows.append(row | {"text": f"{stand.task.workload.text}: {words}", "at": None})
+        row = row_of(target.task.workload, outstanding, value_bytes, [run], target.nodes)
+        rows.append(row | {"text": f"{target.task.workload.text}: {words}", "at": None})
     rows[1]["details"] = {
         "sent_mb": round(sent_bytes / MEGABYTE, 1),
         "installed_after_seconds": round(seconds, 3),

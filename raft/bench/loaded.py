@@ -1,6 +1,6 @@
 """A cluster under load: orders to the workers, and the figures of a span of it.
 
-`Stand` is one that was started here, `RunningStand` one that somebody else runs. The load always
+A `LocalCluster` was started here; somebody else runs an `ExistingCluster`. The load always
 comes from processes of its own; this one only gives orders and sleeps while something is measured.
 """
 
@@ -19,7 +19,7 @@ from pathlib import Path
 from attrs import Factory, asdict, define, field, frozen
 from twisted.internet.defer import Deferred, gatherResults
 
-from raft.bench.load import summary
+from raft.bench.generators import summary
 from raft.bench.loader import Loader
 from raft.bench.plan import Row, Task
 from raft.bench.rows import COUNTED, Counts, most_term, parts, synced, used

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 from twisted.internet.task import deferLater
 
+from raft.bench.clusters import cluster_for
 from raft.bench.loaded import Loaded
 from raft.bench.plan import Row, Task
 from raft.bench.rows import mebibytes, row_of
-from raft.bench.targets import loaded
 
 FACTORS = (0.5, 1.0, 2.0, 4.0)
 TIMEOUT_SECONDS = 3.0
@@ -24,42 +24,42 @@ async def measure(task: Task) -> list[Row]:
         RaftError: no leader was elected, or the load failed.
     """
     outstanding, value_bytes = task.workload.points()[0]
-    async with loaded(task) as stand:
+    async with cluster_for(task) as target:
         task.note(f"{task.workload.name}: what is sustainable")
-        await stand.start_load(outstanding, value_bytes)
-        runs = await _runs(stand)
-        await stand.stop_load()
-        first = row_of(task.workload, outstanding, value_bytes, runs, stand.nodes)
+        await target.start_load(outstanding, value_bytes)
+        runs = await _runs(target)
+        await target.stop_load()
+        first = row_of(task.workload, outstanding, value_bytes, runs, target.nodes)
         first |= {"text": f"{task.workload.text}: sustained", "at": None}
         sustainable = first["ops_per_second"]
         rows = [first]
         for factor in FACTORS:
             task.note(f"{task.workload.name}: {factor:g} x {sustainable:,.0f}/s offered")
-            rows.append(await _offered(stand, factor, sustainable, value_bytes))
+            rows.append(await _offered(target, factor, sustainable, value_bytes))
     peak = max(row["ops_per_second"] for row in rows)
     for row in rows:
         row["details"]["share_of_peak"] = round(row["ops_per_second"] / peak, 3)
     return rows
 
 
-async def _runs(stand: Loaded) -> list[Row]:
-    plan = stand.task.plan
-    await deferLater(stand.task.reactor, plan.warm_up_seconds)
-    return [await stand.measured(plan.seconds) for _ in range(plan.runs)]
+async def _runs(target: Loaded) -> list[Row]:
+    plan = target.task.plan
+    await deferLater(target.task.reactor, plan.warm_up_seconds)
+    return [await target.measured(plan.seconds) for _ in range(plan.runs)]
 
 
-async def _offered(stand: Loaded, factor: float, sustainable: float, value_bytes: int) -> Row:
-    task = stand.task
-    await stand.start_load(
+async def _offered(target: Loaded, factor: float, sustainable: float, value_bytes: int) -> Row:
+    task = target.task
+    await target.start_load(
         1, value_bytes, per_second=factor * sustainable, timeout_seconds=TIMEOUT_SECONDS
     )
-    runs = await _runs(stand)
-    await stand.stop_load()
+    runs = await _runs(target)
+    await target.stop_load()
     most_open = max(sum(int(each["most_open"]) for each in run["load"]) for run in runs)
-    row = row_of(task.workload, most_open, value_bytes, runs, stand.nodes)
+    row = row_of(task.workload, most_open, value_bytes, runs, target.nodes)
     stalls = [
         float(str(status["stall_longest_seconds"]))
-        for status in (await stand.statuses()).values()
+        for status in (await target.statuses()).values()
         if status is not None
     ]
     return row | {

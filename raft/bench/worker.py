@@ -18,8 +18,7 @@ from twisted.internet.protocol import Factory
 from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.failure import Failure
 
-from raft.bench.load import Issue, Load, keys, operations
-from raft.bench.paced import Paced
+from raft.bench.generators import ClosedLoop, Issue, OpenLoop, keys, operations
 from raft.client import RaftClient
 from raft.codec import PLAIN
 from raft.errors import InvariantViolated
@@ -41,7 +40,7 @@ class Worker:
         """Load `node` if a job says "inside"; other jobs name their target."""
         self._reactor = reactor
         self._node = node
-        self._load: Load | Paced | None = None
+        self._load: ClosedLoop | OpenLoop | None = None
         self._close: list[Callable[[], Any]] = []
 
     async def obey(self, order: Job) -> Job:
@@ -61,9 +60,9 @@ class Worker:
             await fill(issue, value_bytes, job.get("fill_keys", 0), job["prefix"])
         drawn = operations(job["operations"], job["value_bytes"], job["seed"], job["prefix"])
         if "per_second" in job:
-            self._load = Paced(self._reactor, issue, drawn, job["per_second"] / job["loaders"])
+            self._load = OpenLoop(self._reactor, issue, drawn, job["per_second"] / job["loaders"])
         else:
-            self._load = Load(self._reactor, issue, drawn, job["outstanding"])
+            self._load = ClosedLoop(self._reactor, issue, drawn, job["outstanding"])
         self._load.start()
         return {}
 

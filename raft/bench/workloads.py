@@ -29,7 +29,7 @@ class Workload:
         text: what it is, for people.
         target: the source: "inside" the leader, one "client", or "connections" of their own.
         operations: "write", "read" or "mixed".
-        measure: what measures it, by name in `raft.bench.measures`.
+        measure: what measures it, by name in `raft.bench.runner`.
         spread: whether reads are spread over all members.
     """
 

@@ -14,9 +14,9 @@ import click
 
 from raft.bench import facts
 from raft.bench.loaded import TIMEOUT_SECONDS, failed
-from raft.bench.measures import measured
 from raft.bench.plan import Plan, Running, Task
 from raft.bench.plot import svg
+from raft.bench.runner import measured
 from raft.bench.workloads import WORKLOADS, Workload, chosen
 from raft.cli.bench_report import Report
 from raft.cli.cluster_options import NODE_FILE, Cluster, tls_options

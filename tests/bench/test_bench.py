@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
 from raft.bench import facts, rows
-from raft.bench.load import KEY_BYTES, KEYS, PREPARED, Load, keys, operations, summary
+from raft.bench.generators import KEY_BYTES, KEYS, PREPARED, ClosedLoop, keys, operations, summary
 from raft.bench.workloads import SIZES, WORKLOADS, chosen
 from raft.cli.bench import Numbers, loadable
 from raft.cli.bench_report import durability
@@ -25,10 +25,10 @@ from raft.ops.process_usage import Usage, usage
 from tests.loaded_side import Side
 
 
-def make_load(side: Side, outstanding: int) -> tuple[Load, Clock]:
+def make_load(side: Side, outstanding: int) -> tuple[ClosedLoop, Clock]:
     clock = Clock()
     drawn = operations("write", 64, 1)
-    return Load(clock, side.issue, drawn, outstanding, clock.seconds), clock
+    return ClosedLoop(clock, side.issue, drawn, outstanding, clock.seconds), clock
 
 
 def test_so_many_operations_are_outstanding_and_never_more() -> None:
@@ -118,7 +118,7 @@ def test_a_side_that_refuses_at_once_is_not_asked_in_a_tight_loop() -> None:
         asked.append(place)
         return fail(NotLeader("n2", None))
 
-    load = Load(clock, refuse, operations("write", 64, 1), 3, clock.seconds)
+    load = ClosedLoop(clock, refuse, operations("write", 64, 1), 3, clock.seconds)
     load.start()
     assert asked == [0, 1, 2]
 
@@ -139,7 +139,7 @@ def test_a_stop_waits_for_the_last_answer_and_begins_nothing() -> None:
 def test_operations_are_as_the_workloads_say() -> None:
     side = Side()
     writes = operations("write", 100, 7)
-    load = Load(Clock(), side.issue, writes, PREPARED)
+    load = ClosedLoop(Clock(), side.issue, writes, PREPARED)
     load.start()
     assert all(command[0] == "set" and len(command[2]) == 100 for command in side.commands)
     assert {len(command[1]) for command in side.commands} == {KEY_BYTES}

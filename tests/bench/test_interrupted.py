@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from raft.bench.running import RunningStand
+from raft.bench.clusters import ExistingCluster
 
 
 class Silent:
@@ -23,13 +23,13 @@ class Silent:
 
 def test_who_is_interrupted_while_nodes_are_asked_measures_no_more() -> None:
     task: Any = SimpleNamespace(plan=SimpleNamespace(nodes=3))
-    stand: Any = RunningStand(task)
-    stand._client, stand._members = Silent(), {"n1": "a", "n2": "b"}
-    asking = Deferred.fromCoroutine(stand.statuses())
+    target: Any = ExistingCluster(task)
+    target._client, target._members = Silent(), {"n1": "a", "n2": "b"}
+    asking = Deferred.fromCoroutine(target.statuses())
     asking.cancel()
     ended: list[Any] = []
     asking.addErrback(lambda failure: ended.append(failure.type))
     assert ended == [CancelledError]
     # What comes late finds nobody, and is no error.
-    for each in stand._client.asked:
+    for each in target._client.asked:
         each.callback({})

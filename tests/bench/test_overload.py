@@ -8,17 +8,16 @@ import pytest
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
-from raft.bench.load import operations
-from raft.bench.paced import LATE_SECONDS, TICK_SECONDS, Paced
+from raft.bench.generators import LATE_SECONDS, TICK_SECONDS, OpenLoop, operations
 from raft.bench.worker import among
 from raft.errors import OutcomeUnknown, Overloaded
 from tests.loaded_side import Side
 
 
-def paced(side: Side, per_second: float) -> tuple[Paced, Clock]:
+def paced(side: Side, per_second: float) -> tuple[OpenLoop, Clock]:
     clock = Clock()
     drawn = operations("write", 64, 1)
-    return Paced(clock, side.issue, drawn, per_second, clock.seconds), clock
+    return OpenLoop(clock, side.issue, drawn, per_second, clock.seconds), clock
 
 
 def test_a_pace_is_kept_whether_or_not_anything_is_answered() -> None:

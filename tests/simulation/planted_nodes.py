@@ -211,7 +211,7 @@ def messages_do_not_wait_for_the_disk(patch: pytest.MonkeyPatch) -> None:
 
 @planted("I16", "I17", "I18", "raised")
 def answers_are_taken_in_the_order_of_the_questions(patch: pytest.MonkeyPatch) -> None:
-    """[A3]: an answer belongs to the question whose tag it carries."""
+    """An answer belongs to the question whose tag it carries."""
     received = ClientConnection.box_received
 
     def oldest(connection: ClientConnection, box: Box) -> None:

@@ -138,7 +138,6 @@ def test_no_bytes_raise_anything_but_bad_value(packed: bytes) -> None:
 
 
 def test_large_bytes_spread_over_numbered_keys() -> None:
-    """A1."""
     argument, box = LargeBytes(), amp.AmpBox()
     argument.toBox(b"name", box, {"name": b"x" * 130_001}, None)
     assert {key: len(value) for key, value in box.items()} == {

@@ -22,15 +22,21 @@ from raft.errors import BadConfiguration, NodeFailed
 from raft.interfaces import IOnDiskStateMachine
 from raft.node.bounds import Bounds
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.auditor import Auditor
+from raft.testing.cluster.auditor import NAME, Auditor
 from raft.testing.cluster.client import SimClient, serving
 from raft.testing.cluster.node import SWITCH_SECONDS, SimNode
-from raft.testing.cluster.sameness import check_alike
 from raft.testing.cluster.storm import Commands, Storm
 from raft.testing.cluster.whole_node import ELECTED_SECONDS, EPOCH
 from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import LeapingWorld, Outcome
-from raft.testing.machine_fault import MachineFault, Words
+from raft.testing.machine_fault import (
+    DIFFERENT_BYTES,
+    NOT_DETERMINISTIC,
+    MachineFault,
+    Words,
+    first_difference,
+    table,
+)
 from raft.testing.watched import Ledger, States, WallClock, Watched
 
 DAY_SECONDS: Final = 86_400.0
@@ -394,7 +400,7 @@ class SimCluster(Generic[M]):
         fault: MachineFault | None = self._ledger.faults[0] if self._ledger.faults else None
         if fault is None:
             try:
-                fault = check_alike(self.wire, self._auditor)
+                fault = _find_divergence(self.wire, self._auditor)
             except MachineFault as found:
                 fault = found
         if fault is not None:
@@ -419,3 +425,49 @@ class SimCluster(Generic[M]):
 
 def _named(made: object) -> str:
     return str(getattr(made, "__qualname__", None) or repr(made))
+
+
+def _find_divergence(wire: Wire[SimNode], auditor: Auditor) -> MachineFault | None:
+    """Compare the states of nodes that have applied the same entries; return the first fault."""
+    auditor.settle()
+    if auditor.ledger.faults:
+        return auditor.ledger.faults[0]
+    audited = auditor.replica
+    first = {audited.last_applied: (NAME, auditor.machine, audited.digest)}
+    for id, node in sorted(wire.nodes.items()):
+        if node.failures:
+            return MachineFault(
+                "stopped", f"{id} has stopped: {node.failures[0]}", node.applied + 1
+            )
+        if node.snapshots.is_taking or node.snapshots.installing.is_active:
+            # A machine has one snapshot at a time; this one is compared another time.
+            continue
+        mine = (id, node.machine.machine, node.replica.digest)
+        seen = first.setdefault(node.applied, mine)
+        if seen is mine:
+            continue
+        if fault := _compared(node.applied, seen, mine, auditor.states):
+            return fault
+    return None
+
+
+def _compared(
+    index: int,
+    one: tuple[str, Any, int],
+    other: tuple[str, Any, int],
+    states: States,
+) -> MachineFault | None:
+    (name, machine, digest), (other_name, other_machine, other_digest) = one, other
+    left, right = states.of(machine), states.of(other_machine)
+    if states.differ(left, right):
+        shown_left, shown_right = first_difference(left, right)
+        rows = [(name, shown_left), (other_name, shown_right)]
+        text = (
+            f"the same {index} entries have left different states:\n\n"
+            f"{table(rows)}\n\n{NOT_DETERMINISTIC}\n{DIFFERENT_BYTES}"
+        )
+        return MachineFault("state", text, index)
+    if digest != other_digest:
+        text = f"{name} and {other_name} have different digests of the same {index} entries"
+        return MachineFault("state", text, index)
+    return None

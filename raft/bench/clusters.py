@@ -1,25 +1,32 @@
-"""A cluster that somebody else runs: found, loaded, and left without the keys that were written.
+"""Clusters under test: one that the benchmark starts, or one that runs already.
 
-Nothing of it is started, stopped or configured here. All keys begin with the plan's prefix, so
-that no key of anybody's is touched, and they are removed when the measuring ends, however it ends.
-What nodes used is known as far as their own status tells it.
+async with LocalCluster(task) as target:
+    await target.start_load(1000, 64)
+    run = await target.measured(3.0)
 """
 
 from __future__ import annotations
 
+import secrets
+import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from attrs import define, field
+from attrs import Factory, define, field
 from twisted.internet.defer import Deferred, DeferredList
 
-from raft.bench.load import keys
+from raft.bench.generators import keys
+from raft.bench.inside import tac_of
 from raft.bench.loaded import TIMEOUT_SECONDS, Loaded, Statuses
-from raft.bench.plan import Running
+from raft.bench.plan import START_SECONDS, Running, Task
 from raft.client import RaftClient
 from raft.errors import BadConfiguration, CommandError, CommandFailed, RaftError
+from raft.security.credentials import Credentials
+from raft.security.keys import KEY_BYTES
+from raft.security.private_files import write_private
+from raft.testing.processes import ProcessCluster
 from raft.transport.endpoints import require_private
 
 FIND_SECONDS = 5.0
@@ -35,8 +42,13 @@ NOT_KV = (
 
 
 @define(eq=False)
-class RunningStand(Loaded):
-    """The cluster of `task.plan.running`; `async with` finds it, and removes what was written."""
+class ExistingCluster(Loaded):
+    """The cluster of `task.plan.running`; `async with` finds it, and removes what was written.
+
+    Nothing of it is started, stopped or configured. All keys begin with the plan's prefix, so no
+    other key is touched, and they are removed however the run ends. The nodes' use of resources is
+    known only from their status.
+    """
 
     _client: RaftClient | None = field(init=False, default=None)
     _members: dict[str, str] = field(init=False, factory=dict)
@@ -178,3 +190,98 @@ class RunningStand(Loaded):
             f"keys are left that begin with {prefix!r}, {left[0]!r} for one: see which with "
             f"raft kv scan {prefix}, and remove them with raft kv delete"
         )
+
+
+@define(eq=False)
+class LocalCluster(Loaded):
+    """Node processes on this host, and their load; `async with` starts and ends them all.
+
+    Attributes:
+        settings: what differs from the defaults in all nodes' files.
+        name: of the directory that the nodes' files are in.
+    """
+
+    settings: Mapping[str, object] = Factory(dict)
+    name: str = "cluster"
+    cluster: ProcessCluster = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.cluster = ProcessCluster(
+            self.directory,
+            self.nodes,
+            settings=self.settings,
+            reactor=self.task.reactor,
+            tls=self.task.plan.tls,
+        )
+        if self.task.plan.encrypt:
+            write_private(self.directory / "data.keys", secrets.token_hex(KEY_BYTES).encode())
+            for node in self.cluster.nodes.values():
+                with node.config_path.open("a", encoding="utf-8") as file:
+                    file.write('\n[encryption]\nkey_file = "data.keys"\n')
+        if self.task.workload.target == "inside":
+            for node in self.cluster.nodes.values():
+                tac = self.directory / f"{node.id}.tac"
+                tac.write_text(tac_of(str(node.config_path), str(self.socket(node.id))), "utf-8")
+                node.arguments = ["-y", str(tac)]
+
+    @property
+    def directory(self) -> Path:
+        """Where the nodes' files are."""
+        return self.task.directory / self.name
+
+    @property
+    def addresses(self) -> Sequence[str]:
+        """The client addresses of the nodes."""
+        return self.cluster.addresses
+
+    @property
+    def leader_address(self) -> str:
+        """The client address of the leader."""
+        return self.cluster.node(self.leader).address
+
+    @property
+    def credentials(self) -> Credentials | None:
+        """The files of a writer, with TLS."""
+        return self.cluster.credentials("writer") if self.task.plan.tls else None
+
+    @property
+    def pids(self) -> dict[str, int]:
+        """The processes of the nodes."""
+        nodes = self.cluster.nodes.values()
+        return {node.id: node.process.pid for node in nodes if node.process is not None}
+
+    async def __aenter__(self) -> LocalCluster:
+        """Start every node.
+
+        Raises:
+            Timeout: no leader was elected; what was started has been ended.
+        """
+        # Said again for the type: a workload does more to its own cluster than load it.
+        await super().__aenter__()
+        return self
+
+    async def prepare(self) -> None:
+        """Start every node."""
+        self.leader = await self.cluster.start(START_SECONDS)
+        await self.cluster.wait_until_equal(1)
+
+    async def close(self) -> None:
+        """End the load and every node, and remove what they wrote."""
+        await super().close()
+        await self.cluster.stop()
+        # The next cluster may need the space.
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    async def statuses(self) -> Statuses:
+        """Return what each node says of itself; None of one that does not answer."""
+        return await self.cluster.statuses()
+
+    async def number(self, id: str, key: str) -> int:
+        """Return a number of a node's status; -1 if it does not answer."""
+        status = await self.cluster.status(id)
+        return -1 if status is None else int(str(status.get(key, -1)))
+
+
+def cluster_for(task: Task) -> Loaded:
+    """Return the cluster that the plan names, to be entered with `async with`."""
+    return LocalCluster(task) if task.plan.running is None else ExistingCluster(task)

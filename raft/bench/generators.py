@@ -1,8 +1,12 @@
-"""A closed loop: a fixed number of operations is outstanding, and each answer starts the next.
+"""Load generators: a closed loop and an open loop.
 
-What this costs is in every figure, because the load runs on the machine that it loads. So
-an operation here is: a command made, one Deferred, which the measured side makes anyway, two
-readings of the clock, and one number kept.
+In a closed loop a fixed number of operations is in flight, and each answer starts the next. It
+slows down with the cluster, so it can never overload it. An open loop offers a fixed rate, whether
+or not earlier operations are answered. Its latencies run from the moment at which an operation was
+due, so one that is issued late, because this process was busy, has waited too.
+
+The generator runs on the host that it loads, so its cost is in every result. An operation is
+therefore only a command, one Deferred, two readings of the clock, and one stored number.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from raft.errors import InvariantViolated, RaftError
+from raft.errors import InvariantViolated, Overloaded, RaftError
 
 KEYS = 10_000
 KEY_BYTES = 16
@@ -40,6 +44,11 @@ NO_NAMES: Mapping[str, Any] = {}
 
 Issue = Callable[[int, int, list[Any]], "Deferred[Any]"]
 """Begin one operation: which of the outstanding places, 1 for a read or 0, the command."""
+
+TICK_SECONDS = 0.002
+LATE_SECONDS = 0.01
+"""What is due for longer than this is not offered any more, and counted as such."""
+MOST_OPEN = 1_000_000
 
 
 @frozen
@@ -126,7 +135,7 @@ class Loop:
             self._idle.callback(None)
 
 
-class Load(Loop):
+class ClosedLoop(Loop):
     """A closed loop: a fixed number of operations is outstanding."""
 
     def __init__(
@@ -232,3 +241,100 @@ def _at(ordered: Sequence[float], share: float) -> float:
 
 
 PERCENTILES: Mapping[str, float] = {"p50_ms": 0.5, "p99_ms": 0.99, "p999_ms": 0.999, "max_ms": 1.0}
+
+
+class OpenLoop(Loop):
+    """An open loop: operations at a fixed rate.
+
+    Attributes:
+        refusals: of each that was refused as too much: from its issue to the refusal, in seconds.
+            It is none of the `failures`.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        issue: Issue,
+        drawn: Operations,
+        per_second: float,
+        clock: Callable[[], float] = time.perf_counter,
+    ) -> None:
+        """Prepare; begin nothing."""
+        super().__init__(reactor, issue, drawn, clock)
+        self.refusals = array("d")
+        self._per_second = per_second
+        self._begun = 0.0
+        self._due = self._offered = self._most_open = 0
+
+    def start(self) -> None:
+        """Begin to offer."""
+        self._running = True
+        self._begun = self._clock()
+        self._tick()
+
+    async def measure(self, seconds: float, count: int = 0) -> float:
+        """Note what is answered within `seconds`; return how long it truly was.
+
+        `count` is of no meaning here: a pace has its own.
+        """
+        self.latencies, self.refusals, self.failures = array("d"), array("d"), {}
+        self._offered, self._most_open = 0, self._open
+        self._measuring = True
+        begun = self._clock()
+        await deferLater(self._reactor, seconds)
+        self._measuring = False
+        return self._clock() - begun
+
+    def told(self) -> dict[str, float]:
+        """Return what was offered and refused in the measured span."""
+        return {
+            "offered": self._offered,
+            "refused": len(self.refusals),
+            "refused_p50_ms": percentile(self.refusals, 0.5),
+            "refused_p99_ms": percentile(self.refusals, 0.99),
+            "most_open": self._most_open,
+        }
+
+    def _tick(self) -> None:
+        if not self._running:
+            return
+        due = int((self._clock() - self._begun) * self._per_second)
+        # What this process could not offer in time is left out, or it would come as one wave.
+        self._due = max(self._due, due - int(LATE_SECONDS * self._per_second) - 1)
+        for _ in range(min(due - self._due, MOST_OPEN - self._open)):
+            self._one()
+        self._reactor.callLater(TICK_SECONDS, self._tick)
+
+    def _one(self) -> None:
+        is_read, key = self._next_reads(), self._next_key()
+        command = ["get", key] if is_read else ["set", key, self._value]
+        place = self._due
+        self._due += 1
+        self._offered += 1
+        self._open += 1
+        if self._open > self._most_open:
+            self._most_open = self._open
+        due, begun = self._begun + self._due / self._per_second, self._clock()
+        self._issue(place, is_read, command).addCallbacks(
+            self._answered, self._failed, (due, begun), {}, (begun,), {}
+        )
+
+    def _answered(self, result: object, due: float, begun: float) -> None:
+        # A connection of its own answers a batch of one, whose item may be an error.
+        if type(result) is list and isinstance(result[0], RaftError):
+            self._note(result[0], begun)
+        elif self._measuring:
+            self.latencies.append(self._clock() - due)
+        self._end_one()
+
+    def _failed(self, failure: Failure, begun: float) -> None:
+        self._note(failure.value, begun)
+        self._end_one()
+
+    def _note(self, error: BaseException | None, begun: float) -> None:
+        if not self._measuring:
+            return
+        if isinstance(error, Overloaded):
+            self.refusals.append(self._clock() - begun)
+            return
+        self._fail(error)
