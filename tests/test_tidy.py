@@ -46,12 +46,12 @@ interfaces          core errors numbering
 codec               canonical errors interfaces scanning
 formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
-transport           clock codec core errors formats interfaces numbering security runtime
+transport           clock codec core defaults errors formats interfaces numbering security runtime
 ordered             transport runtime
 machines            codec errors interfaces scanning
 objects             errors interfaces machines
 ops                 codec core errors interfaces numbering objects release transport security
-storage             codec core errors formats interfaces security
+storage             codec core defaults errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
 node.settings       defaults

@@ -17,6 +17,7 @@ import re
 from typing import Final
 
 from raft.core.founding import FOUNDING_TERM
+from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import StorageDamaged
 from raft.storage.files import Files
 from raft.storage.readonly import ReadOnlyFiles
@@ -28,7 +29,6 @@ KNOWN_NAMES: Final = {"identity", "lock", "lives", "peer-lives", "held-room", "m
 longer history."""
 MOST_SEGMENTS: Final = 2
 """Founding fills a part of the first segment, and the next one is prepared."""
-SEGMENT_SIZE_BYTES: Final = 16 << 20
 _DERIVED: Final = re.compile(r"[0-9a-f]{32}")
 
 

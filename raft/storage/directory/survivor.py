@@ -31,6 +31,7 @@ from zlib import crc32
 from attrs import frozen
 
 from raft.core.outputs import HardState
+from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
 from raft.formats.records import decode
 from raft.storage.files import Files, read_all, replace_file
@@ -39,7 +40,6 @@ from raft.storage.wal.writer import LogWriter
 
 PENDING_NAME: Final = "survivor.pending"
 IDENTITY_NAME: Final = "identity"
-SEGMENT_SIZE_BYTES: Final = 16 << 20
 MOST_BYTES: Final = 1 << 24
 FORMAT_VERSION: Final = 1
 MAGIC: Final = b"RAFTSRV\n"

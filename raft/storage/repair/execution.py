@@ -40,6 +40,7 @@ from attrs import evolve, frozen
 from twisted.logger import Logger
 
 from raft.core.outputs import HardState
+from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.storage.files import Files, read_all, replace_file
 from raft.storage.wal.recovery import Recovery
@@ -50,7 +51,6 @@ _log = Logger(namespace="raft.storage")
 REPAIR_NAME: Final = "repair"
 FORMAT_VERSION: Final = 1
 MOST_BYTES: Final = 1 << 20
-SEGMENT_SIZE_BYTES: Final = 16 << 20
 
 MOVING, WRITING, FETCHING, DONE = "moving", "writing", "fetching", "done"
 

@@ -17,6 +17,7 @@ from attrs import define, evolve
 from twisted.logger import Logger
 
 from raft.core.configuration import Configuration
+from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import RaftError, StorageDamaged, StorageFailed, StorageFull
 from raft.interfaces import IStorage, Recovered, SnapshotMeta
 from raft.storage.directory.data_directory import DataDirectory
@@ -26,7 +27,7 @@ from raft.storage.readonly import ReadOnlyFiles
 from raft.storage.repair.execution import DONE, FETCHING, MOVING, Repair, begin, end, finish
 from raft.storage.repair.salvage import Salvaged, salvage
 from raft.storage.snapshots import SnapshotFiles
-from raft.storage.wal.log import SEGMENT_SIZE_BYTES, WriteAheadLog
+from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import Recovery
 
 _log = Logger(namespace="raft.storage")

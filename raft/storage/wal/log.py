@@ -32,6 +32,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft.core.outputs import HardState
+from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
 from raft.interfaces import ISnapshotWriter, IStorage, Recovered, SnapshotMeta
 from raft.storage.files import Files, failure
@@ -41,7 +42,6 @@ from raft.storage.wal.recovery import REMEDY, Recovery
 from raft.storage.wal.thread import MakeWriter, Queued, WriterThread
 from raft.storage.wal.writer import LogWriter, MarkSave
 
-SEGMENT_SIZE_BYTES = 16 << 20
 MOST_WAITED_BYTES = 16 << 10
 """Larger saves are not waited for: others arrive meanwhile and join them."""
 

@@ -18,6 +18,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
+from raft.defaults import REQUEST_TIMEOUT_SECONDS
 from raft.errors import BadCommand, RaftError, Refused
 from raft.interfaces import PLAIN_TERMS, IWaitService, ReadTerms, Stated
 from raft.numbering import SessionCall
@@ -84,7 +85,7 @@ class ClientLimits:
     stall_seconds: float = 30.0
     connections: int = 4096
     connections_of_address: int = 2048
-    timeout_seconds: float = 3.0
+    timeout_seconds: float = REQUEST_TIMEOUT_SECONDS
     strangers: int = 256
 
 
