@@ -1,6 +1,6 @@
 """A state machine in twenty lines: named counters.
 
-Run this file to see it work without a cluster; docs/tutorial.md runs it on three nodes.
+Run this file to see it in a simulated cluster; docs/tutorial.md runs it on three real nodes.
 """
 
 from __future__ import annotations
@@ -38,13 +38,10 @@ class Counter:
 
 
 if __name__ == "__main__":
-    from raft.codec import PLAIN
-    from raft.formats.records import encode_commands
-    from raft.replica import Replica
+    from raft.testing import SimCluster
 
-    replica = Replica(Counter())
-    commands = [PLAIN.encode(["add", "visits", amount]) for amount in (1, 2, 39)]
-    applied = replica.apply(encode_commands(1, 1, 7_000_000, commands), want_from=1, want_end=4)
-    print([PLAIN.decode_result(result) for _, result in applied.results])
-    code, answer = replica.query(PLAIN.encode("visits"))
-    print(code or "ok", PLAIN.decode_result(answer))
+    with SimCluster(Counter) as cluster:
+        print([cluster.write(["add", "visits", amount]) for amount in (1, 2, 39)])
+        cluster.crash(cluster.leader)
+        count, _ = cluster.read("visits")
+        print(count, "after the leader has crashed")

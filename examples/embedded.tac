@@ -8,6 +8,7 @@ import os
 from counter import Counter
 from twisted.application.service import Application
 from twisted.internet import reactor
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from raft import RaftError, make_node
@@ -15,7 +16,7 @@ from raft import RaftError, make_node
 log = Logger(namespace="visits")
 application = Application("visits")
 node = make_node(os.environ.get("RAFT_CONFIG", "node.toml"), machine=Counter())
-node.setServiceParent(application)
+node.setServiceParent(application)  # type: ignore[no-untyped-call]
 
 
 async def count_a_start() -> None:
@@ -31,8 +32,6 @@ async def count_a_start() -> None:
 
 
 def started() -> None:
-    from twisted.internet.defer import Deferred
-
     Deferred.fromCoroutine(count_a_start())
 
 

@@ -50,6 +50,6 @@ class Lockers:
         self.taken = {owner: (locker, since) for owner, (locker, since) in taken.items()}
 
 
-def commands(chance: random.Random) -> Value:
+def commands(rng: random.Random) -> Value:
     """Draw a command: what the tests write."""
-    return [chance.choice(["take", "take", "give"]), f"owner {chance.randrange(8)}"]
+    return [rng.choice(["take", "take", "give"]), f"owner {rng.randrange(8)}"]

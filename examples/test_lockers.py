@@ -23,5 +23,5 @@ class LockersTest(unittest.TestCase):
                 cluster.storm(300, commands)
 
     def test_it_is_deterministic(self) -> None:
-        chance = random.Random(1)
-        check_determinism(Lockers, [commands(chance) for _ in range(300)])
+        rng = random.Random(1)
+        check_determinism(Lockers, [commands(rng) for _ in range(300)])

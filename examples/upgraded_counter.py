@@ -1,6 +1,6 @@
 """The counter of counter.py in its second release: amounts must not be negative any more.
 
-Run this file to see the switch without a cluster; docs/howto/upgrade.md explains it.
+Run this file to see the switch in a simulated cluster; docs/howto/upgrade.md explains it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raft.interfaces import Context, IVersionedStateMachine, Value
 
 @implementer(IVersionedStateMachine)
 class UpgradedCounter(Counter):
-    version = 2  # the newest behaviour that this code can
+    version = 2  # the newest behaviour that this code supports
     active_version = 1  # the one in force; the node sets it
 
     def apply(self, command: Value, context: Context) -> Value:
@@ -29,15 +29,12 @@ class UpgradedCounter(Counter):
 
 
 if __name__ == "__main__":
-    from raft.codec import PLAIN
-    from raft.formats.records import Kind, encode, encode_commands, encode_version
-    from raft.replica import Replica
+    from raft.testing import SimCluster
 
-    replica = Replica(UpgradedCounter())
-    payload = PLAIN.encode(["add", "debts", -5])
-    log = encode_commands(1, 1, 0, [payload])
-    log += encode(2, 1, 0, Kind.VERSION, encode_version(2))
-    log += encode_commands(3, 1, 0, [payload])
-    applied = replica.apply(log, want_from=1, want_end=4)
-    for code, result in applied.results:
-        print(code or "ok", PLAIN.decode_result(result))
+    with SimCluster(UpgradedCounter) as cluster:
+        print("version 1:", cluster.write(["add", "debts", -5]))
+        cluster.switch(2)
+        try:
+            cluster.write(["add", "debts", -5])
+        except CommandError as error:
+            print("version 2:", error.reason)

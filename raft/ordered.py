@@ -6,7 +6,7 @@ writes while jobs still have to write down that they are done, and these jobs ar
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from twisted.application.service import IService, MultiService
 from twisted.internet import defer
@@ -36,6 +36,14 @@ class OrderedServices(MultiService):
         """Wait for each service `patience_seconds` at most, and then go on with the next."""
         super().__init__()  # type: ignore[no-untyped-call]
         self.patience_seconds = patience_seconds
+
+    if TYPE_CHECKING:  # Twisted does not annotate these, so strict programs could not call them.
+
+        def setServiceParent(self, parent: object) -> None:
+            """Become a child of an application or of another service."""
+
+        def startService(self) -> None:
+            """Start the children in the order in which they were added."""
 
     def stopService(self) -> Deferred[None]:
         """Stop the children one after the other; fires when the last one has."""

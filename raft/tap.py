@@ -18,9 +18,9 @@ import os
 import resource
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, NoReturn, cast
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
 from twisted.application.service import IService, MultiService
 from twisted.internet.interfaces import IReactorCore, IReactorTime
@@ -72,6 +72,13 @@ class Options(usage.Options):
             "Vote and replicate, but apply nothing, for `raft skip`; see docs/howto/skip.md.",
         ]
     ]
+
+    if TYPE_CHECKING:  # Twisted does not annotate these, so strict programs could not call them.
+
+        def __init__(self) -> None: ...
+
+        def parseOptions(self, options: Sequence[str] | None = None) -> None:
+            """Read the words of a command line."""
 
     def postOptions(self) -> None:
         """Refuse to go on without a file."""

@@ -45,15 +45,13 @@ async def run(directory: Path, *arguments: str) -> str:
 @pytest_twisted.ensureDeferred
 async def test_the_counter_counts(tmp_path: Path) -> None:
     printed = await run(tmp_path, str(EXAMPLES / "counter.py"))
-    assert printed.splitlines() == ["[1, 3, 42]", "ok [42, 7.0]"]
+    assert printed.splitlines() == ["[1, 3, 42]", "42 after the leader has crashed"]
 
 
 @pytest_twisted.ensureDeferred
 async def test_the_upgraded_counter_switches(tmp_path: Path) -> None:
     printed = await run(tmp_path, str(EXAMPLES / "upgraded_counter.py"))
-    first, switch, second = printed.splitlines()
-    assert (first, switch) == ("ok -5", "ok None")
-    assert second.startswith("COMMAND_ERROR {'reason': 'negative'")
+    assert printed.splitlines() == ["version 1: -5", "version 2: negative"]
 
 
 def test_the_guide_shows_the_upgraded_counter_as_it_is() -> None:

@@ -11,6 +11,7 @@ with BlockingCoordination(sys.argv[1:], timeout_seconds=30) as c:
 
     # value, stat = zk.get("/app/colour"); zk.set("/app/colour", b"green", version=stat.version)
     entry = c.get("app/colour")
+    assert entry is not None
     c.commit([["revision", "app/colour", "==", entry.revision]], [["set", "app/colour", "green"]])
 
     # zk.DataWatch("/app/colour", changed), which may skip values

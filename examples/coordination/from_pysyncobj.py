@@ -1,6 +1,6 @@
 """Each comment is PySyncObj, and below it the same here: python from_pysyncobj.py ADDRESS...
 
-A class of your own with @replicated methods becomes a state machine: see ../counter.py.
+A class of your own with @replicated methods becomes a `Replicated`: see ../booking/hall.py.
 """
 
 import sys
@@ -11,7 +11,8 @@ from raft.blocking import BlockingCoordination
 with BlockingCoordination(sys.argv[1:], lease_seconds=10, timeout_seconds=30) as c:
     # values.set("size", 3, sync=True); values.get("size"), which reads the local copy
     c.set("size", 3)
-    print(c.get("size").value)
+    if entry := c.get("size"):
+        print(entry.value)
 
     # counter.add(2, sync=True)
     print(c.counter("size").add(2))

@@ -7,20 +7,21 @@ import os
 import sys
 
 from twisted.internet import task
+from twisted.internet.defer import Deferred
 
 from raft import RaftClient
 from raft.coordination import Coordination
 
 
-def beat_three_times():
+def beat_three_times() -> Deferred[object]:
     beats = iter(range(1, 4))
 
-    def beat():
+    def beat() -> None:
         print("beat", number := next(beats), flush=True)
         if number == 3:
             loop.stop()
 
-    def stopped(result):
+    def stopped(result: object) -> object:
         if loop.running:  # `run` cancels the Deferred if the leadership is in doubt
             loop.stop()
         return result
@@ -29,7 +30,7 @@ def beat_three_times():
     return loop.start(0.2).addBoth(stopped)
 
 
-async def main(_reactor, *addresses):
+async def main(_reactor: object, *addresses: str) -> None:
     client = RaftClient(addresses, timeout_seconds=30)
     async with Coordination(client) as coordination:
         await coordination.election("beat").lead(os.getpid()).run(beat_three_times)

@@ -1,49 +1,55 @@
 """The recipes of the manual. `c` is a `Coordination`; test_recipes.py runs them."""
 
-from raft.coordination import GONE
+import sqlite3
+from collections.abc import Awaitable, Callable
+
+from raft.coordination import GONE, Coordination
 
 
-async def report(c, build, database):
+async def report(
+    c: Coordination, build: Callable[[], Awaitable[int]], db: sqlite3.Connection
+) -> None:
     async with c.lock("report") as hold:
         rows = await build()
         hold.check()
         update = "UPDATE report SET rows = ?, fence = ? WHERE fence <= ?"
-        database.execute(update, (rows, hold.token, hold.token))
+        db.execute(update, (rows, hold.token, hold.token))
         await c.commit([hold.proof], then=[["set", "report/rows", rows]])
 
 
-async def register(c, address, serve):
+async def register(c: Coordination, address: str, serve: Callable[[], Awaitable[None]]) -> None:
     async with c.lease(seconds=30) as lease:
         await c.set(f"workers/{address}", "ready", lease=lease)
         await serve()
 
 
-async def lead(c, address, serve):
+async def lead(c: Coordination, address: str, serve: Callable[[], Awaitable[None]]) -> None:
     await c.election("scheduler").lead(value=address).run(serve)
 
 
-async def follow(c, connect):
+async def follow(c: Coordination, connect: Callable[[object], None]) -> None:
     async for leader in c.election("scheduler").follow():
         connect(leader.value if leader else None)
 
 
-async def load(c, load_my_part):
+async def load(c: Coordination, load_my_part: Callable[[], Awaitable[object]]) -> None:
     async with c.barrier("load", parties=3):
         await load_my_part()
 
 
-async def double(c):
+async def double(c: Coordination) -> int:
     done = False
     while not done:
         entry = await c.get("config/size")
+        size, revision = (entry.value, entry.revision) if entry else (1, 0)
         done, _ = await c.commit(
-            [["revision", "config/size", "==", entry.revision]],
-            then=[["set", "config/size", entry.value * 2]],
+            [["revision", "config/size", "==", revision]],
+            then=[["set", "config/size", size * 2]],
         )
     return await c.counter("doublings").add(1)
 
 
-async def mirror(c, settings):
+async def mirror(c: Coordination, settings: dict[str, object]) -> None:
     async for change in c.watch("config/", reload=True):
         if change.reset:
             settings.clear()
@@ -54,12 +60,12 @@ async def mirror(c, settings):
                 settings[key] = value
 
 
-async def deliver(c, send):
+async def deliver(c: Coordination, send: Callable[[object], Awaitable[object]]) -> None:
     async with await c.queue("mail").get() as item:  # an exception gives it back
         receipt = await send(item.value)
         await c.commit([item.proof], then=[["set", f"sent/{item.id}", receipt], item.finish])
 
 
-async def nightly(c):
+async def nightly(c: Coordination) -> None:
     job = ["put", "jobs", "report"]
     await c.schedule("nightly", cron="0 3 * * *", zone="Europe/Berlin", operation=job)

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 import recipes
 from twisted.internet.defer import Deferred, ensureDeferred, succeed
 
-from raft.testing import RaftClusterMixin
+from raft.testing import InProcessCluster, RaftClusterMixin
 
 
-def test_the_lock_of_a_dead_process_is_free_after_its_lease(raft_cluster):
+def test_the_lock_of_a_dead_process_is_freed(raft_cluster: InProcessCluster) -> None:
     one, other = raft_cluster.coordination(), raft_cluster.coordination()
     raft_cluster.run(one.lock("report").acquire())
     raft_cluster.crash(one)
@@ -18,7 +18,7 @@ def test_the_lock_of_a_dead_process_is_free_after_its_lease(raft_cluster):
     assert raft_cluster.run(other.lock("report").try_acquire())
 
 
-def test_the_report_is_fenced(raft_cluster):
+def test_the_report_is_fenced(raft_cluster: InProcessCluster) -> None:
     c, database = raft_cluster.coordination(), sqlite3.connect(":memory:")
     database.execute("CREATE TABLE report AS SELECT 0 AS rows, 0 AS fence")
     raft_cluster.run(recipes.report(c, lambda: succeed(7), database))
@@ -26,8 +26,9 @@ def test_the_report_is_fenced(raft_cluster):
     database.close()
 
 
-def test_a_worker_leads_and_is_listed_while_it_serves(raft_cluster):
-    c, serving, seen = raft_cluster.coordination(), Deferred(), []
+def test_a_worker_leads_and_is_listed(raft_cluster: InProcessCluster) -> None:
+    c, serving = raft_cluster.coordination(), Deferred[None]()
+    seen: list[object] = []
     ensureDeferred(recipes.follow(c, seen.append))
     work = ensureDeferred(recipes.register(c, "a", lambda: recipes.lead(c, "a", lambda: serving)))
     raft_cluster.until(lambda: "a" in seen)
@@ -37,8 +38,9 @@ def test_a_worker_leads_and_is_listed_while_it_serves(raft_cluster):
     assert not raft_cluster.run(c.get("workers/a"))
 
 
-def test_three_parties_double_a_setting(raft_cluster):
-    c, settings = raft_cluster.coordination(), {}
+def test_three_parties_double_a_setting(raft_cluster: InProcessCluster) -> None:
+    c = raft_cluster.coordination()
+    settings: dict[str, object] = {}
     ensureDeferred(recipes.mirror(c, settings))
     c.set("config/size", 1)
     for size in (1, 1, 8):
@@ -48,13 +50,13 @@ def test_three_parties_double_a_setting(raft_cluster):
 
 
 class QueueTest(RaftClusterMixin, unittest.TestCase):
-    def test_mail_is_sent(self):
+    def test_mail_is_sent(self) -> None:
         c, run = self.raft_cluster.coordination(), self.raft_cluster.run
         id = run(c.queue("mail").put("hello"))
         run(recipes.deliver(c, succeed))
-        assert run(c.get(f"sent/{id}")).value == "hello"
+        assert [value for _, value, _ in run(c.scan(f"sent/{id}"))] == ["hello"]
 
-    def test_a_job_comes_each_night(self):
+    def test_a_job_comes_each_night(self) -> None:
         c, run = self.raft_cluster.coordination(), self.raft_cluster.run
         self.raft_cluster.date = datetime(2030, 3, 30, tzinfo=UTC)
         run(recipes.nightly(c))

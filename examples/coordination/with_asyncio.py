@@ -6,13 +6,13 @@ import sys
 from raft.aio import AsyncClient, AsyncCoordination
 
 
-async def visit(coordination):
+async def visit(coordination: AsyncCoordination) -> None:
     async with coordination.lock("visits") as hold:
-        entry = await coordination.get("visits")
-        await coordination.commit([hold.proof], [["set", "visits", entry.value + 1]])
+        visits = await coordination.counter("visits").get()
+        await coordination.commit([hold.proof], [["set", "visits", visits + 1]])
 
 
-async def main(addresses):
+async def main(addresses: list[str]) -> None:
     client = AsyncClient(addresses, timeout_seconds=30)
     async with client, AsyncCoordination(client) as coordination:
         await client.write(["set", "visits", 0])

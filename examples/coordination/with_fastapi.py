@@ -1,6 +1,7 @@
 """Sell each seat once, from any number of workers: uvicorn --workers 4 with_fastapi:app"""
 
 import os
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI, HTTPException
@@ -14,7 +15,7 @@ coordination = AsyncCoordination(client)
 
 
 @asynccontextmanager
-async def lifespan(_):
+async def lifespan(_: FastAPI) -> AsyncIterator[None]:
     async with client, coordination:  # the end of the worker releases its locks
         yield
 
@@ -23,7 +24,7 @@ app = FastAPI(lifespan=lifespan)
 
 
 @app.post("/{show}")
-async def sell(show: str):
+async def sell(show: str) -> dict[str, int]:
     async with coordination.lock(show) as hold:
         sold = await coordination.get(f"sold/{show}")
         seat = 1 if sold is None else sold.value + 1

@@ -3,6 +3,7 @@
 import os
 
 from flask import Flask
+from flask.typing import ResponseReturnValue
 
 from raft.blocking import BlockingCoordination
 
@@ -13,7 +14,7 @@ coordination = BlockingCoordination(NODES, timeout_seconds=10)  # each worker co
 
 
 @app.post("/<show>")
-def sell(show):
+def sell(show: str) -> ResponseReturnValue:
     with coordination.lock(show) as hold:
         sold = coordination.get(f"sold/{show}")
         seat = 1 if sold is None else sold.value + 1

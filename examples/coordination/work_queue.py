@@ -5,6 +5,7 @@ import multiprocessing
 import random
 import sys
 import time
+from multiprocessing.process import BaseProcess
 
 from raft.blocking import BlockingCoordination
 from raft.errors import RaftError
@@ -12,7 +13,7 @@ from raft.errors import RaftError
 JOBS = 40
 
 
-def work(addresses):
+def work(addresses: list[str]) -> None:
     with BlockingCoordination(addresses, lease_seconds=2) as coordination:
         while True:
             with contextlib.suppress(RaftError), coordination.queue("numbers").get() as item:
@@ -21,7 +22,7 @@ def work(addresses):
                 coordination.commit([item.proof], [["add", "sum", item.value], item.finish])
 
 
-def hire(addresses):
+def hire(addresses: list[str]) -> BaseProcess:
     worker = multiprocessing.get_context("spawn").Process(
         target=work, args=[addresses], daemon=True
     )
@@ -29,7 +30,7 @@ def hire(addresses):
     return worker
 
 
-def main(addresses):
+def main(addresses: list[str]) -> None:
     with BlockingCoordination(addresses, timeout_seconds=30) as coordination:
         begun = coordination.set("sum", 0)
         for number in range(1, JOBS + 1):

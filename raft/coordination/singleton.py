@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
@@ -89,6 +89,11 @@ class SingletonService(Service):
         self._overdue = overdue
         self._waiting: Deferred[Any] | None = None
         self._stopped: Signal | None = None
+
+    if TYPE_CHECKING:  # Twisted does not annotate it, so strict programs could not call it.
+
+        def setServiceParent(self, parent: object) -> None:
+            """Become a child of an application or of another service."""
 
     def startService(self) -> None:
         """Stand in line."""

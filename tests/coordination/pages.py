@@ -32,10 +32,7 @@ EXCERPTS = {
     "flask": ("coordination/with_flask.py",),
     "fastapi": ("coordination/with_fastapi.py",),
     "asyncio": ("coordination/with_asyncio.py",),
-    "fixture": (
-        "coordination/test_recipes.py",
-        "test_the_lock_of_a_dead_process_is_free_after_its_lease",
-    ),
+    "fixture": ("coordination/test_recipes.py", "test_the_lock_of_a_dead_process_is_freed"),
     "hall": ("booking/hall.py",),
     "hall-client": ("booking/book.py",),
     "hall-test": (

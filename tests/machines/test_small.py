@@ -96,10 +96,3 @@ def test_the_example_counts_and_survives_a_snapshot() -> None:
     copy = Replica(example["Counter"]())
     copy.restore(meta, list(chunks))
     assert copy.query(PLAIN.encode("a")) == ("", PLAIN.encode([5, 4.0]))
-
-
-def test_the_example_prints_what_the_documentation_shows(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    runpy.run_path(str(EXAMPLE), run_name="__main__")
-    assert capsys.readouterr().out == "[1, 3, 42]\nok [42, 7.0]\n"

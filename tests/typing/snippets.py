@@ -37,9 +37,15 @@ from raft.objects import AsyncProxy, Refusal, Replicated, command
 
 class RemoteHall(AsyncProxy, Hall): ...
 class BadPrice(Refusal): ...
+class Journal:
+    pending: bool
+    session: raft.SavedSession | None
+    order: str
+    def save(self, session: raft.SavedSession | None, order: str) -> None: ...
+    def clear(self) -> None: ...
 
 client: RaftClient
-file: IO[bytes]
+file: IO[str]
 follower: RaftService
 hall: RemoteHall
 jobs: IService
