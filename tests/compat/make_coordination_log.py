@@ -1,6 +1,6 @@
 """A log of the coordination machine as a release applies it.
 
-    python make_coordination_log.py FILE.xz [SEED]
+    python make_coordination_log.py FILE.xz [SEED [VERSION]]
 
 It is run with the release that is installed. `test_coordination_log.py` replays what it made.
 """
@@ -137,8 +137,10 @@ class Log:
         self.append(records.encode_recovery(note), records.Kind.RECOVERY)
 
 
-def main(path: str, seed: str = "0") -> None:
+def main(path: str, seed: str = "0", version: str = "1") -> None:
     log = Log(int(seed))
+    if version != "1":
+        log.append(records.encode_version(int(version)), records.Kind.VERSION)
     log.random_commands(1500)
     meta, chunks = log.replica.snapshot()
     snapshot = [meta.index, meta.time_us, b"".join(chunks)]
