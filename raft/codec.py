@@ -79,6 +79,9 @@ FEW_VALUES: Final = 16
 WIDE_BYTES: Final = 32 << 10
 """A longer payload is wide if it has more than `FEW_VALUES`."""
 
+OUTLINED_BYTES: Final = 256
+"""`outline` decodes no longer list or dict."""
+
 _FIRST_BUFFER_BYTES: Final = 2 << 10
 
 
@@ -201,8 +204,10 @@ class Codec:
         if nests_deeper(payload, self.depth_limit):
             raise BadCommand(f"lists and dicts nest deeper than {self.depth_limit}")
 
-    def decode(self, payload: bytes) -> Value:
+    def decode(self, payload: bytes, *, may_outline: bool = False) -> Value:
         """Return the command or query in `payload`, all limits checked first.
+
+        With `may_outline`, a wide plain one comes as its `outline`.
 
         Raises:
             BadCommand: the bytes are no whole value of the right type.
@@ -210,9 +215,11 @@ class Codec:
         """
         self.check(payload)
         try:
-            if len(payload) > WIDE_BYTES:
-                return self.decode_long(payload)
-            return self.decode_trusted(payload)
+            if len(payload) <= WIDE_BYTES:
+                return self.decode_trusted(payload)
+            if may_outline and self.keeps_nothing and is_wide(payload):
+                return cast("Value", outline(payload))
+            return self.decode_long(payload)
         except (*DECODE_ERRORS, RecursionError) as error:
             raise BadCommand(_reason("cannot be decoded", error)) from error
 
@@ -242,6 +249,24 @@ def is_wide(payload: bytes | memoryview) -> bool:
         and is_deeper(payload, FEW_VALUES, FEW_VALUES) is None
         and scanning.is_compiled()
     )
+
+
+def outline(content: Any) -> Any:
+    """Return a list of words in which long lists and dicts stay encoded, as `msgspec.Raw`.
+
+    It ends after `FEW_VALUES` words. A value that is no list is returned as such a word would be.
+    """
+    cursor = Cursor(content)
+    count, is_dict = cursor.enter() or (0, True)
+    if is_dict:
+        return _word(memoryview(content))
+    return [_word(cursor.value()) for _ in range(min(count, FEW_VALUES))]
+
+
+def _word(content: memoryview) -> Any:
+    if len(content) > OUTLINED_BYTES and content[0] in CONTAINERS:
+        return msgspec.Raw(content)
+    return PLAIN.decode_trusted(content)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import random
 import uuid
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -113,7 +113,7 @@ class IStateMachine(Interface):
 class IGradualStateMachine(IStateMachine):
     """A machine that can take a snapshot in step by step, so that a large one stops nothing else.
 
-    A follower installs snapshots in this way while it serves; at a start `restore` is called.
+    A node takes in snapshots and backups in this way while it serves; a start calls `restore`.
     """
 
     def restoring(chunks: Iterator[bytes]) -> Iterator[object]:
@@ -135,6 +135,40 @@ class IPreparingStateMachine(IStateMachine):
         other calls, and so on until the query's time is over. It must not change the answers of
         queries. Without `may_work` it only tells: this turn had enough to do.
         """
+
+
+class IEncodedStateMachine(IStateMachine):
+    """A machine that keeps values as MessagePack, and so can do without decoding large ones.
+
+    Outside of `apply`, a very large query or command comes as `raft.codec.outline` gives it: its
+    long lists and dicts are a `msgspec.Raw`.
+    """
+
+    def decoding(payload: memoryview) -> Generator[None, None, Value]:
+        """Return, from steps of a few milliseconds, what `apply` gets for a very large command.
+
+        It changes no state. `apply` must come to the same outcome as with the decoded command, and
+        bytes that cannot be decoded must raise ValueError. No command comes between the steps and
+        that `apply`, but queries do. A codec with a `command_type` does not ask for this.
+        """
+
+    def encoded_answer(query: Value) -> bytes:
+        """Return the answer of `query` as MessagePack. A node calls this in its place."""
+
+
+class IQuotaStateMachine(IStateMachine):
+    """A machine in memory that refuses to grow past a quota, which is the same on every node.
+
+    The leader appends the smallest `limits.quota_bytes` of all members to the log. The attributes
+    are replicated state, and so belong into snapshots.
+    """
+
+    used_bytes: int = Attribute("About the memory that the state takes.")
+    quota_bytes: int = Attribute("The quota in force, or 0. The node sets it between two commands.")
+    inherited_bytes: int | None = Attribute(
+        "`used_bytes` at the switch to the first version with a quota; an automatic quota stays "
+        "above it. None before that, and then no quota is set."
+    )
 
 
 class LongQuery(Exception):

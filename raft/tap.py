@@ -24,9 +24,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
 from twisted.application.service import IService, MultiService
 from twisted.internet.interfaces import IReactorCore, IReactorTime
-from twisted.logger import ILogObserver, Logger
+from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
 from twisted.python import usage
 from twisted.python.components import Componentized
+from twisted.python.failure import Failure
 
 from raft.clock import elapsed_seconds
 from raft.codec import Codec, codec_of
@@ -39,7 +40,7 @@ from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
-from raft.ops.process_usage import own_usage
+from raft.ops.process_usage import out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.twisted_internals import drop_log_prefixes
@@ -50,6 +51,8 @@ OPEN_FILES = 16_384
 """How many files and connections a node's process asks for: more than all its bounds allow."""
 MACOS_OPEN_FILES = 10_240
 """macOS may refuse a higher limit than its OPEN_MAX, even if the hard limit is infinite."""
+RESERVE_BYTES = 8 << 20
+"""Address space that a node frees when it has run out of memory, to be able to say so."""
 KEPT_BYTES = 32 << 20
 """How much of its freed memory a process may keep."""
 
@@ -115,6 +118,7 @@ class NodeProcess(MultiService):
         self._reactor = reactor
         self._daemonized = daemonized
         self._failed = False
+        self._reserve = bytes(RESERVE_BYTES)
         self.node = make_node(config, reactor, hold=hold)
         self.node.usage = own_usage
         if config.listen.http:
@@ -136,6 +140,7 @@ class NodeProcess(MultiService):
     def stopService(self) -> Any:
         """Hand the leadership over, answer what is pending, and close everything."""
         self._supervisor.stop()
+        globalLogPublisher.removeObserver(cast("ILogObserver", self._logged))
         return super().stopService()  # type: ignore[no-untyped-call]
 
     def _take_signals(self) -> None:
@@ -185,13 +190,22 @@ class NodeProcess(MultiService):
                 check_own_names, self._config, monotonic_reactor(self._reactor)
             )
             self._reactor.callWhenRunning(self._supervisor.watch)
+            globalLogPublisher.addObserver(cast("ILogObserver", self._logged))
             settle_heap()
             keep_freed_memory()
+
+    def _logged(self, event: LogEvent) -> None:
+        """End the process at a MemoryError that Twisted has caught: it may have broken anything."""
+        # The reactor logs through `twisted.python.log`, which has the second key.
+        failure = event.get("log_failure", event.get("failure"))
+        if isinstance(failure, Failure) and failure.check(MemoryError):
+            self._reserve = b""
+            self._reactor.callFromThread(self._fail, out_of_memory())
 
     def _fail(self, error: BaseException) -> None:
         """End the process, once: a node that cannot start may tell it in two ways."""
         if not self._failed:
-            self._failed = True
+            self._failed, self._reserve = True, b""
             fatal(self._reactor, f"{self._config.path}: {error}")
 
 

@@ -75,7 +75,8 @@ node.health         codec core errors formats interfaces node.context ops storag
 node.health         node.watchdog runtime
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
-node.self_check     core node.health node.turn transport
+node.memory         core errors formats node.context node.requests ops
+node.self_check     core node.health node.memory node.turn transport
 node.status         node.self_check ops release
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport

@@ -29,6 +29,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full. Free some space."
+      - alert: RaftMemoryShort
+        expr: raft_problems{kind=~"quota|quota-full|low-memory"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The state nears its quota, or a node its memory. Run raft status."
       - alert: RaftVoterMissing
         expr: max by (job) (raft_voters - raft_voters_up) > 0
         for: 3m

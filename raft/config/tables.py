@@ -319,6 +319,12 @@ class LimitsTable:
         "How many long queries, such as SQL reports, run at once; at most 8. Further ones wait.",
         sets=(Bounds, "long_queries"),
     )
+    quota_bytes: int = config_key(
+        as_whole(0, 1 << 50),
+        "The key-value store refuses to grow past this size. The smallest value of all members is "
+        "in force. 0 means about half of the memory that the process may have.",
+        sets=(Bounds, "quota_bytes"),
+    )
 
 
 @frozen

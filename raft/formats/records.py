@@ -28,6 +28,7 @@ Kinds, with their payloads; a name in brackets is a MessagePack array:
     9  recovery        [cluster id, old cluster id, seconds since 1970, command, old configuration]
     10 skip            [index of the entry that is not executed]
     11 schema          [fingerprint of the schema that it replaces, the new schema]
+    12 quota           [bytes past which the state machine refuses to grow]
 
 Kinds from 128 on are local to one server's log and never travel.
 """
@@ -74,6 +75,7 @@ class Kind(IntEnum):
     RECOVERY = 9
     SKIP = 10
     SCHEMA = 11
+    QUOTA = 12
     HARD_STATE = 128
     TRUNCATE = 129
     SNAPSHOT = 130
@@ -277,6 +279,9 @@ _registration_decoder = msgspec.msgpack.Decoder(Registration)
 _sessions_decoder: msgspec.msgpack.Decoder[list[bytes]] = msgspec.msgpack.Decoder(
     Annotated[list[_SessionId], msgspec.Meta(max_length=SESSION_IDS_LIMIT)]
 )
+_quota_decoder: msgspec.msgpack.Decoder[tuple[int]] = msgspec.msgpack.Decoder(
+    tuple[Annotated[int, msgspec.Meta(ge=1)]]
+)
 _version_decoder: msgspec.msgpack.Decoder[tuple[int]] = msgspec.msgpack.Decoder(
     tuple[Annotated[int, msgspec.Meta(ge=1, le=HIGHEST_VERSION)]]
 )
@@ -324,6 +329,19 @@ def decode_version(payload: bytes) -> int:
         return _version_decoder.decode(payload)[0]
     except UNREADABLE as error:
         raise BadRecord(0, f"no version: {error}") from error
+
+
+def encode_quota(size_bytes: int) -> bytes:
+    """Return the payload of a QUOTA."""
+    return msgspec.msgpack.encode([size_bytes])
+
+
+def decode_quota(payload: bytes) -> int:
+    """Return the bytes of a quota, from 1 on; raise `BadRecord` if there are none."""
+    try:
+        return _quota_decoder.decode(payload)[0]
+    except UNREADABLE as error:
+        raise BadRecord(0, f"no quota: {error}") from error
 
 
 def encode_schema(replaced: str, schema: bytes) -> bytes:

@@ -11,6 +11,7 @@ Commands, and their results:
   key is absent): True if so, else False. Values compare as in Python: `1`, `1.0` and `True` are
   equal, and not-a-number equals nothing.
 - `["append", key, value]` adds `value` to the list under the key, or begins a list: its new length.
+  In this way a list can grow to 16 MiB, encoded.
 
 Queries, and their answers:
 
@@ -21,14 +22,12 @@ Queries, and their answers:
   MiB of values, so go on with its last key until an answer is empty.
 - `["count"]`: the number of keys.
 
-The first scan after a start sorts the keys, about a second for each million, and the node goes on
-meanwhile.
-
 A refused command changes nothing. The `reason` of its `CommandError` is:
 
 - `bad-command`: an unknown word, or a wrong number of arguments.
 - `bad-key`: a key that is neither str nor bytes, or `prefix` and `after` of different types.
 - `bad-limit`: a `limit` that is no int from 1 to 10,000.
+- `full`: the store would grow past its quota, or a list past 16 MiB.
 - `not-a-list`: `append` to a key that holds something else.
 """
 
@@ -36,16 +35,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Final, cast
+from typing import Any, Final
 
 import msgspec
-from zope.interface import implementer
+from msgspec import Raw
+from zope.interface import alsoProvides, implementer
 
+from raft import interfaces
+from raft.codec import PLAIN, outline
 from raft.errors import CommandError
-from raft.interfaces import Context, IGradualStateMachine, IPreparingStateMachine, Value
-from raft.machines.overlaid import POUR_KEYS, Overlaid
+from raft.interfaces import Context, Value
+from raft.machines.encoded import NONE, appended, comparing, normalizing
+from raft.machines.pages import Page, Pages
 from raft.machines.slices import packed, unpacked
-from raft.machines.sorted_keys import Key
+from raft.scanning import Cursor, Steps, finish, header
 
 SCAN_LIMIT: Final = 10_000
 """The most pairs that one `scan` answers."""
@@ -53,142 +56,272 @@ SCAN_LIMIT: Final = 10_000
 SCAN_BYTES: Final = 1024 * 1024
 """A `scan` ends after this number of bytes of values, whatever its limit."""
 
-_FORMAT = "kv 1"
+LIST_BYTES: Final = 16 << 20
+"""From version 2 on, `append` lets no list grow past it. One that is already longer may grow."""
+
+DROPPED_PAGES: Final = 8
+"""The pages of a former state that are freed in one step."""
+
+_BYTES_KEY: Final = b"\xff"
+"""Precedes a key of type bytes in the pages. Other keys are UTF-8, which never has this byte."""
+
+_MATCHES: Final[Any] = object()
+_DIFFERS: Final[Any] = object()
+"""They replace the `expected` of a wide `cas`, which is compared while it is decoded."""
+
+_encode: Final = PLAIN.encode_result
+_encode_into: Final = msgspec.msgpack.Encoder().encode_into
+_decode_raw: Final = msgspec.msgpack.Decoder(list[Raw]).decode
 
 
-@implementer(IGradualStateMachine, IPreparingStateMachine)
+@implementer(interfaces.IGradualStateMachine, interfaces.IPreparingStateMachine)
 class KeyValueStore:
-    """The default machine; the module docstring lists its commands and queries."""
+    """The default machine; the module docstring lists its commands and queries.
+
+    A subclass gets decoded commands, has no quota, and is free to have versions of its own.
+    """
 
     machine_name = "kv"
     machine_version = 1
+    version = 2
+    active_version = 1
+    quota_bytes = 0
+    inherited_bytes: int | None = None
 
     def __init__(self) -> None:
-        self._values = Overlaid()
+        self._pages = Pages()
+        self._buffer = bytearray()
+        if type(self) is KeyValueStore:
+            alsoProvides(
+                self,
+                interfaces.IEncodedStateMachine,
+                interfaces.IQuotaStateMachine,
+                interfaces.IVersionedStateMachine,
+            )
+
+    @property
+    def used_bytes(self) -> int:
+        """See `IQuotaStateMachine`."""
+        return self._pages.size_bytes
+
+    def switch(self, version: int) -> None:
+        """Begin version 2, which has a quota."""
+        self.inherited_bytes = self.used_bytes
 
     def apply(self, command: Value, context: Context) -> Value:
         """Carry out a command; see the module."""
         # The one command that matters for speed comes before everything else.
         if type(command) is list and len(command) == 3 and command[0] == "set":
             key = command[1]
-            if type(key) is str or type(key) is bytes:
-                self._values.written[key] = command[2]
+            name = key.encode() if type(key) is str else _name(key)
+            # The result of `encode` would keep up to a third of unused memory.
+            _encode_into(command[2], self._buffer)
+            if self._pages.put(name, bytes(self._buffer), self.quota_bytes):
                 return None
+            raise self._full()
         match command:
             case ["delete", key]:
-                return self._values.delete(_key(key))
+                return self._pages.delete(_name(key))
             case ["cas", key, expected, value]:
-                return self._compare_and_set(_key(key), expected, value)
+                return self._compare_and_set(_name(key), expected, value)
             case ["append", key, value]:
-                return self._append(_key(key), value)
-            case ["set", key, _]:
-                _key(key)
+                return self._append(_name(key), value)
         raise CommandError(
             "bad-command", 'expected ["set", key, value], ["delete", key], cas or append'
         )
 
-    def _compare_and_set(self, key: Key, expected: Value, value: Value) -> bool:
-        if self._values.get(key) != expected:
+    def _compare_and_set(self, name: bytes, expected: Value, value: Value) -> bool:
+        if expected is not _MATCHES and (
+            expected is _DIFFERS or not finish(self._comparing(name, _encode(expected)))
+        ):
             return False
-        self._values.written[key] = value
+        _encode_into(value, self._buffer)
+        if not self._pages.put(name, bytes(self._buffer), self.quota_bytes):
+            raise self._full()
         return True
 
-    def _append(self, key: Key, value: Value) -> int:
-        values = self._values.get(key)
-        if values is None:
-            values = []
-        elif type(values) is not list:
+    def _comparing(self, name: bytes, expected: bytes) -> Steps[bool]:
+        return comparing(self._pages.get(name) or NONE, expected)
+
+    def _append(self, name: bytes, value: Value) -> int:
+        stored = self._pages.get(name)
+        if stored is None or stored == NONE:
+            stored = header(0)
+        found = appended(stored, _encode(value))
+        if found is None:
             raise CommandError("not-a-list", "append needs a key that is absent or holds a list")
-        if self._values.own(key) is not values:
-            values = values.copy()
-            self._values.written[key] = values
-        values.append(value)
-        return len(values)
+        longer, count = found
+        if self.inherited_bytes is not None and len(stored) <= LIST_BYTES < len(longer):
+            raise CommandError(
+                "full", f"a list may have {LIST_BYTES:,} bytes; go on under another key"
+            )
+        if not self._pages.put(name, longer, self.quota_bytes):
+            raise self._full()
+        return count
+
+    def _full(self) -> CommandError:
+        return CommandError(
+            "full",
+            f"the store has {self.used_bytes:,} bytes, and would grow past its quota of "
+            f"{self.quota_bytes:,}; delete keys, or raise limits.quota_bytes on every node",
+        )
+
+    def decoding(self, payload: memoryview) -> Steps[Value]:
+        """Return a wide command whose values are still encoded; see `IEncodedStateMachine`."""
+        command: Any = outline((yield from normalizing(payload)))
+        if type(command) is not list or not command:
+            return None
+        if command[0] == "cas" and len(command) == 4 and type(command[1]) in (str, bytes):
+            yield
+            is_equal = yield from self._comparing(_name(command[1]), _encode(command[2]))
+            command[2] = _MATCHES if is_equal else _DIFFERS
+        return command
 
     def query(self, query: Value) -> Value:
         """Answer a query; see the module."""
+        return PLAIN.decode_long(self.encoded_answer(query))
+
+    def encoded_answer(self, query: Value) -> bytes:
+        """See `IEncodedStateMachine`."""
         match query:
             case ["get", key]:
-                return cast("Value", self._values.get(_key(key)))
+                return bytes(self._pages.get(_name(key)) or NONE)
             case ["scan", prefix, limit]:
-                return self._scan(_key(prefix), limit, None)
+                return self._scan(_name(prefix), limit, b"")
             case ["scan", prefix, limit, after]:
                 if type(after) is not type(prefix):
                     raise CommandError("bad-key", "prefix and after must be of one type")
-                return self._scan(_key(prefix), limit, _key(after))
+                return self._scan(_name(prefix), limit, _name(after) + b"\0")
             case ["count"]:
-                return len(self._values)
+                return _encode(self._pages.count)
         raise CommandError("bad-command", 'expected ["get", key], scan or ["count"]')
 
-    def _scan(self, prefix: Key, limit: Value, after: Key | None) -> Value:
+    def _scan(self, prefix: bytes, limit: Value, low: bytes) -> bytes:
         if type(limit) is not int or not 1 <= limit <= SCAN_LIMIT:
             raise CommandError("bad-limit", f"limit must be an int from 1 to {SCAN_LIMIT}")
-        found: list[Value] = []
+        found: list[tuple[str | bytes, Raw]] = []
         size = 0
-        for key, value in self._values.starting(prefix, after):
-            found.append([key, cast("Value", value)])
-            size += len(key) + _size(value)
+        for name, value in self._pages.since(max(prefix, low)):
+            if not name.startswith(prefix) or (not prefix and name.startswith(_BYTES_KEY)):
+                break
+            found.append((_key(name), Raw(bytes(value))))
+            size += len(name) + len(value)
             if len(found) == limit or size >= SCAN_BYTES:
                 break
-        return found
+        return _encode(found)
 
     def prepare(self, query: Value, may_work: bool) -> bool:
-        """Tell whether `query` can be answered at once; before a scan, put keys in order."""
-        if type(query) is list and query and query[0] == "scan":
-            return self._values.prepare(POUR_KEYS if may_work else 0)
+        """Return True: the keys are always in order."""
         return True
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the keys and values of this moment in slices; one snapshot at a time."""
-        return self._values.view(_chunks)
+        """Return the keys and values of this moment in slices."""
+        count = self._pages.count
+        if self.inherited_bytes is None:
+            return _Snapshot(["kv 1", count], self._pages.share())
+        facts: Value = [count, self.quota_bytes, self.inherited_bytes]
+        return _Snapshot(["kv 2", facts], self._pages.share())
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Replace everything; raise ValueError for bytes that are no whole snapshot of a store."""
-        values: dict[Key, object] = {}
-        for _ in _filling(values, chunks):
-            pass
-        self._values = Overlaid(values)
+        finish(self._filling(chunks))
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """Do what `restore` does, at most 2,000 keys in each step; the old keys go first."""
-        values: dict[Key, object] = {}
-        filling = _filling(values, chunks)
-        next(filling)
-        # Two states are never held, and a large one is never dropped at once.
-        old, self._values = self._values, Overlaid()
-        while old.drain(POUR_KEYS):
+        return self._filling(chunks, drops_first=True)
+
+    def _dropping(self) -> Steps[None]:
+        old, self._pages = self._pages.share(), Pages()
+        while old:
+            del old[-DROPPED_PAGES:]
             yield
-        yield from filling
-        self._values = Overlaid(values)
+
+    def _filling(self, chunks: Iterator[bytes], drops_first: bool = False) -> Steps[None]:
+        slices, pages = unpacked(chunks, _encoded_values, pauses=True), Pages()
+        first: list[Any] = []
+        for first in slices:
+            if first:
+                break
+            yield
+        count, quota_bytes, inherited_bytes = _head(first[:2])
+        if drops_first:
+            # Two states are never held, and a large one is never dropped at once.
+            yield from self._dropping()
+        piece: list[Any]
+        for piece in chain([first[2:]], slices):
+            keys: Any = PLAIN.decode_trusted(header(len(piece) // 2) + b"".join(piece[::2]))
+            if not {str, bytes}.issuperset(map(type, keys)):
+                raise ValueError("the snapshot holds a key that is neither str nor bytes")
+            pages.extend(list(map(_name, keys)), piece[1::2])
+            yield
+        if pages.count != count:
+            raise ValueError(f"the snapshot holds {pages.count} keys where it promises {count}")
+        self._pages, self.quota_bytes, self.inherited_bytes = pages, quota_bytes, inherited_bytes
 
 
-def _filling(values: dict[Key, object], chunks: Iterator[bytes]) -> Iterator[None]:
-    """Fill `values` from a snapshot, a slice in each step; the first only reads its head."""
-    slices = unpacked(chunks)
-    origin, count, *first = next(slices, [None, None])
-    if origin != _FORMAT:
-        raise ValueError(f"expected a snapshot of format {_FORMAT!r}, not {origin!r}")
-    yield
-    for piece in chain((first,), slices):
-        values.update(zip(cast("list[Key]", piece[::2]), piece[1::2], strict=True))
-        yield
-    if len(values) != count:
-        raise ValueError(f"the snapshot holds {len(values)} keys where it promises {count!r}")
+class _Snapshot:
+    """The chunks of some pages. It lets go of each page that it has read."""
+
+    def __init__(self, head: list[Value], pages: list[Page]) -> None:
+        self._pages = pages[::-1]
+        self._chunks = packed(chain(head, _keys_and_values(self._pages)))
+
+    def __iter__(self) -> _Snapshot:
+        return self
+
+    def __next__(self) -> bytes:
+        for chunk in self._chunks:
+            return chunk
+        if not self._pages:
+            raise StopIteration
+        del self._pages[-DROPPED_PAGES:]
+        return b""
+
+    def give_up(self) -> None:
+        """See `IStateMachine.snapshot`."""
+        self._chunks = iter(())
+
+    def close(self) -> None:
+        """See `IStateMachine.snapshot`."""
+        self.give_up()
+        self._pages.clear()
 
 
-def _key(key: Value) -> Key:
-    if type(key) is str or type(key) is bytes:
-        return key
-    raise CommandError("bad-key", f"a key must be str or bytes, not {type(key).__name__}")
+def _keys_and_values(pages: list[Page]) -> Iterator[Any]:
+    while pages:
+        page = pages.pop()
+        for name in sorted(page):
+            yield _key(name)
+            yield Raw(bytes(page[name]))
 
 
-def _size(value: object) -> int:
-    if isinstance(value, (str, bytes)):
-        return len(value)
-    # Only its bytes tell the size of a list.
-    return len(msgspec.msgpack.encode(value)) if isinstance(value, (list, dict)) else 9
+def _encoded_values(content: memoryview) -> list[bytes]:
+    return list(map(bytes, _decode_raw(content)))
 
 
-def _chunks(values: dict[Key, object]) -> Iterator[bytes]:
-    head = (_FORMAT, len(values))
-    return packed(cast("Iterator[Value]", chain(head, chain.from_iterable(values.items()))))
+def _head(words: list[bytes]) -> tuple[int, int, int | None]:
+    """Return the number of keys, `quota_bytes` and `inherited_bytes` of a snapshot."""
+    head = [PLAIN.decode_trusted(word) for word in words]
+    match head:
+        case ["kv 1", int(count)]:
+            return count, 0, None
+        case ["kv 2", [int(count), int(quota_bytes), int(inherited_bytes)]]:
+            return count, quota_bytes, inherited_bytes
+    origin = head[0] if head else None
+    raise ValueError(f"expected a snapshot of format 'kv 1' or 'kv 2', not {origin!r}")
+
+
+def _name(key: Value) -> bytes:
+    """Return the form that a key has in the pages."""
+    if type(key) is str:
+        return key.encode()
+    if type(key) is bytes:
+        return _BYTES_KEY + key
+    kind: type = type(key)
+    if kind is Raw and (entered := Cursor(key).enter()):
+        kind = dict if entered[1] else list
+    raise CommandError("bad-key", f"a key must be str or bytes, not {kind.__name__}")
+
+
+def _key(name: bytes) -> str | bytes:
+    return name[1:] if name[:1] == _BYTES_KEY else name.decode()

@@ -33,6 +33,7 @@ class Overlaid:
     __slots__ = (
         "_base",
         "_deleted",
+        "_is_dropped",
         "_keys",
         "_overlay",
         "_overlay_keys",
@@ -53,6 +54,8 @@ class Overlaid:
         # The number of the open view, or 0; and of the last one that was opened.
         self._reader = 0
         self._readers = 0
+        # Whether `drain` has left its work to a view.
+        self._is_dropped = False
 
     def __contains__(self, key: Key) -> bool:
         return key in self.written or (key in self._base and key not in self._deleted)
@@ -132,14 +135,19 @@ class Overlaid:
         """Drop up to `count` keys of a dict that is not used again; tell whether any are left.
 
         Dropping a large dict at once would stop the node. A dict that a view reads, or that has
-        an overlay, is left to the view that holds it.
+        an overlay, is drained by that view at its end.
         """
         base = self._base
         if self._reader or self._overlay is not None:
+            self._is_dropped = True
             return False
         for _ in range(min(count, len(base))):
             base.popitem()
         return bool(base) or self._keys.drain(count)
+
+    def drain_dropped(self, count: int) -> bool:
+        """Go on with a `drain` that was left to a view; tell whether any keys are left."""
+        return self._is_dropped and self.drain(count)
 
     def release(self, reader: int) -> None:
         """Let the base change again: view number `reader` is closed."""
@@ -199,6 +207,8 @@ class OverlaidView:
             self._owner.release(self._reader)
         left = self._owner.pour(self._count)
         if not left:
+            if self._owner.drain_dropped(POUR_KEYS):
+                return b""
             raise StopIteration
         if left > self._left - self._count // 2:
             # Writing is nearly as fast as pouring: without larger slices it might not end.

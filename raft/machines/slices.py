@@ -7,8 +7,8 @@ their own again, and neither side ever holds more than one of them.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
 
 import msgspec
 
@@ -34,7 +34,7 @@ def packed(values: Iterable[Value]) -> Iterator[bytes]:
     size = 0
     for value in values:
         kind = type(value)
-        if kind is str or kind is bytes:
+        if kind is str or kind is bytes or kind is msgspec.Raw:
             size += len(value)  # type: ignore[arg-type]
             piece.append(value)
         elif kind is list or kind is dict:
@@ -56,8 +56,15 @@ def _slice(piece: list[object]) -> bytes:
     return _LENGTH.pack(len(content)) + content
 
 
-def unpacked(chunks: Iterable[bytes]) -> Iterator[list[Value]]:
-    """Yield the values of each slice; raise ValueError if a slice is cut or damaged."""
+def unpacked(
+    chunks: Iterable[bytes],
+    decode: Callable[[memoryview], list[Any]] = _decode,
+    pauses: bool = False,
+) -> Iterator[list[Value]]:
+    """Yield the values of each slice; raise ValueError if a slice is cut or damaged.
+
+    With `pauses`, an empty list follows each chunk within a long slice.
+    """
     held = bytearray()
     for chunk in chunks:
         held += chunk
@@ -68,8 +75,10 @@ def unpacked(chunks: Iterable[bytes]) -> Iterator[list[Value]]:
             if end > len(held):
                 break
             with memoryview(held) as view:
-                yield _decode(view[offset + _LENGTH.size : end])  # type: ignore[misc]
+                yield decode(view[offset + _LENGTH.size : end])
             offset = end
         del held[:offset]
+        if pauses and len(held) > SLICE_BYTES:
+            yield []
     if held:
         raise ValueError(f"the snapshot ends within a slice: {len(held)} bytes are left over")

@@ -289,6 +289,7 @@ class Assembly(RequestCalls, NodeCalls):
             if not self.turn.is_ordinary:
                 self.members.follow()
                 self.versions.follow()
+                self.self_check.memory.follow()
                 self.full_disk.follow()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:

@@ -33,6 +33,7 @@ class Bounds:
         trailing_entries: entries that a snapshot leaves in the log for nodes that are nearly there.
         trailing_bytes: the most log left for them, and for followers that were heard lately.
         snapshot_bytes_per_second: of all snapshots that are being sent, together; 0 for no limit.
+        quota_bytes: the quota that this node wants for the state; 0 to derive it from its memory.
     """
 
     queued_bytes: int = 64 << 20
@@ -52,3 +53,4 @@ class Bounds:
     backups: int = 4
     waiting_queries: int = 65_536
     long_queries: int = 4
+    quota_bytes: int = 0

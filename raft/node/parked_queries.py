@@ -199,7 +199,9 @@ class ParkedQueries:
             return ()
 
     def _awaits(self, payload: bytes) -> Topics:
-        return self.machine.awaits(self.context.replica.codec.decode(payload))
+        replica = self.context.replica
+        query = replica.codec.decode(payload, may_outline=replica.encoded is not None)
+        return self.machine.awaits(query)
 
     def _park(self, batch: ReadBatch, topics: Topics) -> None:
         self._topics[batch] = topics

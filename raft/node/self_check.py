@@ -19,6 +19,7 @@ from raft.node.health.figures import Figures, usual
 from raft.node.health.reports import Condition, NodeReport, Reports
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
+from raft.node.memory import Memory
 from raft.node.turn.alarm import LATE_SECONDS
 from raft.node.turn.turn import Turn
 from raft.transport.peer.network import PeerNetwork
@@ -54,6 +55,7 @@ class SelfCheck:
         syncs: Callable[[], Any] = partial(getattr, context.storage, "sync_seconds", deque())
         self.figures = Figures(turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes)
         self.reports = Reports(context, network)
+        self.memory = Memory(context, turn.pending, self.reports.quotas)
         slow_calls.own_report = lambda: self.reports.newest.get(context.id)
         self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
         self.election_count = 0
@@ -148,6 +150,7 @@ class SelfCheck:
             server.commit_index + 1, server.log.last_index + 1
         )
         load = self.figures.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
+        self.memory.check()
         is_fit = not self.slow_leader.slowness(times=2) and not self.unready()
         report = NodeReport(server.role.value, is_fit, self._condition(now), not server.leader_id)
         if server.role is Role.LEADER:
@@ -173,4 +176,6 @@ class SelfCheck:
             .encode(errors="replace")
             .decode(),
             slow_call=self.slow_calls.recent,
+            low_memory=self.memory.is_low,
+            quota_bytes=self.memory.own_quota,
         )

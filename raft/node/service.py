@@ -43,6 +43,7 @@ from raft.node.settings import NodeSettings, check_settings
 from raft.node.status import status_of, stopped_status
 from raft.node.watchdog.calls import MachineCalls, Watchdog
 from raft.ops.histogram import Histogram
+from raft.ops.process_usage import out_of_memory
 from raft.replica import Replica
 from raft.runtime.monotonic_reactor import MonotonicReactor, monotonic_reactor
 from raft.storage.directory.data_directory import DataDirectory
@@ -303,6 +304,8 @@ class RaftService(Service, Assembly):
 
     def _failed(self, error: BaseException) -> None:
         """The node is ill: stop serving and say why; the process may live on."""
+        if isinstance(error, MemoryError):
+            error = out_of_memory()
         self.serving.failure = error
         _log.critical("{id} stops serving: {error}", id=self.id, error=error)
         closed = self._close()

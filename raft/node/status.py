@@ -79,7 +79,8 @@ KEYS: Final[Mapping[str, str]] = {
     "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
     "`diverged_index`, `sync_seconds` and `stall_seconds` (medians of 10 s), `slow`, `log_bytes`, "
     "`snapshot_index`, `snapshot_bytes`, `snapshot_error`, `uptime_seconds`, `storage_full`, "
-    "`machine_held`, `slow_call` (one that is running, or that ended in the last minute).",
+    "`machine_held`, `slow_call` (one that is running, or that ended in the last minute), "
+    "`low_memory`, `quota_bytes` (the quota that the member wants).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "machine_version": "The version of the state machine in force.",
@@ -99,6 +100,9 @@ KEYS: Final[Mapping[str, str]] = {
     "snapshots_sending": "How many nodes are being sent a snapshot.",
     "uncommitted_bytes": "The size of the entries that are not committed.",
     "cache_bytes": "The size of the entries held in memory.",
+    "state_bytes": "The size of the state as its quota counts it; null if the machine has none.",
+    "quota_bytes": "The quota in force, or null.",
+    "memory_limit_bytes": "The memory that the process may have: the host's, or a lower limit.",
     "save_count": "Saves given to the log; each holds many entries.",
     "entry_count": "Entries given to the log.",
     "sync_count": "Syncs of the log's files.",
@@ -224,6 +228,7 @@ def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]
         "election_count": self_check.election_count,
         "handovers": dict(self_check.slow_leader.counts),
         "handover_reason": self_check.slow_leader.last_reason,
+        **self_check.memory.status(),
         "refusals": dict(parts.listener.counters.errors),
         "queued_write_bytes": pending.writes.queued_bytes,
         "queued_read_bytes": pending.reads.waiting_bytes,

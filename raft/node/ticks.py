@@ -60,7 +60,7 @@ class Ticks:
         """Append a tick if it is time. Call it after each apply and each heartbeat."""
         context = self.context
         server, leader = context.server, context.server.state
-        if not isinstance(leader, Leader):
+        if not isinstance(leader, Leader) or context.replica.is_restoring:
             return
         now = context.clock()
         is_new, has_stalled = server.current_term != self._term, self._has_stalled(leader, now)

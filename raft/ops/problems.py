@@ -18,6 +18,8 @@ Problem = dict[str, Any]
 BEHIND_SECONDS: Final = 2.0
 SLOW_CALL_SECONDS: Final = 1.0
 """A shorter slow call is an event on the page, and no problem."""
+QUOTA_WARNING_SHARE: Final = 0.75
+QUOTA_FULL_SHARE: Final = 0.95
 NEW_NODE: Final = "a new node (raft init --join) to take its place:"
 GONE: Final = ("unreachable", "set-aside")
 
@@ -28,12 +30,15 @@ KINDS: Final = {
     "diverged": ("critical", "{id} has wrong data"),
     "disputed": ("critical", "The nodes' data differ, and no majority is right"),
     "disk-full": ("critical", "The disk of {id} is full"),
+    "quota-full": ("critical", "The state has reached its quota"),
     "held": ("critical", "{id} applies nothing: it runs with --hold"),
     "expired": ("critical", "The certificate of {id} has expired"),
     "removed": ("warning", "{id} was removed from the cluster"),
     "no-cluster": ("warning", "{id} belongs to no cluster yet"),
     "election": ("warning", "No leader: the nodes elect one"),
     "unreachable": ("warning", "{id} is unreachable"),
+    "quota": ("warning", "The state nears its quota"),
+    "low-memory": ("warning", "{id} is short of memory"),
     "slow-disk": ("warning", "The disk of {id} is slow"),
     "slow-call": ("warning", "The state machine of {id} is slow"),
     "slow-reactor": ("warning", "The process of {id} is slow"),
@@ -51,8 +56,12 @@ def problems(status: Facts) -> list[Problem]:
     if outside := _outside(status):
         return [outside]
     found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]
+    if quota := quota_problem(status):
+        found.append(quota)
     for member in status["members"]:
         is_gone = member["state"] in GONE
+        if member.get("low_memory") and not is_gone:
+            found.append(_low_memory(member["id"]))
         found += _of_gone(status, member) if is_gone else _of_running(status, member)
     return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
 
@@ -70,6 +79,31 @@ def describe_call(call: Facts) -> str:
     """Name a slow call into a state machine, with its duration and index."""
     verb = "has run for" if call["is_running"] else "took"
     return f"{call['method']}() {verb} {call['seconds']:.2f} s at index {call['index']:,}"
+
+
+def quota_problem(status: Facts) -> Problem | None:
+    """Return the problem of a state that is near its quota, if it is."""
+    # Nodes of earlier releases have no such keys.
+    used, quota = status.get("state_bytes"), status.get("quota_bytes")
+    if not used or not quota or used < QUOTA_WARNING_SHARE * quota:
+        return None
+    return _problem(
+        "quota-full" if used >= QUOTA_FULL_SHARE * quota else "quota",
+        "",
+        f"It has {used / (1 << 20):,.1f} of {quota / (1 << 20):,.1f} MiB. Writes that would take "
+        "it past the quota are refused; reads and deletions go on.",
+        ("Delete what you do not need.", ""),
+        ("Or give every node more memory or a higher limits.quota_bytes, and restart each.", ""),
+    )
+
+
+def _low_memory(id: str) -> Problem:
+    return _problem(
+        "low-memory",
+        id,
+        "It has nearly all the memory that it may have. Past that, the system ends the process.",
+        ("Give it more memory and restart it, or make the state smaller.", ""),
+    )
 
 
 def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:

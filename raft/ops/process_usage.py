@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import os
+import resource
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from attrs import frozen
 
+from raft.errors import NodeFailed
+
 _TICKS = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 @frozen
@@ -45,6 +51,49 @@ def usage(pid: int) -> Usage | None:
         (int(fields[11]) + int(fields[12])) / _TICKS,
         *(sizes.get("VmRSS", 0), sizes.get("VmHWM", 0), pid),
     )
+
+
+def resident_bytes() -> int:
+    """Return the memory that this process holds; 0 without /proc."""
+    try:
+        with open("/proc/self/statm", "rb", buffering=0) as file:
+            return int(file.read(200).split()[1]) * _PAGE_BYTES
+    except OSError:
+        return 0
+
+
+def memory_limit_bytes(root: Path = Path("/")) -> int:
+    """Return the least of the host's memory, the cgroups' limits, `ulimit -d` and `ulimit -v`."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES]
+    limits += (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
+    for path in _cgroup_limit_files(root):
+        # A group without a limit has no such file, or the word "max" in it.
+        with suppress(OSError, ValueError):
+            limits.append(int(path.read_bytes()))
+    return min(limit for limit in limits if limit > 0)
+
+
+def out_of_memory() -> NodeFailed:
+    """Return the failure of a node that has got a MemoryError."""
+    return NodeFailed(
+        f"the process is out of memory (its limit is {memory_limit_bytes() >> 20:,} MiB); give it "
+        "more and start it again, and keep limits.quota_bytes well below its memory"
+    )
+
+
+def _cgroup_limit_files(root: Path) -> Iterator[Path]:
+    """Yield the files of this process's group and of those above it, of cgroup v1 and v2."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return
+    for line in lines:
+        controllers, _, name = line.partition(":")[2].partition(":")
+        if controllers in ("", "memory"):
+            file = "memory.limit_in_bytes" if controllers else "memory.max"
+            group = Path(name.lstrip("/"))
+            for each in (group, *group.parents):
+                yield root / "sys/fs/cgroup" / controllers / each / file
 
 
 def own_usage() -> dict[str, object]:

@@ -94,11 +94,13 @@ class AnsweringReplica(ReplicaState):
         """Return the outcome of a query; None if `prepare` needs another turn for it."""
         try:
             try:
-                query = self.codec.decode(payload)
+                query = self.codec.decode(payload, may_outline=self.encoded is not None)
             except Refused as error:
                 return encoded_error(error)
             if prepare is not None and not _is_ready(prepare, query, may_work):
                 return None
+            if self.encoded is not None:
+                return "", self.encoded.encoded_answer(query)
             answer = self.machine.query(query) if ask is None else ask(query)
         except KeyboardInterrupt:
             raise

@@ -8,6 +8,7 @@ Checksums were verified when the bytes came in.
 
 from __future__ import annotations
 
+import math
 import struct
 from collections.abc import Callable
 from typing import Any, Final
@@ -22,6 +23,7 @@ from raft.formats.records import (
     BadRecord,
     Kind,
     decode_configuration,
+    decode_quota,
     decode_recovery,
     decode_version,
 )
@@ -41,13 +43,16 @@ _unpack_session_record = struct.Struct("<4xIQQQB16sQQ").unpack_from
 _SESSION_COMMAND_AT: Final = HEADER_BYTES + SESSION_HEADER_BYTES
 _NOBODY: Final = (b"", 0, 0)
 _COMMAND_KINDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
-_FACT_KINDS: Final = frozenset({Kind.CONFIGURATION, Kind.VERSION, Kind.SCHEMA, Kind.RECOVERY})
+_FACT_KINDS: Final = frozenset(
+    {Kind.CONFIGURATION, Kind.VERSION, Kind.SCHEMA, Kind.QUOTA, Kind.RECOVERY}
+)
 _SESSION_KINDS: Final = frozenset({Kind.REGISTER, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION})
 
+_Records = bytes | memoryview
 _Execute = Callable[[int, int, int, int, bytes | memoryview], Result]
 
 
-def _unpack_last(records: bytes, offset: int) -> tuple[Any, ...]:
+def _unpack_last(records: _Records, offset: int) -> tuple[Any, ...]:
     """Unpack as `_unpack_session_record` does, if the rest is too short for a session's head."""
     return *_unpack_header(records, offset), *_NOBODY
 
@@ -94,6 +99,7 @@ class ApplyingReplica(RestorableReplica):
         want_from: int = 0,
         want_end: int = 0,
         deadline: float | None = None,
+        may_pause: bool = False,
     ) -> Applied:
         """Apply the entries in `records` from byte `offset` on, all that fit in a slice.
 
@@ -101,7 +107,9 @@ class ApplyingReplica(RestorableReplica):
         [want_from, want_end) only; entries that are no commands have the result None.
         Stops at `deadline` (by the clock given at construction; a slice from the call on
         by default), but never before the first entry. The clock is read after 1, 2, 4, ... and
-        then every 64 entries.
+        then every 64 entries; a node's watchdog calls `end_slice` if those take long. With
+        `may_pause` it can also stop within a wide command or a backup: call it again with the same
+        entry then.
 
         Raises:
             InvariantViolated: the records are not the next ones, or of an unknown
@@ -113,6 +121,7 @@ class ApplyingReplica(RestorableReplica):
             raise self._failure
         if deadline is None:
             deadline = self._clock() + self._slice_seconds
+        self._work.deadline = deadline if may_pause and self._notes is None else math.inf
         begun, end, step = offset, len(records), 1
         results: list[Result] = []
         self._slice_first, self._slice_ends = self.last_applied + 1, False
@@ -131,11 +140,8 @@ class ApplyingReplica(RestorableReplica):
                 border = want_end if wanted else want_from
                 if following < border < stop:
                     stop = border
-                taken = results if wanted else None
-                if following == self.skips.next:
-                    offset = self._pass_by(records, offset, taken)
-                else:
-                    offset = self._apply_run(records, offset, stop, taken)
+                run = self._pass_by if following == self.skips.next else self._apply_run
+                offset = run(records, offset, stop, results if wanted else None)
                 step = min(step * 2, _CHECK_EVERY)
                 if self.last_applied % BLOCK_ENTRIES == 0:
                     digest.reach(self.last_applied, records, begun, offset)
@@ -159,21 +165,22 @@ class ApplyingReplica(RestorableReplica):
         end = len(records)
         try:
             while offset < end and self.last_applied + 1 < stop:
-                kind = records[offset + _KIND_AT]
-                if self.versions.is_behind and kind in _COMMAND_KINDS:
-                    self.versions.refuse_command(self.last_applied + 1)
-                if kind in _COMMAND_KINDS and _unpack_header(records, offset)[0] > WIDE_BYTES:
-                    offset = self._apply_long(records, offset, results)
-                elif kind == 1:
-                    offset = self._apply_commands(records, offset, stop, results)
-                elif kind == 4:
-                    offset = self._apply_session_commands(records, offset, stop, results)
+                length, _, _, _, kind = _unpack_header(records, offset)
+                if kind in _COMMAND_KINDS:
+                    if self.versions.is_behind:
+                        self.versions.refuse_command(self.last_applied + 1)
+                    # Small commands are copied, long ones read in place. If a command may refer to
+                    # its bytes it gets a copy: it would keep all other commands too.
+                    is_viewed = length >= VIEWED_BYTES and self.codec.keeps_nothing
+                    source = memoryview(records) if is_viewed else records
+                    if length > WIDE_BYTES:
+                        offset = self._apply_long(source, offset, results)
+                    elif kind == 1:
+                        offset = self._apply_commands(source, offset, stop, results)
+                    else:
+                        offset = self._apply_session_commands(source, offset, stop, results)
                 elif kind == Kind.RESTORE:
-                    # It may replace the whole state: it shares a batch with nothing else.
-                    self._slice_ends = True
-                    if self.last_applied + 1 > self._slice_first:
-                        break
-                    return self._apply_other(records, offset, results)
+                    return self._apply_restore(records, offset, results)
                 else:
                     offset = self._apply_other(records, offset, results)
                 if self._slice_ends:
@@ -183,34 +190,55 @@ class ApplyingReplica(RestorableReplica):
             raise InvariantViolated(f"truncated record where {following} must follow") from error
         return offset
 
-    def _apply_long(self, records: bytes, offset: int, results: list[Result] | None) -> int:
-        """Apply one long command, which may be wide."""
-        length, _, _, _, kind = _unpack_header(records, offset)
-        is_plain = kind == Kind.COMMAND
-        start = offset + (HEADER_BYTES if is_plain else _SESSION_COMMAND_AT)
-        apply = self._apply_commands if is_plain else self._apply_session_commands
-        stop = self.last_applied + 2
-        if not is_wide(memoryview(records)[start : offset + HEADER_BYTES + length]):
+    def _payload(self, records: _Records, offset: int) -> memoryview:
+        """Return the payload of the record at `offset`, which must be the next one, and whole."""
+        length, index, _, _, _ = _unpack_header(records, offset)
+        start, following = offset + HEADER_BYTES, self.last_applied + 1
+        if index != following or start + length > len(records):
+            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+        return memoryview(records)[start : start + length]
+
+    def _apply_long(self, records: _Records, offset: int, results: list[Result] | None) -> int:
+        """Apply one long command. If it is wide, this may pause before the command is applied."""
+        payload, apply = self._payload(records, offset), self._apply_commands
+        if records[offset + _KIND_AT] == Kind.SESSION_COMMAND:
+            payload, apply = payload[SESSION_HEADER_BYTES:], self._apply_session_commands
+        stop, machine, work = self.last_applied + 2, self.encoded, self._work
+        if not is_wide(payload):
             return apply(records, offset, stop, results)
-        # The clock is not read after every command, and this one has taken long enough.
-        self._slice_ends, self._decode = True, self.codec.decode_long
-        try:
-            with collector_paused():
+        # The clock is not read after every command, and this one takes long enough.
+        self._slice_ends = True
+        with collector_paused():
+            if machine is None or not self.codec.keeps_nothing:
+                self._decode = self.codec.decode_long
+            elif work.advance(stop - 1, lambda: machine.decoding(payload)):
+                self._decode = lambda _: work.result()
+            else:
+                return offset
+            try:
                 return apply(records, offset, stop, results)
+            finally:
+                self._decode = self.codec.decode_trusted
+                work.drop()
+
+    def _apply_restore(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+        """Apply an entry of a restoration. This may pause before or within the entry."""
+        # It may replace the whole state: it shares a batch with nothing else.
+        self._slice_ends, index = True, self.last_applied + 1
+        if index > self._slice_first:
+            return offset
+        payload = bytes(self._payload(records, offset))
+        if not self._work.advance(
+            index, lambda: self.restorations.applying(index, payload, self._taking_backup)
+        ):
+            return offset
+        try:
+            return self._apply_other(records, offset, results)
         finally:
-            self._decode = self.codec.decode_trusted
-
-    def _source(self, records: bytes, offset: int) -> bytes | memoryview:
-        """Return the bytes to take commands from: small ones are copied, long ones read in place.
-
-        If a command may refer to its bytes it gets a copy: it would keep all other commands too.
-        """
-        if self.codec.keeps_nothing and _unpack_header(records, offset)[0] >= VIEWED_BYTES:
-            return memoryview(records)
-        return records
+            self._work.drop()
 
     def _apply_commands(
-        self, records: bytes, offset: int, stop: int, results: list[Result] | None
+        self, records: _Records, offset: int, stop: int, results: list[Result] | None
     ) -> int:
         """Apply commands below index `stop` until an entry of another kind, or a long one.
 
@@ -218,7 +246,7 @@ class ApplyingReplica(RestorableReplica):
         """
         unpack, decode, apply, first = _unpack_header, self._decode, self.machine.apply, offset
         context, last_time_us, end = self._context, self.last_time_us, len(records)
-        outcomes, source = self._outcomes, self._source(records, offset)
+        outcomes = self._outcomes
         tell = outcomes.digest.told.append
         following, applied_term = self.last_applied + 1, self.last_applied_term
         try:
@@ -237,9 +265,9 @@ class ApplyingReplica(RestorableReplica):
                 context.time_us = last_time_us
                 context.appended_us = time_us
                 try:
-                    result = apply(decode(source[payload_at:after]), context)
+                    result = apply(decode(records[payload_at:after]), context)
                 except BaseException as error:
-                    outcome = outcomes.failed(error, index, records[payload_at:after])
+                    outcome = outcomes.failed(error, index, bytes(records[payload_at:after]))
                     if results is not None:
                         results.append(outcome)
                 else:
@@ -263,14 +291,14 @@ class ApplyingReplica(RestorableReplica):
         return offset
 
     def _apply_session_commands(
-        self, records: bytes, offset: int, stop: int, results: list[Result] | None
+        self, records: _Records, offset: int, stop: int, results: list[Result] | None
     ) -> int:
         """Do as `_apply_commands` does, with commands of sessions.
 
         A hot path too, made for many commands of one session, with one time, after each other.
         """
         outcomes, limits = self._outcomes, self.sessions.limits
-        last_time_us, end, source = self.last_time_us, len(records), self._source(records, offset)
+        last_time_us, end = self.last_time_us, len(records)
         following, applied_term = self.last_applied + 1, self.last_applied_term
         execute: _Execute = self._refuse_skipped if following == self.skips.next else self._execute
         session, session_id, touched_us, first = None, b"", -1, offset
@@ -304,7 +332,7 @@ class ApplyingReplica(RestorableReplica):
                     elif sequence < session.kept_from:
                         outcome = outcomes.refused(session.refusal(sequence), index)
                     else:
-                        outcome = execute(index, term, last_time_us, time_us, source[start:after])
+                        outcome = execute(index, term, last_time_us, time_us, records[start:after])
                         kept[sequence] = outcome
                         size_bytes = session.size_bytes = session.size_bytes + len(outcome[1])
                         if size_bytes > limits.results_bytes or len(kept) > limits.results:
@@ -352,7 +380,7 @@ class ApplyingReplica(RestorableReplica):
             self._outcomes.digest.answered(index, ended)
         self._ended.clear()
 
-    def _pass_by(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+    def _pass_by(self, records: bytes, offset: int, _: int, results: list[Result] | None) -> int:
         """Go past an entry that the log skips; return the offset after it.
 
         In a session its number is used up, and every copy of it is answered like that.
@@ -382,11 +410,8 @@ class ApplyingReplica(RestorableReplica):
     def _apply_other(self, records: bytes, offset: int, results: list[Result] | None) -> int:
         """Apply an entry that is no command; stop if this release cannot read it."""
         length, index, term, time_us, kind = _unpack_header(records, offset)
-        payload_at = offset + HEADER_BYTES
-        offset, following = payload_at + length, self.last_applied + 1
-        if index != following or offset > len(records):
-            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
-        payload, now_us = records[payload_at:offset], max(time_us, self.last_time_us)
+        payload, now_us = bytes(self._payload(records, offset)), max(time_us, self.last_time_us)
+        offset += HEADER_BYTES + length
         outcome = NOTHING
         if kind == Kind.COMMAND:
             # A skipped one; others are applied in the hot path.
@@ -402,8 +427,7 @@ class ApplyingReplica(RestorableReplica):
         elif kind == Kind.SKIP:
             outcome = self.skips.apply(self._outcomes, index, payload)
         elif kind == Kind.RESTORE:
-            outcome = self.restorations.apply(index, payload, self._take_backup)
-            now_us = max(now_us, self.last_time_us)
+            outcome = self._work.result()
         elif kind in _SESSION_KINDS:
             try:
                 outcome = "", self.sessions.apply(kind, index, now_us, payload)
@@ -435,6 +459,10 @@ class ApplyingReplica(RestorableReplica):
                 self.versions.switch(decode_version(payload), index)
             elif kind == Kind.SCHEMA:
                 schemas.switch(self.schemas, payload, index)
+            elif kind == Kind.QUOTA:
+                # A backup may have brought back a version without quotas.
+                if self.quota is not None and self.quota.inherited_bytes is not None:
+                    self.quota.quota_bytes = decode_quota(payload)
             else:
                 self.recovery = decode_recovery(payload)
                 self.revived_index = index

@@ -13,6 +13,7 @@ from raft.replica.outcomes import LOCAL_ERRORS, where
 from raft.replica.snapshot_format import Header, unwrap, wrap
 from raft.replica.snapshots import SnapshottingReplica
 from raft.replica.versions import SECTION as _VERSION_SECTION
+from raft.scanning import Steps
 
 
 def content_around(chunks: Iterable[bytes], version: int) -> Iterator[bytes]:
@@ -30,10 +31,18 @@ def machine_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
     return content.rest()
 
 
+def _giving_up(view: Iterator[bytes] | None) -> Steps[None]:
+    """Let the machine free a former state in steps, if its snapshots can."""
+    if view is not None and (give_up := getattr(view, "give_up", None)) is not None:
+        give_up()
+        for _ in view:
+            yield
+
+
 class RestorableReplica(SnapshottingReplica):
     """A replica whose machine can take the state of a backup."""
 
-    def _take_backup(self, meta: BackupMeta, chunks: Iterator[bytes]) -> None:
+    def _taking_backup(self, meta: BackupMeta, chunks: Iterator[bytes]) -> Steps[None]:
         """Give the machine a backup's state, on every server at this place of the log [RULES N8].
 
         All sessions end: what their clients have sent is not in this state, or may not be. The
@@ -41,9 +50,10 @@ class RestorableReplica(SnapshottingReplica):
         moment, so that a backup which the machine refuses changes nothing.
         """
         active, before = self.versions.active, self._view_before()
+        self.is_restoring = True
         try:
-            for _ in self._taking_in(meta, chunks, f"the backup of entry {meta.index}", True):
-                pass
+            yield from self._taking_in(meta, chunks, f"the backup of entry {meta.index}", True)
+            yield from _giving_up(before)
         except StateMachineFailed as failure:
             cause = failure.__cause__
             if before is None or cause is None or isinstance(cause, LOCAL_ERRORS):
@@ -51,9 +61,10 @@ class RestorableReplica(SnapshottingReplica):
             # What the machine raises at these bytes it raises on every server: a result, as of a
             # command. The state must be as if nothing had been tried.
             self.versions.resume(active, "the state before the backup")
-            self.machine.restore(before)
+            yield from self._filling_machine(before)
             raise BadBackup(f"the machine refused it: {type(cause).__name__}") from failure
         finally:
+            self.is_restoring = False
             close = getattr(before, "close", None)
             if close is not None:
                 close()

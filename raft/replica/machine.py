@@ -21,10 +21,12 @@ from zope.interface.verify import verifyObject
 from raft.errors import BadConfiguration
 from raft.formats.records import NO_OP_PAYLOAD
 from raft.interfaces import (
+    IEncodedStateMachine,
     IGradualStateMachine,
     ILongQueryStateMachine,
     IOnDiskStateMachine,
     IPreparingStateMachine,
+    IQuotaStateMachine,
     IRevivedStateMachine,
     ISchemaStateMachine,
     IStateMachine,
@@ -34,6 +36,8 @@ from raft.interfaces import (
 )
 
 _KINDS: Final = (
+    IEncodedStateMachine,
+    IQuotaStateMachine,
     IGradualStateMachine,
     IPreparingStateMachine,
     ILongQueryStateMachine,
@@ -161,6 +165,8 @@ def _fault(error: Exception) -> str:
         name = _name_of(error.name)
         if name in _ATTRIBUTES:
             return f"lacks the attribute {name}; write {name} = 1 in the class"
+        if name in IQuotaStateMachine.names():
+            return f"lacks the attribute {name}"
         return f"lacks the method {_method(name)}"
     if isinstance(error, BrokenMethodImplementation):
         return f"has an unusable {_method(_name_of(error.method))}: {error.mess}"

@@ -154,6 +154,8 @@ class Outcomes:
         every = (
             f"if every server stops at it: run a release that can apply it, or raft skip {index}"
         )
+        if issubclass(type(error), MemoryError):
+            return f"the process is out of memory: give it more and start it again; {every}"
         if isinstance(error, LOCAL_ERRORS) or not isinstance(error, Exception):
             return f"see to this computer and start the server again; {every}"
         return f"the machine says stop_on_error; {every}"

@@ -37,6 +37,7 @@ from raft.errors import (
 from raft.formats.backup_file import BackupMeta, decode_meta
 from raft.formats.records import Kind, decode
 from raft.replica.outcomes import NOTHING, Outcomes, Result
+from raft.scanning import Steps
 
 PIECE_BYTES: Final = 256 * 1024
 """The most bytes of a backup that one entry carries."""
@@ -126,10 +127,10 @@ class RestorationState:
         if self.current is not None:
             raise RestoreInProgress()
 
-    def apply(
-        self, index: int, payload: bytes, take: Callable[[BackupMeta, Iterator[bytes]], None]
-    ) -> Result:
-        """Apply the RESTORE entry at `index`; return its outcome.
+    def applying(
+        self, index: int, payload: bytes, take: Callable[[BackupMeta, Iterator[bytes]], Steps[None]]
+    ) -> Steps[Result]:
+        """Apply the RESTORE entry at `index`, in steps if it is the end; return its outcome.
 
         `take` is given the meta and the content of a whole backup. It raises `BadBackup` if the
         machine refused that, and then nothing is changed.
@@ -142,11 +143,14 @@ class RestorationState:
                 self._add(index, step)
                 return NOTHING
             self._check_current(step.id)
-            found, self.current = self.current, None
-            if isinstance(step, GiveUp) or found is None:
-                return NOTHING
-            meta = self._checked(found, index, step)
-            take(meta, self._pieces(found, index))
+            try:
+                if isinstance(step, GiveUp) or (found := self.current) is None:
+                    return NOTHING
+                meta = yield from self._checking(found, index, step)
+                yield from take(meta, self._pieces(found, index))
+            finally:
+                # Until here no snapshot may be taken: the log must keep the pieces.
+                self.current = None
         except (RestoreAbandoned, BadBackup) as error:
             return self.outcomes.refused(error, index)
         return "", _encode(index)
@@ -166,11 +170,12 @@ class RestorationState:
         size_bytes = step.offset + len(step.piece)
         self.current = Restoration(current.id, current.first_index, size_bytes)
 
-    def _checked(self, found: Restoration, index: int, end: End) -> BackupMeta:
+    def _checking(self, found: Restoration, index: int, end: End) -> Steps[BackupMeta]:
         """Return the meta of the backup, if the pieces in the log are all of it."""
         digest = hashlib.sha256(end.meta)
         for piece in self._pieces(found, index):
             digest.update(piece)
+            yield
         if (found.size_bytes, digest.digest()) != (end.size_bytes, end.digest):
             raise BadBackup("its bytes have another size or digest than it should: nothing is done")
         return decode_meta(end.meta)

@@ -23,8 +23,9 @@ would be divergence. The sections, each left out if it would be empty:
     skips     1  [index of each skipped entry, ...]
 
 The built-in state machines write slices of the same kind, each one MessagePack array. `kv`: "kv 1",
-the number of keys, then keys and values in turn. `stack`: its values, the top one first. `echo`:
-nothing. `sqlite`: the database file.
+the number of keys, then keys and values in turn; from version 2 on it begins with "kv 2" and
+[number of keys, quota, size at the switch to version 2]. `stack`: its values, the top one first.
+`echo`: nothing. `sqlite`: the database file.
 """
 
 from __future__ import annotations

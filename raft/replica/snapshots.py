@@ -98,6 +98,7 @@ class SnapshottingReplica(ReplicaState):
             raise InvariantViolated(
                 f"a snapshot up to {meta.index} would undo entries up to {self.last_applied}"
             )
+        self._work.drop()
         self._failure = StateMachineFailed("a snapshot is not restored to its end")
         if self._notes is not None:
             self._notes.begin()
@@ -132,14 +133,8 @@ class SnapshottingReplica(ReplicaState):
             content = unwrap(iter(chunks), _KNOWN_SECTIONS)
             self._restore_sections(content, what, machine_only)
             if self._notes is not None:
-                # A batch of a durable machine is one piece.
                 self._notes.forget()
-                self.machine.restore(content.rest())
-            elif IGradualStateMachine.providedBy(self.machine):
-                for _ in IGradualStateMachine(self.machine).restoring(content.rest()):
-                    yield
-            else:
-                self.machine.restore(content.rest())
+            yield from self._filling_machine(content.rest())
         except RaftError:
             raise
         except Exception as error:
@@ -147,6 +142,14 @@ class SnapshottingReplica(ReplicaState):
                 f"{what} was refused: {type(error).__name__}, {where(error)}"
             ) from error
         return content
+
+    def _filling_machine(self, chunks: Iterator[bytes]) -> Generator[None, None, None]:
+        # A batch of a durable machine is one piece.
+        if self._notes is None and IGradualStateMachine.providedBy(self.machine):
+            for _ in IGradualStateMachine(self.machine).restoring(chunks):
+                yield
+        else:
+            self.machine.restore(chunks)
 
     def _restore_sections(self, content: Content, what: str, machine_only: bool) -> None:
         restores: dict[tuple[str, int], Callable[[Iterable[bytes]], None]] = {

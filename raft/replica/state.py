@@ -10,7 +10,12 @@ from raft.codec import PLAIN, Codec
 from raft.core.configuration import Configuration
 from raft.errors import NodeFailed
 from raft.formats.records import RecoveryNote
-from raft.interfaces import IOnDiskStateMachine, ISchemaStateMachine
+from raft.interfaces import (
+    IEncodedStateMachine,
+    IOnDiskStateMachine,
+    IQuotaStateMachine,
+    ISchemaStateMachine,
+)
 from raft.replica.digest import Digest
 from raft.replica.durable import MachineNotes, progress_of
 from raft.replica.machine import CommandContext, adapted, give_back, take, verified_machine
@@ -19,6 +24,7 @@ from raft.replica.restoration import Restoration, RestorationState
 from raft.replica.sessions import Sessions
 from raft.replica.skips import Skips
 from raft.replica.versions import Versions
+from raft.replica.work import Work
 
 SLICE_SECONDS: Final = 0.005
 """The longest time of one call of `Replica.apply`, unless said otherwise."""
@@ -38,6 +44,10 @@ class ReplicaState:
         last_applied_term: the term of that entry.
         last_time_us: the cluster's time as of that entry, in microseconds.
         schemas: the machine again, if it has a schema; else None.
+        quota: the machine again, if it has a quota; else None.
+        encoded: the machine again, if it keeps values encoded; else None.
+        is_restoring: whether `apply` has paused within a backup, so that the machine is between
+            two states and must not be called.
         configuration: the members as of that entry.
         configuration_index: the index of that configuration's entry.
         recovery: the log's entry on a survivor of this cluster that went on alone, or None.
@@ -71,6 +81,10 @@ class ReplicaState:
         """
         self.machine = machine = verified_machine(adapted(machine))
         self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
+        self.quota: IQuotaStateMachine | None = IQuotaStateMachine(machine, None)
+        self.encoded: IEncodedStateMachine | None = IEncodedStateMachine(machine, None)
+        self._work = Work(clock)
+        self.is_restoring = False
         self.versions = Versions.of(self.machine)
         self.codec = codec
         self._decode = codec.decode_trusted

@@ -17,7 +17,7 @@ from zope.interface import directlyProvides, providedBy
 
 from raft.codec import Codec
 from raft.errors import CommandError, CommandFailed
-from raft.interfaces import Context, Value
+from raft.interfaces import Context, IEncodedStateMachine, Value
 from raft.replica.error_facts import HOST_ERRORS
 from raft.replica.machine import adapted
 from raft.replica.outcomes import LOCAL_ERRORS, Result, encoded_error, unencodable
@@ -122,7 +122,8 @@ class Watched:
         self.codec: Codec = ledger.words.codec
         self.was_restored, self.origin = False, ""
         self.adapted = adapted(machine)
-        directlyProvides(self, *providedBy(self.adapted))
+        # Commands and answers are watched as plain values.
+        directlyProvides(self, providedBy(self.adapted) - IEncodedStateMachine)
 
     def __getattr__(self, name: str) -> Any:
         if name in _OWN:

@@ -1,6 +1,6 @@
 """No step does work out of proportion, and the ways that save it give the same results.
 
-Work is counted, not timed. `benchmarks/coordination_steps.py` times it at the limits.
+Work is counted, not timed. `benchmarks/longest_steps.py` times it at the limits.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import operator
 import random
+import sys
 from contextlib import suppress
 from itertools import product
 from typing import Any
@@ -15,9 +16,12 @@ from typing import Any
 import pytest
 from msgspec import Raw
 
+from raft.coordination import CoordinationMachine
 from raft.errors import CommandError
+from raft.formats import records
 from raft.machines.coordination import change_log, checks, history, state, values
 from raft.machines.coordination.checks import decode, encode
+from raft.replica import Replica
 from raft.replica.machine import CommandContext
 from tests.coordination.audit import Audit, rows_of
 from tests.coordination.drill import drill
@@ -62,7 +66,7 @@ def test_conditions_decode_only_what_they_need_and_within_a_limit(decoded: list[
 
 
 def test_an_answer_with_many_lists_keeps_them_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(values, "MOST_CONTAINERS", 50_000)
+    monkeypatch.setattr(values, "MOST_DECODED_BYTES", 50_000)
     leader, value = Leader(), WIDE[:30_000]
     leader.apply("commit", [], [["set", "a", value], ["set", "b", value], ["put", "q", value]])
     page = leader.machine.query(["scan", "", 9])
@@ -247,3 +251,35 @@ def test_a_restore_lets_go_of_the_old_state_in_steps() -> None:
     ]
     assert max(map(operator.sub, sizes, sizes[1:])) < 1100
     assert sizes[-1] < 64
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        (
+            ["commit", [["value", "k", "!=", WIDE]] * 3, [["set", "a", WIDE], ["put", "q", WIDE]]],
+            "",
+        ),
+        (["commit", [["value", "k", "<", WIDE * 2]], []], "COMMAND_ERROR"),
+        (["schedule", "t", 5, None, ["set", "a", WIDE]], ""),
+        (["set", "a", WIDE * 2], "COMMAND_ERROR"),
+        (["delete", WIDE], "COMMAND_ERROR"),
+    ],
+    ids=["commit", "ordering", "schedule", "too large", "no name"],
+)
+def test_the_values_of_a_wide_command_are_never_decoded_as_a_whole(
+    command: list[Any], code: str
+) -> None:
+    replica = Replica(CoordinationMachine())
+    replica.apply(records.encode(1, 1, 0, records.Kind.VERSION, records.encode_version(2)))
+    replica.apply(records.encode(2, 1, 0, records.Kind.COMMAND, encode(["set", "k", [1]])))
+    apply, blocks = replica.machine.apply, [sys.getallocatedblocks()]
+
+    def counting(*arguments: Any) -> Any:
+        blocks.append(sys.getallocatedblocks())
+        return apply(*arguments)
+
+    replica.machine.apply = counting
+    entry = records.encode(3, 1, 0, records.Kind.COMMAND, encode(command))
+    assert replica.apply(entry, 0, 3, 4).results[0][0] == code
+    assert blocks[1] - blocks[0] < 20_000

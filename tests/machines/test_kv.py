@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gc
 import random
+import sys
 from collections.abc import Iterator
 from itertools import pairwise
 
@@ -11,9 +13,9 @@ from zope.interface.verify import verifyObject
 
 from raft.errors import CommandError
 from raft.interfaces import IStateMachine, Value
-from raft.machines import overlaid
+from raft.machines import encoded, pages, slices
 from raft.machines.kv import SCAN_BYTES, SCAN_LIMIT, KeyValueStore
-from raft.machines.slices import SLICE_BYTES
+from raft.machines.slices import SLICE_BYTES, packed
 from raft.machines.sorted_keys import SortedKeys
 from raft.replica import CommandContext
 
@@ -224,89 +226,14 @@ def test_a_key_and_its_value_are_never_parted_by_a_slice() -> None:
     assert everything(restored(iter(chunks))) == everything(store)
 
 
-def test_what_was_written_meanwhile_is_poured_back_in_slices(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(overlaid, "POUR_KEYS", 10)
-    store = filled(100)
-    chunks = store.snapshot()
-    for number in range(100):
-        apply(store, "set", f"new-{number}", number)
-    pauses = 0
-    for chunk in chunks:
-        if not chunk:
-            pauses += 1
-            apply(store, "set", "during", pauses)
-            apply(store, "delete", f"key-{pauses:06}")
-            assert query(store, "get", f"key-{pauses:06}") is None
-            assert query(store, "get", "during") == pauses
-    assert 10 <= pauses < 15
-    assert query(store, "count") == 200 + 1 - pauses
-    assert len(everything(store)) == 200 + 1 - pauses
-    assert list(restored(store.snapshot()).snapshot())
-
-
-def test_pouring_ends_however_fast_others_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overlaid, "POUR_KEYS", 10)
-    store = filled(10)
-    chunks = store.snapshot()
-    pauses = 0
-    for _ in chunks:
-        pauses += 1
-        for number in range(100):
-            apply(store, "set", f"{pauses}-{number}", number)
-    assert pauses < 10
-    assert len(everything(store)) == 10 + 100 * pauses
-
-
-def test_a_second_snapshot_waits_until_the_first_is_read_or_closed() -> None:
-    store = filled(10)
-    first = store.snapshot()
-    next(first)
-    with pytest.raises(RuntimeError, match="finish or close it first"):
-        store.snapshot()
-    apply(store, "set", "k", 1)
-    first.close()  # type: ignore[attr-defined]
-    second = store.snapshot()
-    assert len(everything(restored(second))) == 11
-    assert list(first) == []
-
-
-def test_a_snapshot_that_nobody_holds_closes_itself() -> None:
-    store = filled(10)
-    store.snapshot()
-    next(iter(store.snapshot()))
-    apply(store, "set", "k", 1)
-    assert len(everything(restored(store.snapshot()))) == 11
-
-
-def test_an_old_view_ends_without_touching_a_newer_one() -> None:
-    store = filled(10)
-    first = store.snapshot()
-    first.close()  # type: ignore[attr-defined]
-    second = store.snapshot()
-    apply(store, "set", "key-000001", "new")
-    assert list(first) == []
-    first.close()  # type: ignore[attr-defined]
-    with pytest.raises(RuntimeError):
-        store.snapshot()
-    assert query(restored(second), "get", "key-000001") == 1
-
-
-def test_a_view_behind_one_that_is_being_poured_back_loses_nothing() -> None:
-    """N2: what the first one's overlay still holds is part of the second one's state."""
-    store = filled(10)
-    first = store.snapshot()
-    for number in range(3 * overlaid.POUR_KEYS):
-        apply(store, "set", f"new-{number}", number)
-    while next(first):
-        pass
-    second = store.snapshot()
-    apply(store, "set", "new-0", "changed")
-    assert len(everything(restored(second))) == 10 + 3 * overlaid.POUR_KEYS
-    assert list(first) == []
-    assert query(store, "count") == 10 + 3 * overlaid.POUR_KEYS
-    assert query(store, "get", "new-0") == "changed"
+def test_snapshots_that_overlap_each_show_their_own_moment() -> None:
+    store, snapshots = filled(10), []
+    for number in range(5):
+        apply(store, "append", "list", str(number) * 900)
+        apply(store, "delete", f"key-{number:06}")
+        snapshots.append((store.snapshot(), everything(store)))
+    for chunks, expected in snapshots:
+        assert everything(restored(chunks)) == expected
 
 
 def test_a_restore_replaces_everything_while_a_snapshot_is_read() -> None:
@@ -334,15 +261,19 @@ def test_what_is_no_whole_snapshot_is_refused_and_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_it_behaves_as_a_dict_with_snapshots_at_any_time(seed: int) -> None:
-    """Random commands, scans, snapshots read in pieces, given up, overlapping pours."""
+def test_it_behaves_as_a_dict_with_snapshots_at_any_time(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Random commands, scans, and snapshots that are read in pieces or given up."""
+    monkeypatch.setattr(pages, "PAGE_KEYS", 2 + seed % 8)
+    monkeypatch.setattr(encoded, "COPIED_BYTES", seed % 5)
+    monkeypatch.setattr(slices, "SLICE_VALUES", 2 + seed % 7)
     dice = random.Random(seed)
     store, model = KeyValueStore(), {}
     keys: list[Value] = [f"k{number}" for number in range(12)] + [b"k%d" % n for n in range(6)]
     view: Iterator[bytes] | None = None
     parts: list[bytes] = []
     expected: dict[Value, Value] = {}
-    pour = overlaid.POUR_KEYS
     for step in range(600):
         key = dice.choice(keys)
         match dice.choice(("set", "set", "delete", "cas", "append", "scan", "view", "view")):
@@ -373,7 +304,6 @@ def test_it_behaves_as_a_dict_with_snapshots_at_any_time(seed: int) -> None:
             case "view" if dice.random() < 0.1:
                 view = view.close()  # type: ignore[union-attr]
             case "view":
-                view._count = dice.randrange(1, 4)  # type: ignore[union-attr]
                 chunk = next(view, None)  # type: ignore[arg-type]
                 if chunk is None:
                     assert everything(restored(iter(parts))) == expected
@@ -383,7 +313,7 @@ def test_it_behaves_as_a_dict_with_snapshots_at_any_time(seed: int) -> None:
         assert query(store, "count") == len(model)
         assert query(store, "get", key) == model.get(key)
     assert everything(store) == model
-    assert pour == overlaid.POUR_KEYS
+    assert store.used_bytes == restored(store.snapshot()).used_bytes
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -407,14 +337,10 @@ def test_sorted_keys_follow_their_dict(seed: int) -> None:
 def test_a_store_is_replaced_by_a_slice_of_keys_in_each_step() -> None:
     """Neither the old state nor the new one is dropped, filled or held at once."""
     chunks, store = list(filled(9_000).snapshot()), filled(7_000)
-    old = store._values._base
-    sizes = [len(old)]
-    restoring = store.restoring(iter(chunks))
-    for _ in restoring:
-        sizes.append(len(old))
-    assert sizes[-1] == 0
-    assert max(before - after for before, after in pairwise(sizes)) == 500
-    assert len(sizes) > 7_000 // 500 + 9_000 // 2_000
+    blocks = [sys.getallocatedblocks() for _ in store.restoring(iter(chunks))]
+    # A key and its value are two blocks.
+    assert min(blocks) < blocks[0] - 10_000
+    assert max(abs(before - after) for before, after in pairwise(blocks)) < 10_000
     assert everything(store) == everything(filled(9_000))
 
 
@@ -439,3 +365,38 @@ def test_steps_of_a_restore_refuse_what_a_restore_refuses() -> None:
     assert len(everything(store)) == 3
     with pytest.raises(ValueError, match="promises 5000"):
         list(store.restoring(iter(chunks[:-1])))
+
+
+def test_a_snapshot_in_any_order_is_restored() -> None:
+    """Earlier releases write the keys in the order in which they came."""
+    keys = [*map(str, random.Random(1).sample(range(3000), 3000)), *map(str, range(9000, 9999))]
+    words = [word for key in keys for word in (key, [key])]
+    store = restored(packed(["kv 1", len(keys), *words]))
+    assert query(store, "scan", "", SCAN_LIMIT) == [[key, [key]] for key in sorted(keys)]
+    for wrong in (["kv 1", 2, "a", 1, "a", 2], ["kv 1", 1, 5, 1], ["kv 1", 1, "a"], ["kv 2", 0]):
+        with pytest.raises(ValueError):  # noqa: PT011
+            restored(packed(wrong))
+
+
+def test_the_garbage_collector_has_no_work_with_what_is_stored() -> None:
+    def references() -> int:
+        gc.collect()
+        return len(gc.get_objects())
+
+    store, before = KeyValueStore(), references()
+    for number in range(2000):
+        apply(store, "set", f"order {number}", {"lines": [{"tags": ["a"]}]})
+        apply(store, "append", f"list {number}", ["x" * 2000])
+        apply(store, "append", f"list {number}", [[]])
+    assert references() - before < 200
+
+
+def test_no_dict_grows_with_the_store_and_deletions_free_the_memory() -> None:
+    store = filled(20_000)
+    assert max(map(len, store._pages.share())) < pages.PAGE_KEYS
+    before = sum(map(sys.getsizeof, store._pages.share()))
+    for number in range(20_000):
+        if number % 100 or number > 10_000:
+            apply(store, "delete", f"key-{number:06}")
+    assert sum(map(sys.getsizeof, store._pages.share())) < before / 4
+    assert all(store._pages.share())

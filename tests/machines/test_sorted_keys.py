@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from raft.machines import sorted_keys
-from raft.machines.kv import KeyValueStore
 from raft.machines.overlaid import POUR_KEYS, Overlaid
 from raft.machines.sorted_keys import BLOCK_KEYS, UNSORTED_KEYS, Blocks, Key, SortedKeys
 
@@ -123,38 +122,72 @@ def test_a_scan_during_a_snapshot_passes_no_deleted_keys() -> None:
     view.close()
 
 
-def filled(count: int) -> KeyValueStore:
-    store = KeyValueStore()
-    for number in range(count):
-        store._values.written[f"{number * 7919 % count:06d}"] = number
-    return store
+def filled(count: int) -> Overlaid:
+    return Overlaid({f"{number * 7919 % count:06d}": number for number in range(count)})
+
+
+def keys_of(base: dict[Key, object]) -> Iterator[bytes]:
+    return (str(key).encode() for key in base)
 
 
 def test_a_scan_is_prepared_by_a_slice_of_keys_in_each_turn() -> None:
-    store = filled(10_000)
-    scan = ["scan", "", 3]
-    assert not store.prepare(scan, False)
-    assert store.prepare(["get", "x"], False)
-    turns = 1
-    while not store.prepare(scan, True):
+    values, turns = filled(10_000), 1
+    assert not values.prepare(0)
+    while not values.prepare(POUR_KEYS):
         turns += 1
-        assert not store.prepare(scan, False)
+        assert not values.prepare(0)
     assert 10_000 <= turns * POUR_KEYS <= 20_000
-    assert store.prepare(scan, False)
-    assert [key for key, _ in store.query(scan)] == ["000000", "000001", "000002"]  # type: ignore[union-attr, misc, str-unpack]
+    assert values.prepare(0)
+    assert next(values.starting("", None))[0] == "000000"
 
 
 def test_a_scan_is_prepared_while_a_snapshot_is_poured_back() -> None:
     """The overlay's keys keep their places as others leave it."""
-    store = filled(3_000)
-    view: Iterator[bytes] = store.snapshot()
+    values = filled(3_000)
+    view = values.view(keys_of)
     for number in range(9_000):
-        store._values.written[f"new {number}"] = number
-    while not store.prepare(["scan", "", 1], True):
+        values.written[f"new {number}"] = number
+    while not values.prepare(POUR_KEYS):
         pass
     for chunk in view:
         if not chunk:
-            assert store.prepare(["scan", "", 1], True) or store._values._keys._noted
-    while not store.prepare(["scan", "", 1], True):
+            assert values.prepare(POUR_KEYS) or values._keys._noted
+    assert len(list(values.starting("", None))) == 12_000
+
+
+@pytest.mark.parametrize(("writes", "most_pauses"), [(0, 20), (10 * POUR_KEYS, 10)])
+def test_pouring_goes_in_slices_and_ends_however_fast_others_write(
+    writes: int, most_pauses: int
+) -> None:
+    values, pauses = Overlaid(), 0
+    view = values.view(keys_of)
+    values.written.update(dict.fromkeys(map(str, range(20 * POUR_KEYS))))
+    for _ in view:
+        pauses += 1
+        values.written.update(dict.fromkeys(f"{pauses}-{number}" for number in range(writes)))
+    assert most_pauses // 3 < pauses <= most_pauses
+    assert len(values) == 20 * POUR_KEYS + writes * pauses
+
+
+def test_a_second_view_waits_for_the_first_which_then_leaves_it_alone() -> None:
+    values = filled(10)
+    first = values.view(keys_of)
+    with pytest.raises(RuntimeError, match="finish or close it first"):
+        values.view(keys_of)
+    values.written.update(dict.fromkeys(map(str, range(3 * POUR_KEYS))))
+    while next(first):
         pass
-    assert len(list(store._values.starting("", None))) == 12_000
+    second = values.view(keys_of)
+    values.written["late"] = 1
+    assert list(first) == []
+    first.close()
+    assert len(list(filter(None, second))) == 10 + 3 * POUR_KEYS
+    assert values.get("late") == 1
+
+
+def test_a_view_drains_what_was_dropped_while_it_was_open() -> None:
+    values = filled(10 * POUR_KEYS)
+    view = values.view(keys_of)
+    assert not values.drain(POUR_KEYS)
+    view.give_up()
+    assert [len(values) for _ in view] == [n * POUR_KEYS for n in range(9, 0, -1)]

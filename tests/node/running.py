@@ -84,6 +84,9 @@ class Nodes:
         nodes = [self.start(id, **changes) for id in ids]
         await nodes[0].set_configuration([self.member(node) for node in nodes], 8.0)
         await gatherResults([node.when_leader() for node in nodes])
+        # The leader appends the machine's version and its quota by itself.
+        quotas = [node.replica.quota for node in nodes if node.replica.quota is not None]
+        await until(lambda: len(quotas) < len(nodes) or all(each.quota_bytes for each in quotas))
         return nodes
 
     def member(self, node: RaftService) -> Member:

@@ -267,7 +267,7 @@ def test_a_backup_that_the_machine_refuses_changes_nothing_on_any_server() -> No
 def test_what_the_machine_cannot_take_is_known_before() -> None:
     replica = Replica(KeyValueStore())
     replica.check_backup(BackupMeta("c", 1, 1, 1, "kv", 1))
-    for name, version in (("stack", 1), ("", 1), ("kv", 2)):
+    for name, version in (("stack", 1), ("", 1), ("kv", 3)):
         with pytest.raises(BadBackup, match="this"):
             replica.check_backup(BackupMeta("c", 1, 1, 1, name, version))
     log = Log()
@@ -353,3 +353,50 @@ def test_a_machine_on_a_disk_takes_it_in_a_batch_of_its_own_and_resumes_in_betwe
     assert isinstance(machine, Durable)
     assert machine.batches == [[["old"]], [], [], [["replaced"]], ["restored"], ["behind"]]
     assert machine.seen == [["old"], "behind"]
+
+
+def paused_at_the_end(log: Log, **values: int) -> Iterator[Replica]:
+    """Append a backup; yield the replica after each call of `apply` that has left its end open."""
+    meta, content = kv_backup(**values)
+    for offset in range(0, len(content), 20_000):
+        log.step(Piece(ID, offset, content[offset : offset + 20_000]))
+    (replica,), index = log.replicas, len(log.records) + 1
+    log.records.append(encode(index, 3, 0, Kind.RESTORE, encode_step(end_of(meta, content))))
+    while replica.apply(log.records[-1], deadline=0, may_pause=True).last_applied < index:
+        yield replica
+
+
+MANY = dict.fromkeys(map(str, range(9000)), 1)
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_the_end_is_applied_in_steps_and_to_the_same_digest(is_refused: bool) -> None:
+    log, values = Log(Choosy()), MANY | {"unwanted": is_refused}
+    log.command("set", "old", 1)
+    states = []
+    for replica in paused_at_the_end(log, **values):
+        states.append(replica.is_restoring)
+        with pytest.raises(RestoreInProgress):
+            replica.snapshot()
+    # The pieces are verified, and then taken in.
+    assert states == sorted(states)
+    assert min(states.count(False), states.count(True)) >= 3
+    assert not replica.is_restoring
+    assert (log.get("old"), log.get("1")) == ((1, None) if is_refused else (None, 1))
+    at_once = Replica(Choosy())
+    at_once.restorations.read = log.read
+    for record in log.records:
+        at_once.apply(record)
+    assert (at_once.last_applied, at_once.digest) == (replica.last_applied, replica.digest)
+
+
+def test_a_snapshot_can_take_the_place_of_a_backup_that_is_half_taken_in() -> None:
+    log, ahead = Log(), Log()
+    replica = next(each for each in paused_at_the_end(log, **MANY) if each.is_restoring)
+    list(paused_at_the_end(ahead, **MANY))
+    ahead.command("set", "later", 1)
+    replica.restore(*ahead.replicas[0].snapshot())
+    log.records[:] = ahead.records
+    assert not replica.is_restoring
+    assert log.command("append", "list", 1) == ("", 1)
+    assert (log.get("later"), log.get("1")) == (1, 1)

@@ -31,8 +31,8 @@ from raft.interfaces import (
     SnapshotMeta,
     Value,
 )
-from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
+from raft.machines.stack import Stack
 from raft.replica import Replica
 
 GOLDEN_VERSION = "f37c401e02000000030000000000000002000000000000000400000000000000079105"
@@ -165,7 +165,7 @@ def test_the_machine_is_told_once_with_the_state_as_it_was() -> None:
     assert (machine.total, machine.active_version) == (1000, 3)
 
 
-@pytest.mark.parametrize("machine", [First(), KeyValueStore()], ids=["version 1", "no versions"])
+@pytest.mark.parametrize("machine", [First(), Stack()], ids=["version 1", "no versions"])
 def test_who_cannot_the_version_stops_at_its_entry_and_names_both(machine: object) -> None:
     """Better stopped than diverged: and again after each restart."""
     replica = Replica(machine)

@@ -137,7 +137,8 @@ async def ask(connection: ClientConnection, command: str, **pairs: str) -> Any:
 
 
 async def greet_as_peer(connection: ClientConnection, id: str, **pairs: str) -> Any:
-    said = {"version": "1", "cluster_id": "", "incarnation": "ab" * 8, "role": "peer"} | pairs
+    said = {"version": "1", "cluster_id": "", "incarnation": "ab" * 8, "role": "peer"}
+    said |= {"oldest_machine": "1", "newest_machine": "2"} | pairs
     return await ask(connection, "Hello", server_id=id, **said)
 
 

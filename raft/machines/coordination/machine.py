@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
-from zope.interface import implementer
+from zope.interface import alsoProvides, implementer
 
 from raft import interfaces
 from raft.errors import CommandError
@@ -23,13 +23,16 @@ from raft.machines.coordination import (
     timers,
     transactions,
     version_1,
+    wide,
 )
 from raft.machines.coordination.checks import encode
 from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.snapshots import TablesView, filling
 from raft.machines.coordination.state import LIMITS, Tables
 from raft.machines.coordination.wall_clock import WallClockCheck
+from raft.machines.encoded import normalizing
 from raft.machines.overlaid import POUR_KEYS
+from raft.scanning import Steps
 
 RECENT_WORDS: Final = 3 * 128
 """The length of `Tables.recent_sets` at which its rows of the history are made."""
@@ -134,6 +137,9 @@ class CoordinationMachine:
     def __init__(self) -> None:
         self._state = Tables(1)
         self._wall_clock = WallClockCheck()
+        # A subclass may look into commands, or have queries of its own.
+        if type(self) is CoordinationMachine:
+            alsoProvides(self, interfaces.IEncodedStateMachine)
 
     @property
     def active_version(self) -> int:
@@ -207,6 +213,15 @@ class CoordinationMachine:
         head.revision, head.time = state.revision, state.time
         state.undo.clear()
         return result
+
+    def decoding(self, payload: memoryview) -> Steps[Value]:
+        """See `IEncodedStateMachine`."""
+        command: Value = yield from wide.opening((yield from normalizing(payload)))
+        return command
+
+    def encoded_answer(self, query: Value) -> bytes:
+        """See `IEncodedStateMachine`."""
+        return encode(self.query(query))
 
     def role_of(self, command: Value) -> str:
         """Return the role that a client with a certificate needs for `command`."""

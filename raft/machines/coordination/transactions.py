@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec import Raw
+
 from raft.errors import CommandError
 from raft.machines.coordination import checks, keys, locks, queues, values
 from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.state import Tables
+from raft.scanning import Cursor
 
 _ABSENT: Final = KeyRow(checks.encode(None), 0, 0, 0, 0.0)
 _INCOMPARABLE: Final = object()
@@ -35,8 +38,8 @@ def _row(state: Tables, key: str) -> KeyRow:
 def by_value(state: Tables, key: str, sign: str, other: object) -> bool:
     """Compare a key's value, None if it is absent, by `==`, `!=`, `<` or `>`.
 
-    Lists and dicts that must be decoded for this count towards `transaction_bytes`, up to three
-    times if they consist of further lists and dicts.
+    Of two lists or dicts that must be decoded for this, the larger counts towards
+    `transaction_bytes`, up to three times if it consists of further lists and dicts.
     """
     stored = _row(state, key).value
     if header := _LONG_STRINGS.get(stored[0]):
@@ -44,20 +47,31 @@ def by_value(state: Tables, key: str, sign: str, other: object) -> bool:
         encoded = other.encode() if isinstance(other, str) else _INCOMPARABLE
         return _compare(stored[header:], sign, encoded)
     if values.is_container(stored):
-        if not _may_compare(stored, sign, other):
+        given = checks.encode(other)
+        if not _may_compare(stored, sign, given):
             return _compare(_INCOMPARABLE, sign, other)
-        state.compared_bytes += len(stored) + 2 * values.most_containers(stored)
+        # Equal values differ in size at most as 1 and 1.0 do.
+        is_longer = sign in ("==", "!=") and len(given) > 9 * len(stored)
+        state.compared_bytes += max(_cost(stored), 0 if is_longer else _cost(given))
         if state.version > 1:
             state.bound("transaction_bytes", state.compared_bytes)
+        if is_longer:
+            return _compare(_INCOMPARABLE, sign, other)
+        if isinstance(other, Raw):
+            other = checks.decode(other)
     return _compare(checks.decode(stored), sign, other)
 
 
-def _may_compare(stored: bytes, sign: object, other: object) -> bool:
+def _may_compare(stored: bytes, sign: object, given: bytes) -> bool:
     """Tell whether the outcome for a stored list or dict depends on what is in it."""
-    if sign in ("<", ">"):
-        return isinstance(other, list)
-    # Equal values differ in size at most as 1 and 1.0 do.
-    return isinstance(other, list | dict) and len(stored) <= 9 * len(checks.encode(other))
+    if (entered := Cursor(given).enter()) is None:
+        return False
+    _, is_dict = entered
+    return not is_dict if sign in ("<", ">") else len(stored) <= 9 * len(given)
+
+
+def _cost(encoded: bytes) -> int:
+    return len(encoded) + 2 * values.most_containers(encoded)
 
 
 def by_revision(state: Tables, key: str, sign: str, other: int) -> bool:

@@ -12,22 +12,20 @@ from typing import Any, Final
 from msgspec import Raw
 
 from raft.machines.coordination import checks
+from raft.scanning import CONTAINERS
 
-MOST_CONTAINERS: Final = 100_000
-"""The lists and dicts that are decoded for one page."""
-
-_CONTAINERS: Final = bytes([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
-"""The bytes with which a list or a dict begins."""
+MOST_DECODED_BYTES: Final = 100_000
+"""The size of the lists and dicts that are decoded for one page."""
 
 
 def is_container(encoded: bytes) -> bool:
     """Tell whether a value is a list or a dict."""
-    return encoded[0] in _CONTAINERS
+    return encoded[0] in CONTAINERS
 
 
 def most_containers(encoded: bytes) -> int:
     """Return how many lists and dicts a value has at most."""
-    return len(encoded) - len(encoded.translate(None, _CONTAINERS))
+    return len(encoded) - len(encoded.translate(None, CONTAINERS))
 
 
 class PageValues:
@@ -36,12 +34,12 @@ class PageValues:
     __slots__ = ("_left",)
 
     def __init__(self) -> None:
-        self._left = MOST_CONTAINERS
+        self._left = MOST_DECODED_BYTES
 
     def of(self, encoded: bytes) -> Any:
         """Return a value, or a `Raw` of it once the answer has many lists and dicts."""
-        if encoded[0] in _CONTAINERS:
-            self._left -= most_containers(encoded)
+        if encoded[0] in CONTAINERS:
+            self._left -= len(encoded)
             if self._left < 0:
                 return Raw(encoded)
         return checks.decode(encoded)

@@ -39,7 +39,7 @@ class NamedCaller:
         machine = calls.replica.machine
         if name.role != "admin" and hasattr(machine, "role_of"):
             self._role_of: Callable[[object], str] = machine.role_of
-            self._calls = calls
+            self._calls, self._may_outline = calls, calls.replica.encoded is not None
             self.check = self._check_role
 
     def _check_role(self, payload: bytes) -> None:
@@ -53,7 +53,7 @@ class NamedCaller:
 
     def _is_allowed(self, payload: bytes) -> bool:
         try:
-            command = self._codec.decode(payload)
+            command = self._codec.decode(payload, may_outline=self._may_outline)
         except CommandError as error:
             # The application's command type refused, perhaps with a subclass of its own.
             raise as_received(error) from error

@@ -55,6 +55,8 @@ class Condition(msgspec.Struct, frozen=True):
     machine_held: bool = False
     snapshot_error: str = ""
     slow_call: SlowCall | None = None
+    low_memory: bool = False
+    quota_bytes: int | None = None
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -152,6 +154,11 @@ class Reports:
             and call.method == "query"
             and now - self._heard[id][1] < 1.5 * BUSY_REPORT_SECONDS
         ]
+
+    def quotas(self) -> dict[str, int]:
+        """Return the quota that each member wants, if it has reported one."""
+        found = {id: report.condition.quota_bytes or 0 for id, report in self.newest.items()}
+        return {id: quota for id, quota in found.items() if quota > 0}
 
     def away(self) -> tuple[str, ...]:
         """Return the members of which this node does not hear, if it leads."""

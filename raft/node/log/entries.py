@@ -12,6 +12,7 @@ from raft.formats.records import (
     Kind,
     Record,
     decode,
+    decode_quota,
     decode_recovery,
     decode_schema,
     decode_skip,
@@ -29,7 +30,7 @@ KEYS: Final[Mapping[str, str]] = {
     "time": "The cluster's time, in seconds.",
     "kind": "What it is, such as `command`, `session_command` or `configuration`.",
     "size_bytes": "The size of its payload.",
-    "command": "The command. The new version or schema, if the entry switches the machine to one. "
+    "command": "The command. The new version, schema or quota, if the entry sets one. "
     "The index of the skipped entry, if it skips one. Otherwise null.",
 }
 """Each key of an entry, with its documentation."""
@@ -65,6 +66,8 @@ def entry_of(record: Record, codec: Codec) -> dict[str, object]:
         command = decode_recovery(record.payload).command
     elif record.kind == Kind.VERSION:
         command = decode_version(record.payload)
+    elif record.kind == Kind.QUOTA:
+        command = decode_quota(record.payload)
     elif record.kind == Kind.SCHEMA:
         command = decode_schema(record.payload)[1].decode("utf-8", "replace")
     elif record.kind == Kind.SKIP:

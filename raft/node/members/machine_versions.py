@@ -187,6 +187,9 @@ class MachineVersions:
                 _log.info(
                     "The switch to version {version} waits: {error}", version=version, error=result
                 )
+            else:
+                # The new version may have a quota, which must not wait for the next second.
+                self.context.turns.review()
 
         deadline = now + self.context.settings.timeout_seconds
         _log.info(

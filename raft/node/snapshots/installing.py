@@ -29,12 +29,17 @@ class Installing:
     clock: Callable[[], float]
     time_us: int = 0
     """The cluster's time as of the latest snapshot."""
-    is_active: bool = False
-    """Whether the machine is between two states."""
+    has_steps: bool = False
+    """Whether a snapshot is on its way into the machine."""
     _steps: Iterator[None] | None = None
     _chunks: Iterator[bytes] | None = None
     _held: int = 0
     """The index of the snapshot that waits for its mark, or 0."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the machine is between two states, because of a snapshot or of a backup."""
+        return self.has_steps or self.replica.is_restoring
 
     @property
     def is_held(self) -> bool:
@@ -52,7 +57,7 @@ class Installing:
         self.drop()
         self.time_us = meta.time_us
         self._steps, self._chunks = self.replica.restoring(meta, chunks), chunks
-        self.is_active = True
+        self.has_steps = True
         if self.replica.is_durable:
             self.replica.check_snapshot(meta)
             self._held = meta.index
@@ -87,7 +92,7 @@ class Installing:
     def drop(self) -> None:
         """Hold nothing more of the snapshot."""
         chunks, self._steps, self._chunks, self._held = self._chunks, None, None, 0
-        self.is_active = False
+        self.has_steps = False
         close = getattr(chunks, "close", None)
         if close is not None:
             close()

@@ -58,14 +58,14 @@ class Applying:
             end > replica.last_applied + 1
             or reads.confirmed
             or reads.local
-            or installing.is_active
+            or installing.has_steps
             or skips.named
             or writes.replaced
             or pending.order.early_bytes
         ):
             return
         deadline = context.clock() + APPLY_SECONDS
-        if installing.is_active and not context.calls.run("restore", installing.advance, deadline):
+        if installing.has_steps and not context.calls.run("restore", installing.advance, deadline):
             if not installing.is_held:
                 context.turns.schedule()
             return
@@ -77,6 +77,9 @@ class Applying:
         self._apply(end, deadline)
         if not context.turns.is_open:
             # The machine itself has stopped the node.
+            return
+        if replica.is_restoring:
+            context.turns.schedule()
             return
         last_applied = replica.last_applied
         # A backup that was restored may be of a later time; of entries behind it none is earlier.
@@ -133,7 +136,7 @@ class Applying:
                 offset = 0
             want_from, want_end = writes.wanted if writes.appended else (0, 0)
             applied = context.calls.run(
-                "apply", replica.apply, records, offset, want_from, want_end, deadline
+                "apply", replica.apply, records, offset, want_from, want_end, deadline, True
             )
             if applied.results:
                 writes.applied(applied.first_result, applied.results, context.clock())

@@ -212,7 +212,7 @@ class Turn:
         turns.is_held = turns.is_taking = True
         try:
             self._step(now, offered)
-        except RaftError as error:
+        except (RaftError, MemoryError) as error:
             self.fail(error)
         except Exception as error:
             _log.failure("The node stops: this is a bug")

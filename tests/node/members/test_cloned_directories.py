@@ -161,6 +161,7 @@ async def test_of_members_alone_the_starts_are_noted_and_of_newcomers_once_they_
 
     assert noted() == [other.id]
     stranger = Greeting(1, leader.identity.cluster_id, "x", "i", lives=Lives(1, ("first",)))
+    stranger = evolve(stranger, versions=leader.identity.versions)
     before = (directory / PEER_LIVES_NAME).stat().st_ino
     assert leader.members.judge(stranger) is None
     assert leader.members.judge(answer_of(other)) is None
@@ -306,7 +307,7 @@ async def test_a_greeting_from_before_a_server_was_a_member_is_noted_once_it_is(
     """M9: its connection stands, and it need not greet again."""
     (node,) = await nodes.found("a")
     lives = Lives(3, ("third",))
-    stranger = Greeting(1, node.identity.cluster_id, "x", "i", lives=lives)
+    stranger = Greeting(1, node.identity.cluster_id, "x", "i", lives=lives, versions=(1, 2))
     assert node.members.judge(stranger) is None
     await node.set_configuration([Member("x", "i", "tcp:127.0.0.1:1", voter=False)], 8.0)
     assert read_peers(RealFiles(), str(tmp_path / "a")) == {"x": ("i", lives)}

@@ -15,6 +15,7 @@ import pytest
 from attrs import evolve
 from pytest_twisted import ensureDeferred
 from twisted.internet.defer import Deferred, gatherResults, succeed
+from twisted.internet.task import LoopingCall
 
 from raft.cli import main
 from raft.cli.backup import told
@@ -38,13 +39,15 @@ from raft.formats.backup_file import (
     encode_meta,
     verify,
 )
+from raft.machines import slices
 from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.rescue import backups
 from raft.node.rescue.backups import Backups
 from raft.node.service import RaftService
 from raft.node.snapshots.snapshots import Snapshots
-from raft.replica.snapshot_format import unwrap
+from raft.node.turn import applying
+from raft.replica.backups import machine_chunks
 from raft.transport.ports import address_of
 from tests.node.running import Nodes, outcome, until
 
@@ -182,7 +185,7 @@ def test_what_is_no_regular_file_is_refused_and_not_waited_for(tmp_path: Path) -
 def state_of(path: Path) -> KeyValueStore:
     machine = KeyValueStore()
     with BackupReader.open(str(path)) as reader:
-        machine.restore(unwrap(reader.chunks(), frozenset({("sessions", 1)})).rest())
+        machine.restore(machine_chunks(reader.chunks()))
     return machine
 
 
@@ -367,3 +370,29 @@ def test_what_a_file_says_of_itself_is_printed_whatever_it_is(
     told = capsys.readouterr().out
     assert "k?[2Jv?, version 1" in told
     assert "taken 9223372036854775807 seconds after 1970" in told
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_node_takes_turns_during_a_restore_and_answers_from_no_half_state(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(applying, "APPLY_SECONDS", 0.0)
+    monkeypatch.setattr(slices, "SLICE_VALUES", 2)
+    (node,) = await nodes.found("a")
+    await gatherResults([node.write(["set", str(number), 1]) for number in range(50)])
+    await node.backup(str(tmp_path / "backup"))
+    await node.write(["set", "later", 1])
+    reads = []
+
+    def look() -> None:
+        if node.status()["restoring"]:
+            reads.append(node.read(["count"], consistency="local"))
+
+    looking = LoopingCall(look)
+    looking.start(0)
+    await node.restore(str(tmp_path / "backup"), replace=True)
+    looking.stop()
+    assert len(reads) > 10
+    assert set(await gatherResults(reads)) == {50}
+    await nodes.stop()

@@ -11,8 +11,8 @@ import pytest
 from raft.core import messages as ms
 from raft.errors import StorageFull
 from raft.machines.kv import KeyValueStore
-from raft.machines.overlaid import POUR_KEYS
-from raft.machines.slices import SLICE_BYTES
+from raft.machines.overlaid import POUR_KEYS, Overlaid
+from raft.machines.slices import SLICE_BYTES, packed
 from raft.node.snapshots.sending import PIECE_BYTES
 from raft.storage.memory import MemorySnapshotWriter
 from tests.node.snapshots.test_snapshots import Bulky, Chunks
@@ -47,7 +47,7 @@ def test_a_snapshot_is_made_by_small_pieces_between_turns() -> None:
     for node in nodes.values():
         node.machine = node.replica.machine = Watched()
         for number in range(KEYS):
-            node.machine._values.written[f"key {number:09}"] = "v" * 64
+            node.machine.apply(["set", f"key {number:09}", "v" * 64], None)
     leader = leader_of(wire)
     world.run(0.5)
     turns_take_time(world)
@@ -154,15 +154,15 @@ def test_a_snapshot_that_fails_leaves_what_was_written_to_small_steps() -> None:
     """sc-S13: a full disk is no reason for a pause, and the next snapshot may begin."""
     world, wire, nodes = cluster(1)
     node = nodes["a"]
+    values = Overlaid(dict.fromkeys(f"key {number:09}" for number in range(KEYS)))
     machine = node.machine = node.replica.machine = KeyValueStore()
-    for number in range(KEYS):
-        machine._values.written[f"key {number:09}"] = "v"
+    machine.snapshot = lambda: values.view(packed)
     leader_of(wire)
     turns_take_time(world)
 
     def full(_: object) -> None:
         for number in range(10_000):
-            machine._values.written[f"new {number:09}"] = "v"
+            values.written[f"new {number:09}"] = "v"
         raise StorageFull("no room")
 
     with pytest.MonkeyPatch.context() as patch:
@@ -171,14 +171,14 @@ def test_a_snapshot_that_fails_leaves_what_was_written_to_small_steps() -> None:
         left = [10_000]
         while node.snapshots.is_taking:
             world.advance(0.01)
-            left.append(len(machine._values._overlay or ()))
+            left.append(len(values._overlay or ()))
             assert len(left) < 100
     assert isinstance(told.value, StorageFull)
     assert max(earlier - later for earlier, later in pairwise(left[left.index(max(left)) :])) <= (
         POUR_KEYS
     )
     assert left[-1] == 0
-    assert len(machine._values) == KEYS + 10_000
+    assert len(values) == KEYS + 10_000
     again = Outcome(node.snapshots.take())
     world.run(2.0, lambda: again.fired)
     assert again.value == node.applied

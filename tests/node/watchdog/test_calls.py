@@ -134,3 +134,15 @@ def test_a_cancelled_timer_does_not_expire(kind) -> None:
     waiting.join(SECONDS)
     assert not waiting.is_alive()
     timer.close()
+
+
+def test_heavy_commands_behind_many_light_ones_do_not_add_up_in_one_slice(watched) -> None:
+    """The clock is read every 64 commands by then, so the watchdog has to end the slice."""
+    calls, recorder = watched
+    replica, machine = calls.replica, calls.replica.machine
+    machine.on_apply = lambda: len(machine.applied) >= 130 and recorder.block()
+    records, offset, ends = encode_commands(1, 1, 0, [PLAIN.encode(["add"])] * 140), 0, []
+    while replica.last_applied < 140:
+        offset = calls.run("apply", replica.apply, records, offset, 0, 0, float("inf")).offset
+        ends.append(replica.last_applied)
+    assert ends[-10:] == list(range(131, 141))

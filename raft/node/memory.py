@@ -1,0 +1,113 @@
+"""A node's memory: the quota of its state machine, and warnings before either is used up."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from attrs import Factory, define
+from twisted.logger import Logger
+
+from raft.core.roles import Leader
+from raft.errors import RaftError
+from raft.formats.records import Kind, encode_quota
+from raft.node.context import NodeContext
+from raft.node.requests.answers import Outcome
+from raft.node.requests.batches import Batch
+from raft.node.requests.pending import PendingRequests
+from raft.ops.problems import quota_problem
+from raft.ops.process_usage import memory_limit_bytes, resident_bytes
+
+_log = Logger()
+
+MIB: Final = 1 << 20
+OWN_BYTES: Final = 256 * MIB
+"""What a busy node needs besides the state: its code, the cache of the log, and its queues."""
+LOW_SHARE: Final = 0.9
+"""Memory is low if the process has more than this share of its limit."""
+RETRY_SECONDS: Final = 1.0
+
+
+def automatic_quota(limit_bytes: int, inherited_bytes: int) -> int:
+    """Return the quota of a node without `limits.quota_bytes`.
+
+    The state gets half of the memory, because a snapshot or a restore can hold a second one. A
+    store that was larger before it had a quota can still grow by a quarter.
+    """
+    share = max((limit_bytes - OWN_BYTES) // 2, limit_bytes // 8)
+    return max(share // MIB * MIB, inherited_bytes * 5 // 4, MIB)
+
+
+@define(eq=False)
+class Memory:
+    """Watches the memory of one node. On a leader it also keeps the quota in the log current.
+
+    Attributes:
+        offers: returns the `own_quota` of the members, as far as they have reported it.
+        limit_bytes: the memory that this process may have, as of its start.
+        is_low: whether it had nearly all of that at the last `check`.
+    """
+
+    context: NodeContext
+    pending: PendingRequests
+    offers: Callable[[], Mapping[str, int]] = dict
+    limit_bytes: int = Factory(memory_limit_bytes)
+    is_low: bool = False
+    _known: dict[str, int] = Factory(dict)
+    """The last offer of each member: one that replays its log after a restart has none."""
+    _not_before: float = 0.0
+    _logged: str = ""
+
+    @property
+    def own_quota(self) -> int | None:
+        """The quota that this node wants; None if the machine has none."""
+        machine = self.context.replica.quota
+        if machine is None or machine.inherited_bytes is None:
+            return None
+        setting = self.context.settings.bounds.quota_bytes
+        return setting or automatic_quota(self.limit_bytes, machine.inherited_bytes)
+
+    def status(self) -> dict[str, int | None]:
+        """Return the keys of the node's status."""
+        machine = self.context.replica.quota
+        return {
+            "state_bytes": machine.used_bytes if machine is not None else None,
+            "quota_bytes": (machine.quota_bytes or None) if machine is not None else None,
+            "memory_limit_bytes": self.limit_bytes,
+        }
+
+    def follow(self) -> None:
+        """As a leader, append the smallest quota of all members unless it is in force."""
+        context, machine = self.context, self.context.replica.quota
+        if machine is None or context.replica.is_restoring or (own := self.own_quota) is None:
+            return
+        ids, now = context.server.configuration.ids, context.clock()
+        offers = {**self._known, **self.offers(), context.id: own}
+        self._known = {id: offer for id, offer in offers.items() if id in ids}
+        wanted = min(self._known.values(), default=own)
+        leads = isinstance(context.server.state, Leader) and not context.settings.hold
+        if leads and wanted != machine.quota_bytes and now >= self._not_before:
+            self._not_before = now + context.settings.timeout_seconds
+            batch = Batch([encode_quota(wanted)], self._not_before, self._answered, Kind.QUOTA)
+            self.pending.write(batch)
+
+    def _answered(self, result: list[Outcome] | RaftError) -> None:
+        machine, is_refused = self.context.replica.quota, isinstance(result, RaftError)
+        self._not_before = self.context.clock() + (RETRY_SECONDS if is_refused else 0)
+        if machine is not None and not is_refused:
+            _log.info("The quota of the state is {quota:,} bytes", quota=machine.quota_bytes)
+
+    def check(self) -> None:
+        """Log it once if the state nears its quota, or the process its limit."""
+        problem = quota_problem(self.status())
+        before, self._logged = self._logged, problem["kind"] if problem else ""
+        if problem and self._logged != before:
+            _log.warn("{title}. {effect}", title=problem["title"], effect=problem["effect"])
+        was_low, self.is_low = self.is_low, resident_bytes() > LOW_SHARE * self.limit_bytes
+        if self.is_low and not was_low:
+            _log.warn(
+                "{id} has nearly all of the {limit:,} MiB of memory that it may have; past that, "
+                "the system ends the process",
+                id=self.context.id,
+                limit=self.limit_bytes // MIB,
+            )

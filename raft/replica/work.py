@@ -1,0 +1,56 @@
+"""Work for one entry that is too long for one turn: a wide command, or the end of a backup."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from attrs import define
+
+from raft.scanning import Steps
+
+
+@define(eq=False)
+class Work:
+    """The steps that come before the next entry is applied, and their result.
+
+    Attributes:
+        deadline: when to pause.
+    """
+
+    clock: Callable[[], float]
+    deadline: float = 0.0
+    _index: int = 0
+    _steps: Steps[Any] | None = None
+    _result: Any = None
+    _error: BaseException | None = None
+
+    def advance(self, index: int, begin: Callable[[], Steps[Any]]) -> bool:
+        """Take at least one step for entry `index`, of `begin()`; tell whether all are done."""
+        if self._steps is None or index != self._index:
+            # An entry can be skipped while the work for it is paused.
+            self._index, self._steps = index, begin()
+        steps = self._steps
+        try:
+            next(steps)
+            while self.clock() < self.deadline:
+                next(steps)
+            return False
+        except StopIteration as stop:
+            self._result = stop.value
+        except BaseException as error:
+            self._error = error
+        self._steps = None
+        return True
+
+    def result(self) -> Any:
+        """Return what the steps returned, or raise what they raised."""
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+    def drop(self) -> None:
+        """Forget the result, or give up the steps."""
+        if self._steps is not None:
+            self._steps.close()
+        self._steps = self._result = self._error = None
