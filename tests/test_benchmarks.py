@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from raft.machines.coordination.machine import COMMANDS, QUERIES
+
 ROOT = Path(__file__).parents[1]
 
 # A script's constants and arguments, a call, and what it must print.
@@ -76,6 +78,26 @@ def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> No
     )
     arguments = "--rounds 1 --seconds 0.5 --warm-up 0.1 --json".split()
     assert output_of(["-c", program, *arguments], tmp_path).count('"ops_per_second"') == 2
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("machine", "verbs"),
+    [
+        ("kv", "set delete cas append get? scan? count?"),
+        ("coordination", " ".join([*COMMANDS.functions, *(f"{q}?" for q in QUERIES.functions)])),
+        ("sqlite", "execute many query? check_schema?"),
+    ],
+    ids=["kv", "coordination", "sqlite"],
+)
+def test_the_longest_steps_are_measured_for_every_command_and_query(
+    machine: str, verbs: str, tmp_path: Path
+) -> None:
+    script = str(ROOT / "benchmarks/longest_steps.py")
+    output = output_of([script, "--size", "0.001", machine], tmp_path)
+    assert re.search(r"restore of the backup( +\d+){5} ", output)
+    assert f"sent: {' '.join(sorted(verbs.split()))}\n" in output
 
 
 def test_no_benchmark_is_without_a_test() -> None:
