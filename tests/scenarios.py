@@ -2,7 +2,7 @@
 
 A test names the scenarios it shows in its docstring, as `sc-E1`, and nowhere else. What there is
 to show stands in `scenarios.toml`. `python tests/scenarios.py` writes both, put together, to
-`docs/explanation/scenarios.md`; `test_scenarios.py` compares. Nothing is run or imported for it.
+`tests/scenarios.md`; `test_scenarios.py` compares. Nothing is run or imported for it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from attrs import field, frozen
 
 TESTS = Path(__file__).parent
 LIST = TESTS / "scenarios.toml"
-PAGE = TESTS.parent / "docs" / "explanation" / "scenarios.md"
+PAGE = TESTS / "scenarios.md"
 CITATION = re.compile(r"\bsc-([A-Z]+\d+[a-z]?)\b")
 OWN_FILES = frozenset({"scenarios.py", "test_scenarios.py"})
 """What speaks of citations without citing."""
@@ -160,7 +160,7 @@ def counts(scenarios: list[Scenario], showing: dict[str, list[Test]]) -> str:
 
 def places(scenario: Scenario, tests: list[Test]) -> str:
     """Return links to the tests of a scenario, and what is missing."""
-    links = [f"[{test.name[5:]}](../../tests/{test.path})" for test in tests]
+    links = [f"[{test.name[5:]}]({test.path})" for test in tests]
     if scenario.yet:
         links.append("*not yet: see below*" if not links else "*in part: see below*")
     elif scenario.cannot and not links:

@@ -8,7 +8,7 @@ from tests.scenarios import LIST, PAGE, Test, cited_elsewhere, collected, listed
 
 SCENARIOS = listed(LIST.read_text(encoding="utf-8"))
 TESTS = collected()
-REMEDY = "run `python tests/scenarios.py` and commit docs/explanation/scenarios.md"
+REMEDY = "run `python tests/scenarios.py` and commit tests/scenarios.md"
 
 
 def test_the_page_is_what_the_list_and_the_tests_say() -> None:
@@ -52,7 +52,7 @@ def test_the_table_reads_docstrings_alone() -> None:
     assert cited_elsewhere(text) == 3
     row = listed('[chapters]\nE = "Elections"\n[E1]\nhappens = "This."\nholds = "That."\n')
     made = page(row, [Test("test_x.py", "test_a", ["E1", "C5b"])])
-    assert "| E1 | This. | That. | [a](../../tests/test_x.py) |" in made
+    assert "| E1 | This. | That. | [a](test_x.py) |" in made
     assert "Of 1 scenarios 1 are shown, 0 are shown in part, 0 not yet, and 0 cannot be." in made
 
 

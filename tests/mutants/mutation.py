@@ -5,7 +5,7 @@
 
 Results are kept in a file, one line a mutant, under a name that lasts as long as the function's
 text does; a later run goes on where this one ended. `--page` writes the table and the survivors to
-`docs/explanation/mutants.md`, with the reasons that stand in `survivors.toml`.
+`tests/mutants/README.md`, with the reasons that stand in `survivors.toml`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.mutants.living import source_of
 from tests.mutants.mutators import Mutant, mutants_of
 
 HERE = Path(__file__).parent
-PAGE = HERE.parent.parent / "docs" / "explanation" / "mutants.md"
+PAGE = HERE / "README.md"
 REASONS = HERE / "survivors.toml"
 
 FOREIGN = "tests/core/test_determinism.py::test_the_hash_seed_of_the_process_does_not_matter"
@@ -269,7 +269,7 @@ def page(modules: Sequence[str], results: Results) -> str:
 @click.option("--module", "modules", multiple=True, help="Only this one; may be repeated.")
 @click.option("--results", "path", default="mutation.jsonl", help="Where results are kept.")
 @click.option("--longest", default=60.0, help="Leave out tests of more seconds, for a first look.")
-@click.option("--page", "writes_page", is_flag=True, help="Write docs/explanation/mutants.md anew.")
+@click.option("--page", "writes_page", is_flag=True, help="Write tests/mutants/README.md anew.")
 def main(
     minutes: float, modules: tuple[str, ...], path: str, longest: float, writes_page: bool
 ) -> None:
