@@ -47,7 +47,7 @@ from raft.transport.server import protocol as questions
 
 ROOT = Path(__file__).parents[1]
 PAGES = [
-    *(ROOT / name for name in ("README.md", "CHANGES.md")),
+    *sorted(ROOT.glob("*.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
     *sorted((ROOT / "benchmarks").rglob("*.md")),
 ]
@@ -394,27 +394,47 @@ def sqlite_page(name: str | None) -> str:
     return f"[{name}](https://sqlite.org/{name}.html)" if name else ""
 
 
-def measured() -> dict[str, list[dict[str, Any]]]:
+def measured() -> dict[str, Any]:
     return tomllib.loads((ROOT / "benchmarks/figures.toml").read_text("utf-8"))
 
 
 def figures() -> str:
-    rows = ((each["workload"], each["what"], each["figure"]) for each in measured()["ours"])
-    return table(("workload", "what", "measured"), rows)
+    rows = ((each["what"], each["figure"], each["workload"]) for each in measured()["ours"])
+    return table(("what", "measured", "repeat it with"), rows)
+
+
+def compared() -> list[dict[str, str]]:
+    """Return the rows of the comparison with other systems, each with its workload in words."""
+    found = measured()
+    return [{**each, "what": found["workloads"][each["workload"]]} for each in found["peers"]]
+
+
+def columns(heads: Mapping[str, str], rows: list[dict[str, str]]) -> str:
+    """Return a table with those keys of `heads` that all rows have."""
+    keys = [key for key in heads if all(key in row for row in rows)]
+    return table((heads[key] for key in keys), ([row[key] for key in keys] for row in rows))
 
 
 def headline() -> str:
-    rows = ((each["what"], each["figure"]) for each in measured()["ours"] if "headline" in each)
-    return table(("what", "measured"), rows)
+    heads = {
+        "what": "Workload",
+        "ours": "txraft, a second",
+        "theirs": "etcd, a second",
+        "rate": "Throughput, times etcd's",
+        "time": "Median latency, times etcd's",
+    }
+    return columns(heads, [each for each in compared() if each["beside"] == "etcd"])
 
 
 def side_by_side() -> str:
-    rows = (
-        (each["workload"], each["beside"], each["rate"], each["time"], each["optimised"])
-        for each in measured()["peers"]
-    )
-    heads = ("rate", "time", "rate, optimised")
-    return table(("workload", "beside", *heads), rows)
+    heads = {
+        "what": "workload",
+        "beside": "beside",
+        "rate": "throughput",
+        "time": "latency",
+        "optimised": "throughput, optimised",
+    }
+    return columns(heads, compared())
 
 
 PARTS: Mapping[str, Callable[[], str]] = {

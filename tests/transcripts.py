@@ -10,7 +10,8 @@ All blocks of a document are one session, in a directory of its own. Comments sa
 has to type:
 
     <!-- transcript: cluster demo 3 -->    three running nodes, as `raft init demo` has them; the
-                                           first leads. The cluster before is ended.
+                                           first leads. The cluster before is ended. A
+                                           third word names the machine.
     <!-- transcript: kill node2 -->        at once; `stop` in good order, `start` again
     <!-- transcript: lead node1 -->        the leadership goes to this node
     <!-- transcript: run raft kv set a 1 -->  a command that must succeed, whatever it prints
@@ -294,8 +295,8 @@ class Session:
     async def direct(self, directive: Directive) -> None:
         """Carry out a comment."""
         match directive.verb, directive.words:
-            case "cluster", (name, *size):
-                await self.found(name, int(*size or [3]))
+            case "cluster", (name, *more):
+                await self.found(name, int(*more[:1] or [3]), *more[1:])
             case "lead", (id,):
                 await self.lead(id)
             case "file", (name,):
@@ -318,12 +319,18 @@ class Session:
             case _:
                 raise ValueError(f"line {directive.line}: {directive.verb} {directive.words}")
 
-    async def found(self, name: str, size: int) -> None:
+    async def found(self, name: str, size: int, machine: str = "kv") -> None:
         """Run a new cluster whose first node leads."""
         self.close()
-        settings = {"election_timeout": ELECTION_TIMEOUT_SECONDS}
+        settings: dict[str, object] = {"election_timeout": ELECTION_TIMEOUT_SECONDS}
+        if ":" in machine:
+            settings["machine_path"] = str(self.directory)
         self.cluster = ProcessCluster(
-            self.directory / name, size, settings=settings, base_port=self.base_port
+            self.directory / name,
+            size,
+            machine=machine,
+            settings=settings,
+            base_port=self.base_port,
         )
         await self.cluster.start()
         await self.lead("node1")

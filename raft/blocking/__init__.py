@@ -50,3 +50,7 @@ def _load(name: str) -> object:
 
 if not TYPE_CHECKING:
     __getattr__ = _load
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

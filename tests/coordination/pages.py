@@ -19,6 +19,8 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 RECIPES = "coordination/recipes.py"
 EXCERPTS = {
     "singleton": ("coordination/singleton.tac",),
+    "functions": ("functions.py",),
+    "fenced-lock": ("coordination/fenced_lock.py",),
     "lock": (RECIPES, "report"),
     "lease": (RECIPES, "register"),
     "election": (RECIPES, "lead", "follow"),

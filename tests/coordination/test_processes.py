@@ -324,15 +324,20 @@ def test_a_grant_that_waited_for_a_blocked_loop_starts_no_work(address: str, doo
     assert not ran
 
 
+def shown_in(guide: str) -> str:
+    """Return the output that a guide shows for its program."""
+    text = (ROOT / "docs/howto/coordination" / guide).read_text()
+    return text.split("```text\n")[1].split("```")[0]
+
+
 PRINTS = {
     "leader_loop": "beat 1\nbeat 2\nbeat 3\n",
     "with_asyncio": "visits 3\n",
     "from_kazoo": "[('app/colour', 'green')]\n['workers/7']\nleading\nhello\n",
     "from_pysyncobj": "3\n5\njob\nlocked\n",
     "scheduled_jobs": "hello 1\nhello 2\nhello 3\n",
-    "watched_keys": (
-        (ROOT / "docs/howto/coordination/keys.md").read_text().split("```text\n")[1].split("```")[0]
-    ),
+    "fenced_lock": shown_in("locks.md"),
+    "watched_keys": shown_in("keys.md"),
     "work_queue": "killed a worker\n" * 3 + "sum 820\n",
 }
 

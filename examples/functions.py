@@ -1,0 +1,34 @@
+"""Three nodes in one process, through the module-level functions: python functions.py"""
+
+import tempfile
+
+from twisted.internet.task import react
+
+import raft
+
+
+async def main(_reactor: object, directory: str) -> None:
+    members, nodes = [], []
+    for name in ("a", "b", "c"):
+        peers, clients = f"unix:{directory}/{name}.peers", f"unix:{directory}/{name}.clients"
+        settings = raft.NodeSettings(name, f"{directory}/{name}", peers, clients)
+        nodes.append(await raft.start_node(name, settings))
+        members.append(raft.Member(name, peer_address=peers, client_address=clients))
+    await raft.set_configuration("a", members, timeout=30)
+    await nodes[0].when_leader()
+
+    leader = raft.leader("a")
+    assert leader is not None
+    await raft.write(leader, ["set", "colour", "green"], timeout=30)
+    print(await raft.read("b", ["get", "colour"], timeout=30, consistency="linearizable"))
+
+    index = raft.status("b")["last_applied"]
+    assert isinstance(index, int)
+    print((await raft.get_entry("b", index))["command"])
+
+    for name in ("a", "b", "c"):
+        await raft.stop_node(name)
+
+
+with tempfile.TemporaryDirectory() as scratch:
+    react(main, [scratch])
