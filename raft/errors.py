@@ -7,17 +7,22 @@ may do:
 - `NotApplied`: the command is definitely not applied. Try elsewhere, or later.
 - `OutcomeUnknown`: it may or may not be applied. Only a session makes a repeat safe.
 - `Refused`: refused for good. The same request will be refused again.
-- `NodeFailed`: this node is ill and has stopped serving. Another one may be well.
+- `NodeFailed`: this node has failed and stopped serving. Another one may be healthy.
 
 Each class has one code, a short ASCII word that stands for it on the wire
 (`code`), and carries its facts as attributes, in `FACTS` order. Text is for people
 and never compared. `to_wire` and `from_wire` are the only translation.
+
+A message states its cause once. An error is given its text as a clause, without a capital or a
+period, and `str` makes a sentence of it. To pass the cause on in another error, use `cause_of`,
+never `str`.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 Fact = str | int | bool | None
 
@@ -27,11 +32,12 @@ class RaftError(Exception):
 
     code: ClassVar[str] = "ERROR"
     facts: ClassVar[tuple[str, ...]] = ()
+    _template: ClassVar[str] = "{}"
+    """Makes the cause of the given text. A class that has none puts its docstring before it."""
 
     def __str__(self) -> str:
-        """Return the class's sentence, then the facts or the given text."""
-        given, sentence = _given(self), _sentence(type(self))
-        return f"{sentence} ({given})" if given else sentence
+        """Return the cause as a sentence."""
+        return _as_sentence(cause_of(self))
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle and copy without the constructor, whose parameters are not `args`."""
@@ -61,14 +67,37 @@ def _given(error: RaftError) -> str:
     return ": ".join(texts)
 
 
-def _sentence(kind: type[RaftError]) -> str:
-    """Return the first line of the nearest docstring; under `python -OO`, the class's name."""
+def _documented(kind: type[RaftError]) -> tuple[str, str]:
+    """Return the first line of the nearest docstring, and the template of that class, if any.
+
+    Under `python -OO`, the class's name stands for the line.
+    """
     for each in kind.__mro__:
-        text = str(each.__doc__ or "").strip()
+        text, template = str(each.__doc__ or "").strip(), vars(each).get("_template", "")
         # A dataclass without a docstring gets its signature as one.
         if issubclass(each, RaftError) and text and not text.startswith(f"{each.__name__}("):
-            return text.splitlines()[0]
-    return kind.__name__
+            return text.splitlines()[0], template
+    return kind.__name__, vars(kind).get("_template", "")
+
+
+def cause_of(error: BaseException) -> str:
+    """Return why `error` happened, as a clause for another message, without the outcome."""
+    if not isinstance(error, RaftError):
+        return str(error) or type(error).__name__
+    given = _given(error)
+    if isinstance(error, Timeout):
+        return _timeout_cause(error) or "no answer in time"
+    line, template = _documented(type(error))
+    if given and template:
+        return template.format(given)
+    clause = re.sub(r"^[A-Z](?=[a-z]* )", lambda first: first[0].lower(), line.removesuffix("."))
+    return f"{clause}: {given}" if given else clause
+
+
+def _as_sentence(clause: str) -> str:
+    """Add a period, and a capital unless the clause begins with a name, a path or an address."""
+    text = re.sub(r"^[a-z](?=[a-z]*(?::? |$))", lambda first: first[0].upper(), clause)
+    return text if text.endswith((".", "?")) else f"{text}."
 
 
 def _rebuilt(
@@ -90,13 +119,15 @@ class NotApplied(RaftError):
     """The command was definitely not applied; try another node, or later."""
 
     code = "NOT_APPLIED"
+    _template = "{}"
 
 
 class NotLeader(NotApplied):
-    """This node does not lead; ask the leader."""
+    """This node is not the leader."""
 
     code = "NOT_LEADER"
     facts = ("leader", "address")
+    _template = "not the leader: {}"
 
     def __init__(self, leader: str | None = None, address: str | None = None) -> None:
         """Name the leader (a server id) and its client address (an endpoint), if known.
@@ -112,27 +143,31 @@ class NotLeader(NotApplied):
 
 
 class ElectionInProgress(NotApplied):
-    """There is no leader at the moment; an election is under way."""
+    """There is no leader: an election is in progress, or no majority is reachable."""
 
     code = "ELECTION_IN_PROGRESS"
+    _template = "there is no leader: {}"
 
 
 class Overloaded(NotApplied):
     """A queue is full; slow down and try again."""
 
     code = "OVERLOADED"
+    _template = "overloaded: {}"
 
 
 class StorageFull(NotApplied):
-    """The disk has no room for new entries; free some, reads go on."""
+    """The disk has no space for new entries; reads go on."""
 
     code = "STORAGE_FULL"
+    _template = "out of storage: {}"
 
 
 class ConfigurationInProgress(NotApplied):
     """Another configuration change is not finished; try again when it is."""
 
     code = "CONFIGURATION_IN_PROGRESS"
+    _template = "another membership change conflicts with this one: {}"
 
 
 class ConfigurationAbandoned(NotApplied):
@@ -140,6 +175,7 @@ class ConfigurationAbandoned(NotApplied):
 
     code = "CONFIGURATION_ABANDONED"
     facts = ("server", "reason")
+    _template = "the membership change was abandoned {}"
 
     def __init__(self, server: str, reason: str) -> None:
         """Name the server that caused it, and the reason: remove that, then try again."""
@@ -152,16 +188,18 @@ class RestoreInProgress(NotApplied):
     """A backup is being restored; try again when that has ended."""
 
     code = "RESTORE_IN_PROGRESS"
+    _template = "a restore is in progress: {}"
 
 
 class RestoreAbandoned(NotApplied):
-    """The restoration was given up before its end; the state is what it was without it."""
+    """The restore was abandoned; the state is unchanged."""
 
     code = "RESTORE_ABANDONED"
+    _template = "the restore was abandoned: {}"
 
 
 class MachineHeld(NotApplied):
-    """This node was started to hold its machine: it votes and replicates, and applies nothing."""
+    """This node was started with `--hold`: it votes and replicates, but applies nothing."""
 
     code = "MACHINE_HELD"
 
@@ -170,10 +208,11 @@ class NotAppended(NotApplied):
     """The command was refused before it reached the log."""
 
     code = "NOT_APPENDED"
+    _template = "{}"
 
 
 class Superseded(NotApplied):
-    """Another leader's entry stands in this command's place in the log."""
+    """A new leader replaced the command's entry; it was not applied."""
 
     code = "SUPERSEDED"
 
@@ -182,6 +221,13 @@ class OutcomeUnknown(RaftError):
     """The command may or may not have been applied, or may still be."""
 
     code = "OUTCOME_UNKNOWN"
+    _template = "{}"
+
+    def __str__(self) -> str:
+        """Return the cause, then the outcome. A subclass knows more, and says that instead."""
+        if type(self) is not OutcomeUnknown or not self.args:
+            return super().__str__()
+        return _as_sentence(f"{cause_of(self)}; the request may or may not have been applied")
 
 
 class StaleSequence(OutcomeUnknown):
@@ -202,31 +248,70 @@ class ResultDropped(OutcomeUnknown):
     """
 
     code = "RESULT_DROPPED"
+    _template = "the command was applied, but its result is not available: {}"
 
 
 class LeaseInDoubt(OutcomeUnknown):
     """The lease was not renewed in time; another process may hold its locks."""
 
     code = "LEASE_IN_DOUBT"
+    _template = "the lease is in doubt: {}; another process may hold its locks"
 
 
 class Timeout(RaftError):
-    """The deadline passed; `appended` says whether the outcome is unknown."""
+    """The request timed out; `appended` says whether the outcome is unknown."""
 
     code = "TIMEOUT"
     facts = ("appended",)
 
+    # These two are for the message alone, and do not travel on the wire.
+    _operation = ""
+    _seconds: float | None = None
+
     def __init__(self, appended: bool = False, message: str = "") -> None:
         """Say whether the command had (or may have) reached the log: then it is unknown."""
         self.appended = appended
-        text = message or ("the outcome is unknown" if appended else "definitely not applied")
-        super().__init__(text)
+        super().__init__(message or _NO_CAUSE[bool(appended)])
+
+    @classmethod
+    def because(cls, cause: BaseException | None, appended: bool = False) -> Self:
+        """Return the timeout of a request whose last attempt, if any, failed with `cause`."""
+        error = cls(appended, "" if cause is None else cause_of(cause))
+        error.__cause__ = cause
+        return error
+
+    def after(self, seconds: float | None, operation: str = "") -> Self:
+        """Name the caller's timeout in the message, and what it tried to apply, such as "write"."""
+        self._seconds, self._operation = seconds, operation or self._operation
+        return self
+
+    def __str__(self) -> str:
+        """Return the timeout and the outcome in one sentence, and the cause in another."""
+        cause = _timeout_cause(self)
+        text = "Timed out"
+        if self._seconds is not None:
+            text += f" after {round(self._seconds, 3):g} s"
+        if self.appended:
+            text += f"; the {self._operation or 'request'} may or may not have been applied"
+        elif self._operation or not cause:
+            text += f"; the {self._operation or 'request'} was not applied"
+        return f"{text}. {_as_sentence(cause)}" if cause else f"{text}."
+
+
+_NO_CAUSE = ("definitely not applied", "the outcome is unknown")
+"""The text of a `Timeout` without a cause, by `appended`. Released clients print it."""
+
+
+def _timeout_cause(error: Timeout) -> str:
+    given = _given(error)
+    return "" if given in _NO_CAUSE else given
 
 
 class Refused(RaftError):
     """The request was refused for good."""
 
     code = "REFUSED"
+    _template = "{}"
 
 
 class CommandError(Refused):
@@ -234,6 +319,7 @@ class CommandError(Refused):
 
     code = "COMMAND_ERROR"
     facts = ("reason", "detail")
+    _template = "the state machine refused the command: {}"
 
     def __init__(self, reason: str, detail: str = "") -> None:
         """Carry the machine's own short `reason` code and a sentence of `detail`.
@@ -246,12 +332,22 @@ class CommandError(Refused):
         self.detail = detail
         super().__init__(*([reason, detail] if detail else [reason]))
 
+    def __str__(self) -> str:
+        """Return the class's sentence, then the reason and the detail.
+
+        A state machine may put this text into its state or a result, so it must never change:
+        nodes of two releases would diverge, and an old log would replay to another state.
+        """
+        given, (sentence, _) = _given(self), _documented(type(self))
+        return f"{sentence} ({given})" if given else sentence
+
 
 class CommandFailed(Refused):
     """The state machine raised an exception that it had not foreseen."""
 
     code = "COMMAND_FAILED"
     facts = ("exception",)
+    _template = "the state machine raised an unexpected exception: {}"
 
     def __init__(self, exception: str) -> None:
         """Carry the exception's class name; its text may differ between servers."""
@@ -264,6 +360,7 @@ class CommandTooLarge(Refused):
 
     code = "COMMAND_TOO_LARGE"
     facts = ("size_bytes", "limit_bytes")
+    _template = "the command is too large: {}"
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
         """Carry both sizes in bytes, encoded."""
@@ -276,27 +373,31 @@ class BadCommand(Refused):
     """The command, query or request cannot be encoded or decoded."""
 
     code = "BAD_COMMAND"
+    _template = "invalid request: {}"
 
 
 class NoSuchNode(Refused):
     """No node of that name runs in this process."""
 
     code = "NO_SUCH_NODE"
+    _template = "no such node: {}"
 
 
 class NotFound(Refused):
     """What was asked for is not there."""
 
     code = "NOT_FOUND"
+    _template = "not found: {}"
 
 
 class BadConfiguration(Refused):
     """The configuration is wrong; the text names the key and the remedy."""
 
     code = "BAD_CONFIGURATION"
+    _template = "{}"
 
     def __str__(self) -> str:
-        """Return the given text alone: it says all that the class's sentence does, and more."""
+        """Return the given text as it is: it begins with a file or a key, or ends in a command."""
         return _given(self) or super().__str__()
 
 
@@ -304,28 +405,32 @@ class BadBackup(Refused):
     """The backup cannot be used; the text says why, and what would help."""
 
     code = "BAD_BACKUP"
+    _template = "unusable backup: {}"
 
 
 class WouldReplace(Refused):
     """The cluster holds state already, which restoring a backup would replace."""
 
     code = "WOULD_REPLACE"
+    _template = "the cluster is not empty: {}"
 
 
 class PeerRefused(Refused):
     """The two sides differ in cluster, server or protocol version, or refuse a certificate."""
 
     code = "PEER_REFUSED"
+    _template = "handshake failed: {}"
 
 
 class Unauthorized(Refused):
     """The caller may not do this; the text names the role that it needs."""
 
     code = "UNAUTHORIZED"
+    _template = "unauthorized: {}"
 
 
 class SessionExpired(Refused):
-    """The session is gone; the command was not executed."""
+    """The session has expired; the command was not applied."""
 
     code = "SESSION_EXPIRED"
 
@@ -334,12 +439,14 @@ class LeaseLost(Refused):
     """The lease has ended, and with it its locks, keys and items."""
 
     code = "LEASE_LOST"
+    _template = "lease lost: {}"
 
 
 class AlreadyHeld(Refused):
     """The caller holds this lock already, and would wait for itself."""
 
     code = "ALREADY_HELD"
+    _template = "the caller already holds the lock {}"
 
 
 class LimitReached(Refused):
@@ -347,6 +454,7 @@ class LimitReached(Refused):
 
     code = "LIMIT_REACHED"
     facts = ("limit",)
+    _template = "the coordination machine is at a limit: {}; free something, or raise the limit"
 
     def __init__(self, limit: str) -> None:
         """Name the limit."""
@@ -359,6 +467,7 @@ class HistoryGone(Refused):
 
     code = "HISTORY_GONE"
     facts = ("oldest",)
+    _template = "the watch has missed changes: {}; read the keys again"
 
     def __init__(self, oldest: int) -> None:
         """Carry the oldest revision after which a watch can begin."""
@@ -367,15 +476,17 @@ class HistoryGone(Refused):
 
 
 class NodeFailed(RaftError):
-    """This node is ill and has stopped serving."""
+    """This node has failed and stopped serving."""
 
     code = "NODE_FAILED"
+    _template = "the node has failed: {}"
 
 
 class StorageFailed(NodeFailed):
     """Writing to stable storage failed; the node stopped before it could promise anything."""
 
     code = "STORAGE_FAILED"
+    _template = "storage failed: {}"
 
 
 class StorageDamaged(StorageFailed):
@@ -383,6 +494,7 @@ class StorageDamaged(StorageFailed):
 
     code = "STORAGE_DAMAGED"
     facts = ("path", "offset")
+    _template = "stored data is damaged: {}"
 
     def __init__(self, path: str, offset: int, message: str) -> None:
         """Name the file, the byte offset and what to do."""
@@ -402,6 +514,7 @@ class LogLost(NodeFailed):
 
     code = "LOG_LOST"
     facts = ("last_applied", "last_index")
+    _template = "the log was lost or replaced: {}"
 
     def __init__(self, last_applied: int, last_index: int) -> None:
         """Carry how far the machine is, and the last entry of the log."""
@@ -422,6 +535,7 @@ class InvariantViolated(NodeFailed):
     """A promise of the protocol was found broken; the server stopped rather than be wrong."""
 
     code = "INVARIANT_VIOLATED"
+    _template = "an invariant is violated: {}"
 
 
 class Diverged(NodeFailed):
@@ -433,6 +547,7 @@ class Diverged(NodeFailed):
 
     code = "DIVERGED"
     facts = ("index", "is_exact")
+    _template = "this node has stopped serving: {}"
 
     def __init__(self, index: int, is_exact: bool = True, message: str = "") -> None:
         """Name the entry; `message` takes the place of all else in the text."""
@@ -451,12 +566,14 @@ class StateMachineFailed(NodeFailed):
     """The application's state machine failed on this node, which stopped."""
 
     code = "STATE_MACHINE_FAILED"
+    _template = "the state machine failed: {}"
 
 
 class NodeStopped(NotApplied):
-    """The node is stopped or stopping; nothing was appended."""
+    """The node is stopped or stopping."""
 
     code = "NODE_STOPPED"
+    _template = "{}"
 
 
 class WrongThread(RuntimeError):
@@ -508,7 +625,8 @@ def _with_facts(kind: type[RaftError], named: dict[str, object], message: str) -
     if kind is CommandTooLarge:
         return CommandTooLarge(_number(named["size_bytes"]), _number(named["limit_bytes"]))
     if kind is StorageDamaged:
-        return StorageDamaged(_text(named["path"]) or "?", _number(named["offset"]), message)
+        path, offset = _text(named["path"]) or "?", _number(named["offset"])
+        return StorageDamaged(path, offset, message.removeprefix(f"{path}, offset {offset}: "))
     if kind is Diverged:
         return Diverged(_number(named["index"]), bool(named["is_exact"]), message)
     if kind is LimitReached:

@@ -21,6 +21,7 @@ from raft.errors import (
     Refused,
     StorageFull,
     Timeout,
+    cause_of,
 )
 from raft.interfaces import Indexed, ReadTerms
 from raft.numbering import SessionCall
@@ -147,7 +148,7 @@ async def require_serving(channels: Channels, channel: Channel, seconds: float) 
         try:
             await channels.search.leader_of(channel, seconds)
         except (NodeFailed, Timeout) as error:
-            raise NotAppended(*error.args) from None
+            raise NotAppended(cause_of(error)) from None
         channel.serves = True
 
 
@@ -165,7 +166,7 @@ def with_backoff(
                 pause = random.uniform(BACKOFF_SECONDS, 2 * BACKOFF_SECONDS)
                 seconds = deadline - channels.seconds() - pause
                 if seconds <= 0:
-                    raise Timeout(False, f"definitely not applied: {error}") from error
+                    raise Timeout.because(error) from error
                 await channels.sleep(pause)
             except Refused:
                 channels.kept = channel

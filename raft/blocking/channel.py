@@ -26,6 +26,7 @@ from raft.transport.client.boxes import (
     request_box,
     response_values,
 )
+from raft.transport.client.failures import connection_lost, plain_address
 
 T = TypeVar("T")
 
@@ -137,10 +138,10 @@ class Channel:
         box, unknown = pending.box, OutcomeUnknown if changes else NotAppended
         if box is None:
             if elapsed_seconds() >= sent_at + seconds:
-                raise Timeout(changes, f"{self.address} did not answer in time")
+                raise Timeout(changes, f"{plain_address(self.address)} did not answer")
             lost = self._lost or "the node does not answer"
             cause = lost if isinstance(lost, OSError) else None
-            raise unknown(f"the connection was lost: {lost}") from cause
+            raise unknown(connection_lost(lost)) from cause
         if b"_error" in box:
             raise error_in(box)
         try:

@@ -29,7 +29,7 @@ from raft.client.results import ClientCodec
 from raft.client.route import FoundCluster
 from raft.clock import elapsed_seconds
 from raft.codec import PLAIN, Codec
-from raft.errors import BadConfiguration, NotAppended
+from raft.errors import BadConfiguration, NotAppended, Timeout
 from raft.interfaces import Indexed, ReadTerms, Value
 from raft.numbering import SavedSession
 from raft.security.credentials import Credentials, checked_token
@@ -47,6 +47,29 @@ class _ProcessState:
     channels: Channels
     writes: SessionWrites
     cluster: ClusterRequests
+
+
+class _Deadline:
+    """The time of one call. Its `with` block gets a `Remaining`, and a `Timeout` names the call."""
+
+    __slots__ = ("_at", "_client", "_operation", "_seconds")
+
+    def __init__(self, client: BlockingClient, seconds: float, operation: str) -> None:
+        self._client, self._seconds, self._operation = client, seconds, operation
+        self._at = elapsed_seconds() + seconds
+
+    def _remaining(self) -> float:
+        if self._client.is_closed:
+            raise NotAppended("the client is closed")
+        return self._at - elapsed_seconds()
+
+    def __enter__(self) -> Remaining:
+        self._remaining()
+        return self._remaining
+
+    def __exit__(self, _kind: object, error: object, _traceback: object) -> None:
+        if isinstance(error, Timeout):
+            error.after(self._seconds, self._operation)
 
 
 class BlockingClient:
@@ -123,11 +146,14 @@ class BlockingClient:
         return self._write(command, timeout, True)
 
     def _write(self, command: object, timeout: float | None, indexed: bool) -> Indexed:
-        payload, remaining, state = self._codec.encode(command), self._time(timeout), self._state
-        if self._has_sessions:
-            result = state.writes.write(payload, indexed, remaining)
-        else:
-            result = run(batches.write_without_session(state.channels, payload, indexed, remaining))
+        payload, state = self._codec.encode(command), self._state
+        with self._time(timeout, "write") as remaining:
+            if self._has_sessions:
+                result = state.writes.write(payload, indexed, remaining)
+            else:
+                result = run(
+                    batches.write_without_session(state.channels, payload, indexed, remaining)
+                )
         return self._codec.written(result) if self._codec.is_typed else result
 
     def read(
@@ -169,15 +195,17 @@ class BlockingClient:
                 return evolve(wanted, min_index=channels.seen)
             return wanted
 
-        result = run(batches.read(channels, payload, terms, self._time(timeout)))
+        with self._time(timeout) as remaining:
+            result = run(batches.read(channels, payload, terms, remaining))
         return self._codec.read(result) if self._codec.is_typed else result
 
     def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
     ) -> Any:
         """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
-        payload, remaining = self._codec.encode(query), self._time(checked_wait(timeout, min_index))
-        found = run(batches.wait(self._state.channels, payload, min_index, anywhere, remaining))
+        payload = self._codec.encode(query)
+        with self._time(checked_wait(timeout, min_index)) as remaining:
+            found = run(batches.wait(self._state.channels, payload, min_index, anywhere, remaining))
         result: Value = self._codec.read(found)
         return result
 
@@ -185,7 +213,8 @@ class BlockingClient:
 
     def leader(self, timeout: float | None = None) -> tuple[str, str]:
         """Return the leader's id and its client address, once a node knows them."""
-        return run(self._state.cluster.leader(self._time(timeout)))
+        with self._time(timeout) as remaining:
+            return run(self._state.cluster.leader(remaining))
 
     def status(self, server: str | None = None, timeout: float | None = None) -> dict[str, object]:
         """Return the status of `server`, a member's id or an address, or of any node.
@@ -194,19 +223,23 @@ class BlockingClient:
             NotFound: no member with a client address has that id.
             NotAppended: the server cannot be reached.
         """
-        return run(self._state.cluster.status(self._time(timeout), server))
+        with self._time(timeout) as remaining:
+            return run(self._state.cluster.status(remaining, server))
 
     def leader_status(self, timeout: float | None = None) -> dict[str, object]:
         """Return the leader's status of itself and its cluster."""
-        return run(self._state.cluster.leader_status(self._time(timeout)))
+        with self._time(timeout) as remaining:
+            return run(self._state.cluster.leader_status(remaining))
 
     def get_entry(self, index: int, timeout: float | None = None) -> dict[str, object]:
         """Return the committed entry at `index`; raise `NotFound` if the log does not have it."""
-        return run(self._state.cluster.get_entry(self._time(timeout), index))
+        with self._time(timeout) as remaining:
+            return run(self._state.cluster.get_entry(remaining, index))
 
     def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> int:
         """Let `server`, a member's id or an address, take a snapshot; return its last index."""
-        return run(self._state.cluster.take_snapshot(self._time(timeout), server))
+        with self._time(timeout) as remaining:
+            return run(self._state.cluster.take_snapshot(remaining, server))
 
     def transfer_leadership(self, target: str = "", timeout: float | None = None) -> str:
         """Transfer the leadership to `target`, or to the most up-to-date voter; return its id.
@@ -215,7 +248,8 @@ class BlockingClient:
             OutcomeUnknown, Timeout: it may be in progress; ask `leader`.
             Refused: and its leaves: `target` cannot lead.
         """
-        return run(self._state.cluster.transfer_leadership(self._time(timeout), target))
+        with self._time(timeout, "change") as remaining:
+            return run(self._state.cluster.transfer_leadership(remaining, target))
 
     # -- Members -------------------------------------------------------------------------
 
@@ -230,7 +264,8 @@ class BlockingClient:
     ) -> None:
         """Add or update `members`, or make them the cluster; see `RaftClient.set_configuration`."""
         change = self._state.cluster.set_configuration
-        run(change(self._time(timeout), members, replace, expected_index, force))
+        with self._time(timeout, "change") as remaining:
+            run(change(remaining, members, replace, expected_index, force))
 
     def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
         """Add a voter: a learner at first, promoted once it has caught up."""
@@ -253,7 +288,8 @@ class BlockingClient:
         self._edit(member_changes.replacing(old, new), timeout)
 
     def _edit(self, edit: Edit, timeout: float) -> None:
-        run(self._state.cluster.edit_members(self._time(timeout), edit))
+        with self._time(timeout, "change") as remaining:
+            run(self._state.cluster.edit_members(remaining, edit))
 
     # -- Disaster recovery ---------------------------------------------------------------
 
@@ -269,7 +305,8 @@ class BlockingClient:
         from raft.client.backups import BackupTransfer
 
         transfer = BackupTransfer(self._state.channels.search, path, keys, progress)
-        return run(transfer.save(self._time(timeout)))
+        with self._time(timeout) as remaining:
+            return run(transfer.save(remaining))
 
     def restore(
         self,
@@ -284,11 +321,13 @@ class BlockingClient:
         from raft.client.backups import BackupTransfer
 
         transfer = BackupTransfer(self._state.channels.search, path, keys, progress)
-        return run(transfer.restore(self._time(timeout), replace))
+        with self._time(timeout, "change") as remaining:
+            return run(transfer.restore(remaining, replace))
 
     def skip(self, index: int, timeout: float = SKIP_SECONDS) -> int:
         """Let no server execute the command of entry `index`; see `RaftClient.skip`."""
-        return run(self._state.cluster.skip(self._time(timeout), index))
+        with self._time(timeout, "change") as remaining:
+            return run(self._state.cluster.skip(remaining, index))
 
     # -- Sessions ------------------------------------------------------------------------
 
@@ -311,7 +350,8 @@ class BlockingClient:
         """Open the session, unless there is one; return the value of `session`."""
         if not self._has_sessions:
             raise BadConfiguration("sessions: there are none with sessions=False")
-        return self._state.writes.open(self._time(timeout))
+        with self._time(timeout) as remaining:
+            return self._state.writes.open(remaining)
 
     def close(self, keep_session: bool = False) -> None:
         """Close the connections, and end the session unless the application will go on with it.
@@ -326,18 +366,9 @@ class BlockingClient:
         finally:
             state.channels.close()
 
-    def _time(self, timeout: float | None) -> Remaining:
-        """Return the time that a call has left, as a function that raises after `close`."""
+    def _time(self, timeout: float | None, operation: str = "") -> _Deadline:
         seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
-        deadline = elapsed_seconds() + seconds
-
-        def remaining() -> float:
-            if self._is_closed:
-                raise NotAppended("the client is closed")
-            return deadline - elapsed_seconds()
-
-        remaining()
-        return remaining
+        return _Deadline(self, seconds, operation)
 
     @property
     def _state(self) -> _ProcessState:

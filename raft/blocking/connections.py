@@ -13,8 +13,9 @@ from raft.client.route import FoundCluster
 from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
 from raft.clock import elapsed_seconds
 from raft.codec import COMMAND_LIMIT_BYTES
-from raft.errors import InvariantViolated, NotAppended, RaftError, Timeout
+from raft.errors import InvariantViolated, NotAppended, PeerRefused, RaftError, Timeout
 from raft.transport.client.boxes import check_hello, hello_box, response_values
+from raft.transport.client.failures import connect_timed_out, handshake_failed
 
 T = TypeVar("T")
 
@@ -89,7 +90,7 @@ class Channels:
             if now > first[0]:
                 self._dialling.pop(key, None)
             elif now > claim[0]:
-                raise NotAppended(f"{address} did not answer within {timeout_seconds:g} s")
+                raise connect_timed_out(address, timeout_seconds)
             else:
                 time.sleep(DIAL_POLL_SECONDS)
         return channel
@@ -106,7 +107,8 @@ class Channels:
         return channel
 
     async def _dial(self, address: str, seconds: float) -> Channel:
-        channel = Channel(address, self._sockets.connect(address, seconds))
+        connected = self._sockets.connect(address, seconds)
+        channel, has_tls = Channel(address, connected), hasattr(connected, "getpeercert")
         try:
             said = await channel.ask(self._hello, response_values, False, seconds)
             theirs = said.get("cluster_id", "")
@@ -117,10 +119,10 @@ class Channels:
                 self._close_all("its cluster was recovered without it")
         except BaseException as error:
             channel.close()
-            if isinstance(error, NotAppended) and isinstance(error.__cause__, OSError):
-                raise unreachable(address, error.__cause__) from None
             if isinstance(error, Timeout):
-                raise NotAppended(*error.args) from None
+                raise connect_timed_out(address, seconds) from None
+            if isinstance(error, NotAppended | PeerRefused):
+                raise _handshake_failed(address, error, has_tls) from None
             raise
         channel.server = said.get("server_id", "")
         channel.command_bytes = said.get("command_bytes") or COMMAND_LIMIT_BYTES
@@ -156,3 +158,10 @@ class Channels:
     def _close_all(self, reason: str) -> None:
         for channel in list(self._channels.values()):
             channel.close(reason)
+
+
+def _handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bool) -> RaftError:
+    cause = error.__cause__
+    if isinstance(cause, OSError) and not isinstance(cause, ConnectionError):
+        return unreachable(address, cause)
+    return handshake_failed(address, error, has_tls)

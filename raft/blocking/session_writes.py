@@ -25,6 +25,7 @@ from raft.errors import (
     RaftError,
     SessionExpired,
     Timeout,
+    cause_of,
 )
 from raft.interfaces import Indexed
 from raft.numbering import FIRST_SEQUENCE, SavedSession, SessionCall
@@ -286,14 +287,14 @@ class SessionWrites:
 
 def _unanswered(trouble: RaftError | None, in_doubt: bool) -> RaftError:
     """Return the error of a write whose time is over, or that `trouble` has ended."""
-    error: RaftError
     if trouble is None:
-        return Timeout(in_doubt)
+        return Timeout(
+            in_doubt, "the node did not answer" if in_doubt else "earlier writes have no answer yet"
+        )
     if not in_doubt:
         return trouble
     if isinstance(trouble, Timeout):
-        error, cause = Timeout(True), trouble.__cause__
-    else:
-        error, cause = OutcomeUnknown(f"it was sent without an answer: {trouble}"), trouble
-    error.__cause__ = cause
+        return Timeout.because(trouble.__cause__, True)
+    error = OutcomeUnknown(cause_of(trouble))
+    error.__cause__ = trouble
     return error

@@ -7,8 +7,9 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from raft.errors import BadConfiguration, NotAppended, PeerRefused, RaftError
+from raft.errors import BadConfiguration, PeerRefused, RaftError
 from raft.runtime.address_rotation import AddressRotation
+from raft.transport.client.failures import cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, require_private
 
 if TYPE_CHECKING:
@@ -77,12 +78,13 @@ class Sockets:
 
 def unreachable(address: str, error: Exception) -> RaftError:
     """Return the error for a connection that failed before a question was sent."""
+    address = plain_address(address)
     if said := getattr(error, "verify_message", ""):
         return PeerRefused(f"the certificate of {address} is not accepted: {said}")
     if alert := str(getattr(error, "reason", "")).partition("ALERT_")[2]:
         words = alert.lower().replace("_", " ")
         return PeerRefused(f"{address} does not accept this client's certificate: {words}")
-    return NotAppended(f"{address} cannot be reached: {getattr(error, 'strerror', '') or error}")
+    return cannot_connect(address, error)
 
 
 def _ip_of(found: Any) -> str:

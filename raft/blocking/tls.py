@@ -11,12 +11,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from raft.errors import BadConfiguration, NotAppended, PeerRefused
+from raft.errors import BadConfiguration, PeerRefused
 from raft.security.credentials import Credentials
 from raft.security.names import Principal, principal_in
 from raft.security.node_check import NodeCheck
 from raft.security.pem import as_pem, certificates_in, is_standard, key_in
 from raft.security.private_files import change_marks
+from raft.transport.client.failures import cannot_connect, plain_address
 from raft.transport.endpoints import parse_dial, words_of
 
 
@@ -66,15 +67,14 @@ class SocketTls:
         except (ssl.SSLEOFError, ConnectionError) as error:
             if self._falls_back:
                 return dial()
-            raise NotAppended(
-                f"{address} hung up during the handshake: does that port speak TLS?"
-            ) from error
+            cause = "it hung up during the TLS handshake; does that port speak TLS?"
+            raise cannot_connect(address, cause) from error
         shown: Any = secured.getpeercert()
         found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
         objection = self._nodes.objection(found, host, lambda: secured.getpeercert(True) or b"")
         if objection:
             secured.close()
-            raise PeerRefused(f"{address}: {objection}")
+            raise PeerRefused(f"{plain_address(address)}: {objection}")
         return secured
 
 

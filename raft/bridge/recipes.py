@@ -195,7 +195,7 @@ async def until(alarm: asyncio.Future[None], work: Awaitable[T], error: Exceptio
 
 async def guard(lease: Bound[Lease], work: Awaitable[T]) -> T:
     """Do as `Lease.guard` does, on the running loop."""
-    loss = LeaseLost(f"lease {lease.value.id}")
+    loss = LeaseLost(f"lease {lease.value.id} has ended")
     if lease.is_inherited or lease.value.is_lost:
         if asyncio.iscoroutine(work):
             work.close()

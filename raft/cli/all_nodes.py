@@ -9,9 +9,9 @@ from typing import Any
 from attrs import frozen
 
 from raft.blocking import BlockingClient
-from raft.cli.cluster_options import Cluster, interruptible, reason
+from raft.cli.cluster_options import Cluster, interruptible
 from raft.client.route import FoundCluster
-from raft.errors import RaftError
+from raft.errors import RaftError, cause_of
 
 LONGEST_SECONDS = 5.0
 
@@ -75,7 +75,7 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
                 status = client.status(address)
             rows[address] = Row(address, str(status.get("id") or id), status)
         except RaftError as error:
-            rows[address] = Row(address, id, None, reason(error))
+            rows[address] = Row(address, id, None, cause_of(error))
 
     # A node that hangs delays the whole table, so it gets only a part of a long --timeout.
     seconds = min(max(1.0, cluster.timeout_seconds / 3), LONGEST_SECONDS)
@@ -104,7 +104,7 @@ def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
             found.meet(theirs, (said.get("recovered") or {}).get("time", 0))
             yield row
         except RaftError as error:
-            yield Row(row.address, "", None, reason(error))
+            yield Row(row.address, "", None, cause_of(error))
 
 
 def members_of(row: Row) -> dict[str, str]:

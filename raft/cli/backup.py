@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from raft.cli import consent
-from raft.cli.cluster_options import Cluster, cluster_options_with, reason, run, wait_option
+from raft.cli.cluster_options import Cluster, cluster_options_with, run, wait_option
 from raft.cli.json_output import moment, tell
 from raft.cli.key_options import key_options
 from raft.cli.progress import progress
@@ -95,14 +95,12 @@ def restore(
                     str(file), wait_seconds, replace=replace, progress=done, keys=keys
                 )
         except WouldReplace as error:
-            hint = reason(error).replace("allow it with replace", "allow it with --replace")
+            hint = str(error.args[0]).replace("allow it with replace", "allow it with --replace")
             raise click.ClickException(f"nothing is restored: {hint}") from error
         except (Timeout, OutcomeUnknown) as error:
-            is_open = not isinstance(error, Timeout) or error.appended
-            hint = (
-                "; it may be restored yet: look at the state, or restore again" if is_open else ""
-            )
-            raise click.ClickException(f"not done in time: {reason(error)}{hint}") from error
+            if isinstance(error, Timeout) and not error.appended:
+                raise
+            raise click.ClickException(f"{error} Look at the state, or restore again.") from error
         said = f"Restored {file} as entry {index}: {told(found)}."
         tell(as_json, said, restored_index=index, **facts(found))
         return 0

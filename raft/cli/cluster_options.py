@@ -399,13 +399,6 @@ def run(cluster: Cluster, work: Work) -> int:
     return perform(lambda reactor: with_client(cluster, work, reactor))
 
 
-def reason(error: BaseException) -> str:
-    """Return the innermost known reason of an error, without its class's sentence."""
-    while isinstance(error.__cause__, RaftError):
-        error = error.__cause__
-    return ": ".join(map(str, error.args)) or str(error)
-
-
 async def with_client(cluster: Cluster, work: Work, reactor: Any = None) -> int:
     """Await `work` with a client of `cluster`, and close it."""
     client = cluster.client(reactor)

@@ -23,7 +23,7 @@ from twisted.python.failure import Failure
 
 from raft.client import RaftClient
 from raft.config.node_files import PORT_END
-from raft.errors import RaftError
+from raft.errors import RaftError, cause_of
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.testing.ledger import Ledger, read_everything
@@ -154,8 +154,7 @@ class Demo:
             killed = await self.lose_the_leader(client)
             await self.verify(client, killed)
         except RaftError as error:
-            reason = ": ".join(map(str, error.args)) or str(error)
-            raise click.ClickException(f"the demo failed: {reason}") from error
+            raise click.ClickException(f"the demo failed: {cause_of(error)}") from error
         finally:
             await client.close()
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from raft.blocking import BlockingClient
-from raft.cli.cluster_options import Cluster, cluster_options, reason
+from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.coordination import usage_of
 from raft.cli.json_output import from_json, to_json
 from raft.errors import Timeout
@@ -59,10 +59,9 @@ class Context:
             with self.cluster.connect() as client:
                 yield client
         except Timeout as error:
-            if error.appended:
-                hint = "it may be applied, or be applied later: read before you write again"
-                raise click.ClickException(f"no answer in time; {hint}") from error
-            raise click.ClickException(f"no answer in time: {reason(error)}") from error
+            if not error.appended:
+                raise
+            raise click.ClickException(f"{error} Read before you write again.") from error
 
 
 def _command(function: Callable[..., int]) -> click.Command:

@@ -18,7 +18,7 @@ from click.shell_completion import CompletionItem
 
 from raft.cli.examples import add_examples
 from raft.cli.tables import harmless
-from raft.errors import InvariantViolated, RaftError, Timeout
+from raft.errors import InvariantViolated, RaftError
 from raft.release import VERSION
 
 DONE, FAILED, INTERRUPTED = 0, 1, 130
@@ -135,7 +135,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
     except (RaftError, OSError) as error:
-        return _told(_error_text(error), FAILED)
+        return _told(str(error), FAILED)
     except (click.Abort, KeyboardInterrupt):
         return _told("interrupted", INTERRUPTED)
     except Exception as error:
@@ -143,16 +143,6 @@ def run(arguments: Sequence[str] | None = None) -> int:
             raise
         return _told(f"unexpected: {error!r}; RAFT_TRACEBACK=1 shows where", FAILED)
     return code if isinstance(code, int) else DONE
-
-
-def _error_text(error: Exception) -> str:
-    """Return what went wrong; the sentence of a `Timeout` is one for programmers."""
-    if not isinstance(error, Timeout):
-        return str(error)
-    from raft.cli.cluster_options import reason
-
-    doubt = "; it may still take effect" if error.appended else ""
-    return f"not done in time: {reason(error)}{doubt}"
 
 
 def _usage_text(error: click.UsageError) -> str:

@@ -18,7 +18,6 @@ from raft.cli.cluster_options import (
     cluster_options,
     cluster_options_with,
     is_typed,
-    reason,
     run,
     wait_option,
 )
@@ -58,8 +57,9 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float) -> None:
         with progress("Changing the members"):
             run(cluster, work)
     except Timeout as error:
-        hint = "; it may be under way and go on: see raft member list" if error.appended else ""
-        raise click.ClickException(f"not done in time: {reason(error)}{hint}") from error
+        if not error.appended:
+            raise
+        raise click.ClickException(f"{error} It may still go on: see raft member list.") from error
 
 
 def fields(id: str, peers: str, clients: str) -> dict[str, object]:

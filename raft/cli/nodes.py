@@ -7,11 +7,11 @@ from collections.abc import Sequence
 import click
 
 from raft.cli.all_nodes import gather
-from raft.cli.cluster_options import Cluster, cluster_options, reason, wait_option
+from raft.cli.cluster_options import Cluster, cluster_options, wait_option
 from raft.cli.json_output import tell, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import harmless, print_table
-from raft.errors import NotFound, RaftError
+from raft.errors import NotFound, RaftError, cause_of
 from raft.release import VERSION
 from raft.transport.endpoints import readable
 
@@ -49,7 +49,7 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
             with cluster.connect() as client, progress(f"Snapshot of {harmless(id)}"):
                 index = None if error else client.take_snapshot(rows[id].address, wait_seconds)
         except RaftError as failure:
-            error = reason(failure)
+            error = cause_of(failure)
         nodes.append({"id": id, "snapshot_index": index, "error": error})
         if not error and not as_json:
             click.echo(harmless(f"{id} has a snapshot up to entry {index}."))

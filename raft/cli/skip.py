@@ -145,9 +145,9 @@ def check(looked: Looked, force: bool) -> None:
     """
     if (past := looked.past()) and not force:
         raise Refused(
-            f"{', '.join(past)} could apply entry {looked.index}: run that release on the others, "
-            "or let them join again with empty directories; with --force it is skipped, and who "
-            "has applied it will stop"
+            f"entry {looked.index} could be applied by {', '.join(past)}: run that release on the "
+            "others, or let them join again with empty directories; with --force it is skipped, "
+            "and who has applied it will stop"
         )
 
 

@@ -15,7 +15,7 @@ from attrs import frozen
 from raft.client.cluster_requests import timed
 from raft.client.links import Link, Remaining
 from raft.client.search import NodeSearch
-from raft.errors import BadBackup, NotAppended, OutcomeUnknown, RaftError, Timeout
+from raft.errors import BadBackup, NotAppended, OutcomeUnknown, RaftError, Timeout, cause_of
 from raft.formats.backup_file import Backup, BackupReader, BackupWriter, decode_meta, pieces, verify
 from raft.security.keys import Keyring
 
@@ -99,7 +99,7 @@ class BackupTransfer:
                 await self._upload(link, seconds, id, replace)
             except (OutcomeUnknown, Timeout) as error:
                 # Only `EndRestore` changes the state.
-                raise NotAppended(f"a piece of the backup had no answer: {error}") from error
+                raise NotAppended(f"sending the backup failed: {cause_of(error)}") from error
             end = {"id": id, "size_bytes": found.size_bytes, "digest": found.digest}
             return int((await timed(link, "EndRestore", max(remaining(), 0.001), **end))["index"])
 

@@ -678,7 +678,14 @@ class RaftClient:
         if self._closed is not None:
             return fail(self._closed)
         deadline = self._seconds() + seconds
-        return self._run(work(lambda: deadline - self._seconds(), *arguments), changes)
+
+        def name_timeout(failure: Failure) -> Failure:
+            if isinstance(failure.value, Timeout):
+                failure.value.after(seconds, "change" if changes else "")
+            return failure
+
+        task = self._run(work(lambda: deadline - self._seconds(), *arguments), changes)
+        return task.addErrback(name_timeout)
 
     def _run(self, work: Coroutine[Any, Any, T], changes: bool = False) -> Deferred[T]:
         """Run a coroutine that `close` cancels."""

@@ -11,7 +11,7 @@ from raft.client.links import Link, Remaining
 from raft.client.member_changes import Edit, MemberLike, members_of, packed_members
 from raft.client.route import client_address
 from raft.client.search import NodeSearch, as_mapping
-from raft.errors import ConfigurationInProgress, NotAppended, NotApplied, OutcomeUnknown
+from raft.errors import ConfigurationInProgress, NotAppended, NotApplied, OutcomeUnknown, cause_of
 
 BACKUP_SECONDS: Final = 60.0
 RESTORE_SECONDS: Final = 600.0
@@ -68,7 +68,7 @@ class ClusterRequests:
         try:
             return int((await link.request("TakeSnapshot", max(remaining(), 0.001)))["index"])
         except OutcomeUnknown as error:
-            raise NotAppended(*error.args) from None
+            raise NotAppended(cause_of(error)) from None
 
     async def transfer_leadership(self, remaining: Remaining, target: str) -> str:
         """Transfer the leadership; return the new leader's id."""

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 from raft.client.search import canonical
 from raft.errors import NotAppended, Timeout
 from raft.transport import commands
+from raft.transport.client.failures import cannot_connect
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import require_private
 
@@ -176,7 +177,7 @@ class NodeLinks:
         if self._is_closed:
             connection.close()
         if not connection.connected:
-            raise NotAppended(f"{address} closed the connection at once")
+            raise cannot_connect(address, "it closed the connection at once")
         link = NodeLink(address, connection, self._silence_seconds, self._idle, self.seconds)
         self._links[key] = link
         gone: Deferred[None] = Deferred()

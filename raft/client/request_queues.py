@@ -43,6 +43,7 @@ from raft.errors import (
     Overloaded,
     RaftError,
     Timeout,
+    cause_of,
 )
 from raft.interfaces import PLAIN_TERMS, Indexed
 from raft.transport.arguments import Result
@@ -92,6 +93,9 @@ class RequestQueue:
 
     answer_share = ANSWER_SHARE
     """The node's share of the time left."""
+
+    operation = ""
+    """The name of a request in a `Timeout`; empty if requests change nothing."""
 
     def __init__(self, limit_bytes: int, hooks: Hooks) -> None:
         """Start empty."""
@@ -262,6 +266,8 @@ class RequestQueue:
         else:
             again = [place for place, result in enumerate(results) if isinstance(result, RaftError)]
             if again:
+                for place in again:
+                    self._name_timeout(results[place], batch)
                 again = self._repeatable(results, again)
             told = self._taken(batch, results, again) if len(again) < len(results) else ([], [])
             if again:
@@ -328,6 +334,7 @@ class RequestQueue:
         if batch.done:
             return
         self._came_back(batch, error)
+        self._name_timeout(error, batch)
         if isinstance(error, RaftError) and self._may_repeat(error):
             self._return(batch, error, link)
         else:
@@ -358,13 +365,23 @@ class RequestQueue:
 
     def _too_late_for(self, batch: RequestBatch, sent: bool) -> Timeout:
         cause = batch.error if sent else batch.error or self._hooks.trouble()
-        last = f"; what went wrong last: {cause}" if cause else ""
-        passed = f"{batch.timeout_seconds:g} s have passed"
-        if not sent and self._seconds() < batch.deadline:
-            passed = f"of {batch.timeout_seconds:g} s less is left than an answer takes at present"
-        error = self._too_late(sent, f"{passed}{last}")
-        error.__cause__ = cause
-        return error
+        appended = sent and bool(self.operation)
+        if cause is not None:
+            error = Timeout.because(cause, appended)
+        elif sent:
+            error = Timeout(appended, "the node did not answer")
+        elif self._seconds() < batch.deadline:
+            error = Timeout(False, "answers take longer than the time that was left to send it")
+        elif self.sent or self.returned:
+            error = Timeout(False, "earlier requests have no answer yet")
+        else:
+            error = Timeout(False, "no leader has answered the client yet")
+        return error.after(batch.timeout_seconds, self.operation)
+
+    def _name_timeout(self, error: object, batch: RequestBatch) -> None:
+        """Let a node's `Timeout` name the caller's timeout."""
+        if isinstance(error, Timeout):
+            error.after(batch.timeout_seconds, self.operation)
 
     def _released(self) -> None:
         """Go on once there is room, and no sent batch that a returned one must wait for."""
@@ -391,9 +408,6 @@ class RequestQueue:
     def _finished(self, batch: RequestBatch) -> None:
         """Note that a batch may have had its effect."""
 
-    def _too_late(self, sent: bool, message: str) -> Timeout:
-        raise NotImplementedError
-
     def _cut_off(self, error: RaftError) -> RaftError:
         """Return the outcome of a sent request when the client is closed."""
         raise NotImplementedError
@@ -414,9 +428,6 @@ class ReadQueue(RequestQueue):
     def _repeatable(self, results: list[Result], failed: list[int]) -> list[int]:
         return [place for place in failed if self._may_repeat(results[place])]
 
-    def _too_late(self, sent: bool, message: str) -> Timeout:
-        return Timeout(False, message)
-
     def _cut_off(self, error: RaftError) -> RaftError:
         return error
 
@@ -424,6 +435,7 @@ class ReadQueue(RequestQueue):
 class WriteQueue(RequestQueue):
     """Commands: in the order of issue, and repeated only while they are definitely not applied."""
 
+    operation = "write"
     newest_finished = -1
     """The greatest number of a batch that may stand in the log."""
 
@@ -457,12 +469,8 @@ class WriteQueue(RequestQueue):
     def _finished(self, batch: RequestBatch) -> None:
         self.newest_finished = max(self.newest_finished, batch.number)
 
-    def _too_late(self, sent: bool, message: str) -> Timeout:
-        outcome = "the outcome is unknown" if sent else "definitely not applied"
-        return Timeout(sent, f"{outcome}: {message}")
-
     def _cut_off(self, error: RaftError) -> RaftError:
-        return OutcomeUnknown(str(error))
+        return OutcomeUnknown(cause_of(error))
 
     def _settle(self) -> None:
         if self.sent:

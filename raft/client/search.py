@@ -221,7 +221,7 @@ class NodeSearch(Generic[L]):
             pause = 0.0 if address else pauses.next()
             seconds = remaining()
             if seconds <= pause:
-                raise Timeout(False, f"definitely not applied: {_reason(last)}") from last
+                raise Timeout.because(last)
             if address is None:
                 route.new_round()
                 has_reason = False
@@ -302,7 +302,3 @@ def _is_unanswered(error: RaftError) -> bool:
 
 def _is_for_another(error: RaftError) -> bool:
     return isinstance(error, NotApplied) and not isinstance(error, OF_ITSELF)
-
-
-def _reason(last: RaftError | None) -> str:
-    return f"no node gave an answer; the last one: {last}" if last else "no node gave an answer"

@@ -107,8 +107,7 @@ class SessionLife:
 
         def too_late(result: object, _seconds: float) -> object:
             if isinstance(result, Failure) and result.check(CancelledError):
-                last = f"; what went wrong last: {self.trouble}" if self.trouble else ""
-                raise Timeout(False, f"no session within {seconds:g} s{last}") from self.trouble
+                raise Timeout.because(self.trouble).after(seconds)
             return result
 
         return waiting.addTimeout(max(seconds, 0.001), self._reactor, too_late)  # type: ignore[arg-type]

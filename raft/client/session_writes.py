@@ -44,7 +44,7 @@ PART: Final = 4
 Otherwise a full window would be filled with ever smaller boxes.
 """
 
-ENDED: Final = "the session ended before there was an answer; an earlier copy may be applied"
+ENDED: Final = "the session ended before there was an answer"
 
 
 @define(eq=False)

@@ -86,7 +86,7 @@ class Lookout:
             return failure
         self._leave(link)
         if self.reactor.seconds() >= question[1]:
-            raise Timeout(False, f"no node gave an answer: {failure.value}")
+            raise Timeout.because(failure.value)
         return self.wait(question)
 
     async def _poll(self, link: NodeLink, query: bytes, deadline: float, min_index: int) -> Any:

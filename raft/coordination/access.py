@@ -139,7 +139,15 @@ class Access:
             work.close()
             return fail(error)
         task = self.track(Deferred.fromCoroutine(work))
-        return task if timeout is None else task.addTimeout(timeout, self.clock, _too_late)
+        return task if timeout is None else task.addTimeout(timeout, self.clock, self._timed_out)
+
+    def _timed_out(self, result: Any, seconds: float) -> Any:
+        """Blame the cluster if the client cannot reach it, and otherwise those who came first."""
+        if isinstance(result, Failure) and result.check(CancelledError):
+            cause = self.client._trouble()
+            error = Timeout.because(cause) if cause else Timeout(False, "nothing was granted")
+            raise error.after(seconds)
+        return result
 
     def track(self, task: Deferred[T]) -> Deferred[T]:
         """Let `close` end a Deferred."""
@@ -174,9 +182,3 @@ def _may_pass(error: RaftError) -> bool:
     if isinstance(error, CommandError):
         return error.reason == "not-ready"
     return isinstance(error, SessionExpired) or not isinstance(error, Refused)
-
-
-def _too_late(result: Any, seconds: float) -> Any:
-    if isinstance(result, Failure) and result.check(CancelledError):
-        raise Timeout(False, f"nothing was granted within {seconds:g} s")
-    return result

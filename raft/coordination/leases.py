@@ -18,7 +18,7 @@ from raft.client import RaftClient
 from raft.coordination.access import PAUSE_SECONDS, Access, Work, closed_error
 from raft.coordination.blocks import ErrorType
 from raft.coordination.deferreds import Signal, shielded, unheard
-from raft.errors import BadConfiguration, CommandError, LeaseInDoubt, LeaseLost, RaftError
+from raft.errors import BadConfiguration, CommandError, LeaseInDoubt, LeaseLost, RaftError, cause_of
 from raft.machines.coordination.leases import LONGEST_TTL
 
 T = TypeVar("T")
@@ -87,9 +87,7 @@ class Lease:
         try:
             self.id = await self._access.write("lease", self.seconds, owner)
         except CommandError as error:
-            text = (
-                f'the cluster refused a lease; do its nodes have machine = "coordination"? {error}'
-            )
+            text = f'{cause_of(error)}; to get leases, give the nodes machine = "coordination"'
             raise BadConfiguration(text) from error
         if self.is_lost:
             await self.end()
@@ -118,7 +116,7 @@ class Lease:
         if self.is_lost:
             raise self._loss()
         if self.seconds_left <= 0:
-            raise LeaseInDoubt(f"lease {self.id}")
+            raise LeaseInDoubt(f"lease {self.id} was not renewed in time")
 
     def when_uncertain(self, margin: float = 0.0) -> Deferred[None]:
         """Fire when the lease is lost, or `margin` seconds before it is in doubt."""
@@ -175,7 +173,7 @@ class Lease:
             self._lost.forget(losing)
 
     def _loss(self) -> LeaseLost:
-        return LeaseLost(f"lease {self.id}")
+        return LeaseLost(f"lease {self.id} has ended")
 
     def _lose(self, failure: Failure | None = None) -> None:
         if self.is_lost:

@@ -57,7 +57,7 @@ class PlaceInLine:
         await slots.take()
         try:
             if self.lease.is_lost:
-                raise LeaseLost(f"lease {self.lease.id}")
+                raise LeaseLost(f"lease {self.lease.id} has ended")
             return await self._granted(words)
         finally:
             slots.give_back()

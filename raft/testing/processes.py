@@ -48,7 +48,7 @@ from raft.config.node_files import (
     write_file,
 )
 from raft.config.tables import TimingsTable
-from raft.errors import BadConfiguration, NoSuchNode, RaftError, Timeout
+from raft.errors import BadConfiguration, NoSuchNode, RaftError, Timeout, cause_of
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.security.authority import found_directory
 from raft.security.credentials import Credentials
@@ -396,7 +396,7 @@ class ProcessCluster:
         try:
             return await self.until(equal, timeout_seconds, "the nodes differ")
         except Timeout as error:
-            raise Timeout(False, f"{error.args[0]}; {told or 'no node answers'}") from error
+            raise Timeout(False, f"{cause_of(error)}; {told or 'no node answers'}") from error
 
     async def until(
         self,

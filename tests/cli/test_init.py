@@ -235,7 +235,7 @@ def test_an_unknown_subcommand_is_exit_code_2(capsys: pytest.CaptureFixture[str]
     ("error", "code", "said"),
     [
         (BadConfiguration("node.toml: no"), 1, "raft: node.toml: no\n"),
-        (NotLeader("n2", "tcp:db:8001"), 1, "raft: This node does not lead; ask the leader."),
+        (NotLeader("n2", "tcp:db:8001"), 1, "raft: Not the leader: the leader is n2"),
         (OSError(2, "No such file", "x"), 1, "raft: [Errno 2] No such file: 'x'\n"),
         (click.ClickException("of two\nlines"), 1, "raft: of two lines\n"),
     ],

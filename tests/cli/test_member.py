@@ -191,7 +191,7 @@ def test_what_went_wrong_is_one_line(asked: Asked, capsys: pytest.CaptureFixture
     assert "because of d: it was not heard" in capsys.readouterr().err
     asked.error = Timeout(True)
     assert main.run(("member", "promote", "d")) == 1
-    assert "it may be under way" in capsys.readouterr().err
+    assert "It may still go on" in capsys.readouterr().err
     asked.error = Timeout(False)
     assert main.run(("member", "promote", "d")) == 1
     assert "under way" not in capsys.readouterr().err

@@ -29,7 +29,6 @@ from raft.cli.cluster_options import (
     DEFAULT_ENDPOINTS,
     ENDPOINTS_VARIABLE,
     Cluster,
-    reason,
     with_client,
 )
 from raft.cli.json_output import from_json, to_json
@@ -244,8 +243,8 @@ async def test_scan_pages_through_all_keys(
     ("error", "word"),
     [
         (errors.Unauthorized("not you"), "not you"),
-        (errors.OutcomeUnknown("lost the lead"), "lost the lead"),
-        (errors.Timeout(True), "the outcome is unknown"),
+        (errors.OutcomeUnknown("lost the lead"), "Lost the lead"),
+        (errors.Timeout(True), "may or may not have been applied"),
     ],
 )
 async def test_errors_reach_the_caller(node: Node, error: errors.RaftError, word: str) -> None:
@@ -263,9 +262,8 @@ async def test_errors_reach_the_caller(node: Node, error: errors.RaftError, word
 def test_a_time_out_says_what_it_means(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for appended, word in ((True, "read before you write again"), (False, "nobody home")):
-        error = errors.Timeout(appended)
-        error.__cause__ = errors.NotAppended("nobody home")
+    for appended, word in ((True, "Read before you write again"), (False, "Nobody home")):
+        error = errors.Timeout.because(errors.NotAppended("nobody home"), appended)
 
         def fail(*_: Any, error: errors.Timeout = error) -> int:
             raise error
@@ -312,13 +310,6 @@ def test_a_plain_init_is_found_without_options(tmp_path: Path) -> None:
     cluster = Cluster.chosen((), tmp_path / "d" / "node1.toml", 3.0, False)
     assert set(cluster.endpoints) == set(DEFAULT_ENDPOINTS)
     assert not cluster.allow_plaintext
-
-
-def test_the_innermost_reason_is_told() -> None:
-    error = errors.Timeout(False)
-    error.__cause__ = errors.NotAppended("it is not there")
-    assert reason(error) == "it is not there"
-    assert "no leader" in reason(errors.ElectionInProgress())
 
 
 # -- raft status -----------------------------------------------------------------------------------
@@ -466,7 +457,7 @@ async def test_no_error_of_the_command_itself_is_a_traceback(node: Node) -> None
     at = ("-e", node.address, "-t", "0.2")
     code, out, err = await process("kv", "set", "k", "v", *at)
     assert (code, out) == (1, "")
-    assert err.startswith("raft: no answer in time; it may be applied")
+    assert "the write may or may not have been applied" in err
     assert err.count("\n") == 1
     for arguments in (
         ("-e", "nonsense"),

@@ -145,13 +145,13 @@ def test_an_address_at_which_nobody_answers_is_explained(
         closed.bind(("127.0.0.1", 0))
         gone = f"tcp:127.0.0.1:{closed.getsockname()[1]}"
         said = raft("transfer", "-e", gone, "-t", 0.3, code=1)
-        assert said.startswith("raft: not done in time: ")
+        assert said.startswith("raft: Timed out after ")
         assert "appended" not in said
         raft("context", "set", "old", "-e", ",".join([*shared.addresses, gone]))
         until(lambda: main.run(["status", "--context", "old"]) == 0)
     said = capsys.readouterr().out
     assert f"No member has the address {gone}; correct the context old" in said
-    assert "cannot be reached" not in said
+    assert "Cannot connect" not in said
 
 
 def test_a_longer_timeout_waits_for_a_slow_node(

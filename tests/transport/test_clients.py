@@ -509,7 +509,7 @@ async def test_what_cannot_be_reached_is_not_appended(place: Any) -> None:
     here = await place()
     address = here.address
     await here.listener.stop()
-    with pytest.raises(errors.NotAppended, match="cannot be reached"):
+    with pytest.raises(errors.NotAppended, match="connection refused"):
         await dial(reactor, address)
 
 
@@ -520,7 +520,7 @@ async def test_a_node_that_accepts_and_says_nothing_is_given_up(place: Any) -> N
     silent = protocol.Factory.forProtocol(protocol.Protocol)
     silent.noisy = False
     port = await endpoints.TCP4ServerEndpoint(reactor, 0, interface="127.0.0.1").listen(silent)
-    with pytest.raises(errors.NotAppended, match="did not answer"):
+    with pytest.raises(errors.NotAppended, match="no answer within"):
         await dial(reactor, f"127.0.0.1:{port.getHost().port}", 0.1)
     await port.stopListening()
 

@@ -19,14 +19,14 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli import consent
-from raft.cli.cluster_options import Cluster, cluster_options, interruptible, reason, wait_option
+from raft.cli.cluster_options import Cluster, cluster_options, interruptible, wait_option
 from raft.cli.json_output import tell
 from raft.cli.progress import progress
 from raft.cli.sql import staging
 from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, not_loaded, private_database, shortened
 from raft.cli.tables import harmless
-from raft.errors import CommandError, NotApplied, OutcomeUnknown, Timeout
+from raft.errors import CommandError, NotApplied, OutcomeUnknown, Timeout, cause_of
 from raft.machines.sqlite.tokens import deferrals
 
 LOAD_SECONDS: Final = 3600.0
@@ -220,7 +220,7 @@ def _send(cluster: Cluster, backup: Path, size_bytes: int, replace: bool, second
         except (NotApplied, Timeout, OutcomeUnknown) as error:
             if isinstance(error, OutcomeUnknown) or getattr(error, "appended", False):
                 raise click.ClickException(
-                    f"no answer in time: {reason(error)}; the database may be loaded yet, as a "
-                    "whole: look at it, or load it again with --replace"
+                    f"{error} The database may be loaded yet, as a whole: look at it, or load it "
+                    "again with --replace."
                 ) from error
-            raise not_loaded(str(error)) from error
+            raise not_loaded(cause_of(error)) from error

@@ -10,7 +10,7 @@ from attrs import Factory, define
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout
+from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout, cause_of
 from raft.interfaces import Stated, StatedAnswer
 from raft.node.callers.named_callers import NamedCaller
 from raft.node.context import NodeContext
@@ -183,8 +183,9 @@ class Forwarder:
 
     def _failed(self, failure: Failure) -> None:
         self._dialling = None
+        cause = cause_of(failure.value or NotAppended())
         for question in self._taken():
-            question.refuse(NotAppended(f"the leader cannot be reached from here: {failure.value}"))
+            question.refuse(NotAppended(f"forwarding to the leader failed: {cause}"))
 
     def _lost(self, connection: ClientConnection) -> None:
         if self._connection is connection:

@@ -80,7 +80,7 @@ class Retries:
                     if not self.serving.is_on:
                         raise
                     if clock() + PAUSE_SECONDS >= deadline:
-                        raise Timeout(False, str(error)) from error
+                        raise Timeout.because(error).after(seconds) from error
                 await self.pause(deadline)
 
         def cancel(_: object) -> None:

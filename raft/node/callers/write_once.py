@@ -70,6 +70,7 @@ class Call:
     order: int
     payload: bytes
     deadline: float
+    timeout_seconds: float
     numbering: Numbering | None = None
     sequence: int = 0
     is_in_flight: bool = False
@@ -111,7 +112,7 @@ class WriteOnce:
             payload = self.codec.encode(command)
         except RaftError as error:
             return fail(error)
-        call = Call(next(self._orders), payload, self.context.clock() + seconds)
+        call = Call(next(self._orders), payload, self.context.clock() + seconds, seconds)
         answer: Deferred[Any] = Deferred(partial(self._cancel, call))
         self._calls[call] = answer
         self._new.append(call)
@@ -298,9 +299,8 @@ class WriteOnce:
     def _time_out(self, call: Call) -> None:
         cause = call.trouble or self._trouble
         why = "earlier writes have no answer" if self._numbering else "there is no session"
-        error = Timeout(call.in_doubt, str(cause or why))
-        error.__cause__ = cause
-        self._fail(call, error)
+        error = Timeout.because(cause, call.in_doubt) if cause else Timeout(call.in_doubt, why)
+        self._fail(call, error.after(call.timeout_seconds, "write"))
 
     def _expire_at(self, deadline: float) -> None:
         if self._expiry is not None and self._expiry.active():

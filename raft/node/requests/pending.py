@@ -168,7 +168,7 @@ class PendingRequests:
         # Any other node names the leader, which may have room.
         leads = type(context.server.state) is Leader
         if leads and context.storage.full:
-            full = StorageFull(f"the disk of {context.id}, which leads")
+            full = StorageFull(f"the disk of the leader, {context.id}, is full")
             self._refuse([batch for batch in queued if not batch.frees_log], full)
             queued = [batch for batch in queued if batch.frees_log]
         elif leads and self.is_behind:

@@ -213,4 +213,4 @@ def _too_late(terms: ReadTerms) -> str:
         return f"the state here stayed older than max_age = {terms.max_age_seconds:g} s"
     if terms.is_local:
         return f"entry {terms.min_index} (min_index) was not applied here in time"
-    return "the read was not answered in time"
+    return "the read was not confirmed and answered in time; is a majority reachable?"

@@ -29,6 +29,9 @@ from raft.replica.outcomes import NOTHING
 TURN_BYTES: Final = 64 << 10
 """A caller may write when it is answered. After this much, a turn comes before more answers."""
 
+NOT_COMMITTED = "the leader could not commit and apply entries in time; is a majority reachable?"
+NOT_APPENDED = "the leader could not append entries in time"
+
 
 @define
 class Writes:
@@ -207,6 +210,7 @@ class Writes:
             if place is None or batch.deadline <= now:
                 # Of a copy somebody else's entries are under way.
                 under_way = bool(batch.end) or (place is not None and place.is_copy)
-                self.answers.put(batch, Timeout(appended=under_way))
+                cause = NOT_COMMITTED if under_way else NOT_APPENDED
+                self.answers.put(batch, Timeout(under_way, cause).after(None, "write"))
             elif place.is_early:
                 self.answers.put(batch, too_early(place))

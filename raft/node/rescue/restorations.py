@@ -92,7 +92,7 @@ class Restorations:
         self.check_version(meta)
         current = self._of_this_term()
         if current is not None and current.id != id:
-            raise RestoreInProgress(f"of cluster {current.meta.cluster_id}")
+            raise RestoreInProgress(f"a backup of cluster {current.meta.cluster_id}")
         if not replace and holds_state(self.context, self.log):
             cluster_id = self.context.identity.cluster_id
             raise WouldReplace(

@@ -14,6 +14,12 @@ from twisted.python.failure import Failure
 
 from raft.errors import BadConfiguration, NotAppended, PeerRefused
 from raft.transport.client.boxes import check_hello, hello_box
+from raft.transport.client.failures import (
+    cannot_connect,
+    connect_timed_out,
+    handshake_failed,
+    plain_address,
+)
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import client_endpoint, parse_dial
 from raft.transport.greeting import Greeting, read_greeting
@@ -49,7 +55,7 @@ def dial(
 
     def too_late(value: object, _seconds: float) -> object:
         if isinstance(value, Failure) and value.check(defer.CancelledError):
-            raise NotAppended(f"{address} did not answer within {timeout_seconds:g} s")
+            raise connect_timed_out(address, timeout_seconds)
         return value
 
     return dialled.addTimeout(timeout_seconds, reactor, too_late)  # type: ignore[arg-type]
@@ -73,7 +79,7 @@ async def _dial(
             return await connect(session, tls.greeting_pairs)
         except NotAppended:
             if session.refusal:
-                raise PeerRefused(f"{address}: {session.refusal}") from None
+                raise PeerRefused(f"{plain_address(address)}: {session.refusal}") from None
             if not (session.was_hung_up and tls.allow_plaintext):
                 raise
     elif parsed.kind != "unix":
@@ -102,11 +108,13 @@ async def _connect(
         # dialled.
         raise defer.CancelledError from error
     except Exception as error:
-        raise NotAppended(f"{address} cannot be reached: {error}") from error
+        raise cannot_connect(address, error) from error
     try:
         connection.greeting = await greet(connection, cluster_id, timeout_seconds, pairs, early)
-    except BaseException:
+    except BaseException as error:
         connection.close()
+        if isinstance(error, NotAppended | PeerRefused):
+            raise handshake_failed(address, error, session is not None) from None
         raise
     connection.is_greeted = True
     return connection

@@ -49,6 +49,7 @@ from raft.transport.client.boxes import (
     session_pairs,
 )
 from raft.transport.client.boxes import Results as Results
+from raft.transport.client.failures import connection_lost
 from raft.transport.commands import Question
 from raft.transport.connection import BoxConnection, Counters
 from raft.transport.greeting import Greeting
@@ -393,7 +394,7 @@ class ClientConnection(BoxConnection):
         for tag, asked in list(self._asked.items()):
             if asked.deadline <= now and self._asked.pop(tag, None) is not None:
                 # If the transport takes nothing, the question is written once it does again.
-                text = f"no answer within {asked.timeout_seconds:g} s"
+                text = f"the node did not answer within {round(asked.timeout_seconds, 2):g} s"
                 asked.answered.errback(Timeout(asked.changes, text))
         nearest = min((asked.deadline for asked in self._asked.values()), default=math.inf)
         if nearest < self._timer_at:
@@ -413,7 +414,7 @@ class ClientConnection(BoxConnection):
             self._timer = None
         while self.early:
             self.early.popitem()[1].addErrback(lambda _: None)
-        text = f"the connection was lost: {self._ending or reason.getErrorMessage()}"
+        text = connection_lost(self._ending)
         for tag in list(self._asked):
             asked = self._asked.pop(tag, None)
             if asked is not None:

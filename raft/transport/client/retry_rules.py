@@ -20,6 +20,7 @@ from raft.errors import (
     SessionExpired,
     StaleSequence,
     Timeout,
+    cause_of,
 )
 
 
@@ -58,7 +59,9 @@ def outcome(error: BaseException, in_doubt: bool) -> BaseException:
     """
     if not in_doubt:
         return error
-    unknown = OutcomeUnknown(f"it was sent before without an answer, and is refused now: {error}")
+    unknown = OutcomeUnknown(
+        f"the first attempt had no answer, and the retry failed: {cause_of(error)}"
+    )
     unknown.__cause__ = error
     return unknown
 

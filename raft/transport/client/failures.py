@@ -1,0 +1,61 @@
+"""Messages about failed connections, the same for all clients; without Twisted."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+
+from raft.errors import NotAppended, PeerRefused, RaftError, cause_of
+
+_LOST = "the connection to the node was lost"
+
+
+def cannot_connect(address: str, cause: BaseException | str) -> NotAppended:
+    """Return the error of a request that was not sent because there is no connection."""
+    return NotAppended(f"cannot connect to {plain_address(address)}: {network_cause(cause)}")
+
+
+def connect_timed_out(address: str, seconds: float) -> NotAppended:
+    """Return the error of a connect, or a handshake, that did not end in time."""
+    return cannot_connect(address, f"no answer within {round(seconds, 2):g} s")
+
+
+def connection_lost(cause: BaseException | str) -> str:
+    """Return the text for requests whose connection has ended; `cause` may be empty."""
+    is_plain = not cause or isinstance(cause, ConnectionError)
+    return _LOST if is_plain else f"{_LOST}: {network_cause(cause)}"
+
+
+def handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bool) -> RaftError:
+    """Return the error of a connection that was made, and failed with `error` in its handshake."""
+    if isinstance(error, PeerRefused):
+        return PeerRefused(plain_address(address), *error.args)
+    cause = cause_of(error).removeprefix(f"{_LOST}: ")
+    if cause == _LOST:
+        cause = "it closed the connection during the handshake"
+    if ";" not in cause:
+        hint = "does it use TLS" if has_tls else "does it require TLS"
+        cause += f"; is this the port for clients, and {hint}?"
+    return cannot_connect(address, cause)
+
+
+def plain_address(address: str) -> str:
+    """Return a TCP endpoint as `host:port`, and any other as it is."""
+    return address.removeprefix("tcp:")
+
+
+def network_cause(cause: BaseException | str) -> str:
+    """Return the operating system's words for an error of a socket or of Twisted."""
+    if isinstance(cause, str):
+        return cause
+    if isinstance(cause, socket.gaierror) or type(cause).__name__ == "DNSLookupError":
+        return "the host name does not resolve"
+    if isinstance(cause, TimeoutError) or type(cause).__name__ == "TimeoutError":
+        return "timed out"
+    # The numbers in a subclass from `ssl` are OpenSSL's own.
+    number = getattr(cause, "errno" if type(cause).__module__ == "builtins" else "osError", None)
+    if isinstance(number, int) and number in errno.errorcode:
+        text = os.strerror(number)
+        return text[:1].lower() + text[1:]
+    return cause_of(cause).removesuffix(".")
