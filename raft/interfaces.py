@@ -288,7 +288,9 @@ class IOnDiskStateMachine(IStateMachine):
     def restore(chunks: Iterator[bytes]) -> None:
         """Replace the state, as in `IStateMachine`; the notes of before are all forgotten.
 
-        Called within a batch: until `commit`, the earlier state must stay durable.
+        Called within a batch: until `commit`, the earlier state must stay durable. If the machine
+        is also an `IGradualStateMachine`, the batch stays open for all steps of `restoring`, and
+        of a further `restoring` that takes its place.
         """
 
     def close() -> None:

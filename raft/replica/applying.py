@@ -121,7 +121,7 @@ class ApplyingReplica(RestorableReplica):
             raise self._failure
         if deadline is None:
             deadline = self._clock() + self._slice_seconds
-        self._work.deadline = deadline if may_pause and self._notes is None else math.inf
+        self._work.deadline = deadline if may_pause else math.inf
         begun, end, step = offset, len(records), 1
         results: list[Result] = []
         self._slice_first, self._slice_ends = self.last_applied + 1, False
@@ -149,7 +149,8 @@ class ApplyingReplica(RestorableReplica):
                 if self._slice_ends or (offset < end and self._clock() >= deadline):
                     break
             digest.reach(self.last_applied, records, begun, offset)
-            if notes is not None:
+            # Within a backup the batch stays open, so that the earlier state stays durable.
+            if notes is not None and not self.is_restoring:
                 self._commit(notes)
         except NodeFailed as failure:
             self._failure = failure

@@ -110,6 +110,8 @@ class MachineNotes:
     """The newest use of a session that is stored."""
     _digest: tuple[int, int, int] | None = field(default=None, init=False)
     """The digest that was found: an index, its value there, its origin."""
+    _is_begun: bool = field(default=False, init=False)
+    """Whether a batch is open. That of a gradual restore stays open over several turns."""
 
     def open(self, machine_version: int) -> ReplicaProgress | None:
         """Open the machine, fill the sessions; return the progress, or None for a new machine.
@@ -172,11 +174,14 @@ class MachineNotes:
         return found[1:] if found is not None and found[0] == index else None
 
     def begin(self) -> None:
-        """Begin a batch; raise `StateMachineFailed` if the machine cannot."""
+        """Begin a batch, unless one is open; raise `StateMachineFailed` if the machine cannot."""
+        if self._is_begun:
+            return
         try:
             self.machine.begin()
         except Exception as error:
             raise _failed("written", error) from error
+        self._is_begun = True
 
     def forget(self) -> None:
         """The machine forgets its notes with its state, because it is being restored.
@@ -210,7 +215,7 @@ class MachineNotes:
             self.machine.commit(progress.last_applied, notes)
         except Exception as error:
             raise _failed("written", error) from error
-        self._order, self._skipped = self.sessions.newest_order, skipped
+        self._order, self._skipped, self._is_begun = self.sessions.newest_order, skipped, False
 
     def _note(self, session: Session, notes: dict[bytes, bytes | None]) -> None:
         notes[_SESSION + session.id] = _encode(

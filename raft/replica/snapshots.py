@@ -144,8 +144,7 @@ class SnapshottingReplica(ReplicaState):
         return content
 
     def _filling_machine(self, chunks: Iterator[bytes]) -> Generator[None, None, None]:
-        # A batch of a durable machine is one piece.
-        if self._notes is None and IGradualStateMachine.providedBy(self.machine):
+        if IGradualStateMachine.providedBy(self.machine):
             for _ in IGradualStateMachine(self.machine).restoring(chunks):
                 yield
         else:

@@ -44,6 +44,7 @@ from zope.interface import implementer
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import (
     Context,
+    IGradualStateMachine,
     ILongQueryStateMachine,
     IOnDiskStateMachine,
     IReadView,
@@ -88,6 +89,9 @@ WAL_BYTES: Final = 256 << 20
 """The size of the `-wal` file from which on long queries let SQLite start it again."""
 _KEPT_WAL_BYTES: Final = 64 << 20
 
+SYNC_BYTES: Final = 4 << 20
+"""A restore syncs its file after this many bytes, so that no sync has to write a whole database."""
+
 # What statements do depends on these, and a build of SQLite may have other defaults
 # (sqlite.org/compile.html, sqlite.org/pragma.html).
 _SETTINGS = (
@@ -115,7 +119,9 @@ class _Done:
     version: int
 
 
-@implementer(IOnDiskStateMachine, IVersionedStateMachine, ILongQueryStateMachine)
+@implementer(
+    IOnDiskStateMachine, IGradualStateMachine, IVersionedStateMachine, ILongQueryStateMachine
+)
 class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
 
@@ -428,9 +434,28 @@ class SQLiteDatabase:
 
     def restore(self, chunks: Iterator[bytes]) -> None:
         """Take a snapshot's database; it replaces the present one when it is committed."""
-        path = self._path(self._generation + 1).with_suffix(".tmp")
+        for _ in self._receiving(chunks):
+            pass
+
+    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """Do what `restore` does, one chunk in each step."""
+        if type(self).restore is SQLiteDatabase.restore:
+            yield from self._receiving(chunks)
+        else:
+            # The steps would bypass what a subclass does in `restore`.
+            self.restore(chunks)
+
+    def _receiving(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        path, unsynced_bytes = self._path(self._generation + 1).with_suffix(".tmp"), 0
         with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600), "wb") as file:
-            file.writelines(chunks)
+            for chunk in chunks:
+                unsynced_bytes += file.write(chunk)
+                # If these steps are dropped, a late close must not write into the next ones' file.
+                file.flush()
+                if unsynced_bytes >= SYNC_BYTES:
+                    os.fsync(file.fileno())
+                    unsynced_bytes = 0
+                yield
         # Bytes that are no database fail here, while the old one is still there.
         with closing(_whole_connection(path)) as connection:
             connection.execute("DELETE FROM _raft_notes")
