@@ -126,7 +126,7 @@ class NodeProcess(MultiService):
             importlib.import_module("raft.ops.http")
         if config.listen.http_api:
             importlib.import_module("raft.ops.api.server")
-        self.node.setServiceParent(self)  # type: ignore[no-untyped-call]
+        self.node.setServiceParent(self)
         self.node.ended.addCallback(self._ended)
         self.log: ProcessLog | None = None
         self._supervisor = Supervisor(reactor, self.node.unready)

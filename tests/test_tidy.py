@@ -80,13 +80,19 @@ node.self_check     core node.health node.memory node.turn transport
 node.status         node.self_check ops release
 node.status         core errors formats node.callers node.context node.health node.members
 node.status         node.turn replica transport
-node.assembly       codec core errors interfaces node.callers node.client_service node.context
-node.assembly       node.health node.members node.parked_queries node.requests node.rescue
-node.assembly       node.self_check node.settings node.status node.ticks node.turn
-node.assembly       node.log node.watchdog replica storage transport
-node.service        clock codec core errors interfaces node.assembly node.context node.health
-node.service        node.log node.requests node.settings node.status ops replica storage transport
-node.service        node.callers node.watchdog runtime
+node.components     core errors interfaces node.callers node.client_service node.context
+node.components     node.health node.members node.parked_queries node.requests node.rescue
+node.components     node.self_check node.settings node.snapshots node.status node.ticks node.turn
+node.components     node.watchdog replica runtime storage transport
+node.peer_events    core node.components node.members transport
+node.assembly       core errors interfaces node.callers node.client_service node.components
+node.assembly       node.context node.health node.log node.members node.parked_queries
+node.assembly       node.peer_events node.rescue node.self_check node.settings node.status
+node.assembly       node.ticks node.turn replica storage transport
+node.service        clock codec core errors formats interfaces node.assembly node.callers
+node.service        node.components node.context node.health node.log node.members node.requests
+node.service        node.rescue node.settings node.status node.turn numbering ops replica runtime
+node.service        storage transport
 service             node.service
 config              codec core errors interfaces transport security
 config              defaults formats node.bounds

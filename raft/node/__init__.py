@@ -1,7 +1,7 @@
 """One node of a cluster, around its core.
 
-`turn` moves the core: events in, one step, its outputs carried out. `log` has the bytes of entries,
-`requests` what waits for an answer, `snapshots` the states that travel. `callers` takes what is
-asked, `members` knows the other servers, `health` whether all is well, `rescue` helps in need.
-A part gets a `context.NodeContext` and what else it needs; `assembly` makes them for `service`.
+`service` has the public class, `components` what it is made of, and `assembly` builds those. `turn`
+moves the core: events in, one step, its outputs carried out. `log` has the bytes of entries,
+`requests` what waits for an answer, and `snapshots` the states that travel. `callers` takes
+requests, `members` knows the other servers, `health` watches the node, and `rescue` has backups.
 """

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Protocol
 
 from attrs import asdict, define, field
 from twisted.internet.defer import Deferred
@@ -22,47 +23,51 @@ from raft.interfaces import (
 )
 from raft.node.callers.client_requests import ClientRequests
 from raft.node.callers.named_callers import NamedCaller
-from raft.node.callers.session_entries import SessionCalls
-from raft.node.members.api import MemberCalls
+from raft.node.callers.session_entries import SessionEntries
 from raft.node.requests.answers import TOO_LARGE, Outcome, pack_outcome
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.refusals import elsewhere
-from raft.node.rescue.api import RescueCalls
+from raft.node.rescue.backups import Backups
+from raft.node.rescue.restorations import Restorations
 from raft.numbering import OpenedSession, SessionCall
 from raft.security.names import Principal
 from raft.transport.tls.node_side import NodeTls
 
 
-class NodeCalls(SessionCalls, MemberCalls, RescueCalls):
-    """What a node does for its clients besides writes and reads."""
+class NodeApi(Protocol):
+    """The calls of `RaftService` that clients reach unchanged."""
 
-    @abstractmethod
-    def park(self, batch: ReadBatch) -> None:
-        """Take a query that waits."""
-
-    @abstractmethod
     def leader(self) -> str | None:
         """Return the id of the leader this node knows, or None."""
 
-    @abstractmethod
     def leader_address(self) -> str | None:
         """Return the leader's client address, or None if it is not known."""
 
-    @abstractmethod
     def status(self) -> dict[str, object]:
         """Return what this node knows of itself and its cluster, as plain values."""
 
-    @abstractmethod
     def entry(self, index: int) -> dict[str, object]:
         """Return the committed entry at `index` as a dict of plain values."""
 
-    @abstractmethod
     def take_snapshot(self) -> Deferred[int]:
         """Take a snapshot; fires with its last index."""
 
-    @abstractmethod
-    def transfer_leadership(self, target: str | None = None, timeout: float = 3.0) -> Deferred[str]:
-        """Hand the leadership on; fires with the new leader's id."""
+    def transfer_leadership(self, target: str | None, timeout: float) -> Deferred[str]:
+        """Transfer the leadership; fires with the new leader's id."""
+
+    def skip(self, index: int, timeout: float) -> Deferred[int]:
+        """Let no server execute the command of an entry."""
+
+    def set_configuration(
+        self,
+        members: Sequence[Member],
+        timeout: float,
+        *,
+        replace: bool,
+        expected_index: int | None,
+        force: bool,
+    ) -> Deferred[None]:
+        """Add or update `members`, or make them the cluster."""
 
 
 @implementer(IClientService, IRescueService, IWaitService)
@@ -71,7 +76,11 @@ class ClientService:
     """Stands between the client listener and one node."""
 
     requests: ClientRequests
-    node: NodeCalls
+    node: NodeApi
+    sessions: SessionEntries
+    backups: Backups
+    restorations: Restorations
+    park: Callable[[ReadBatch], None]
     querying: Callable[[], list[str]] = list
     """Returns the members that are in a slow query."""
 
@@ -112,23 +121,23 @@ class ClientService:
         deadline = self.requests.context.clock() + timeout_seconds
         terms = ReadTerms("local", min_index) if min_index else PLAIN_TERMS
         batch = ReadBatch([query], deadline, tell, terms)
-        self.node.park(batch)
+        self.park(batch)
 
     def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
         """Open a session."""
-        return self.node.open_session(timeout_seconds, nonce)
+        return self.requests.serving.call(timeout_seconds, partial(self.sessions.open, nonce=nonce))
 
     def keep_sessions(
         self, sessions: Sequence[bytes], timeout_seconds: float
     ) -> Deferred[list[bool]]:
         """Keep sessions alive."""
-        return self.node.keep_sessions(sessions, timeout_seconds)
+        return self.requests.serving.call(timeout_seconds, partial(self.sessions.keep, sessions))
 
     def close_sessions(
         self, sessions: Sequence[bytes], timeout_seconds: float
     ) -> Deferred[list[bool]]:
         """End sessions."""
-        return self.node.close_sessions(sessions, timeout_seconds)
+        return self.requests.serving.call(timeout_seconds, partial(self.sessions.close, sessions))
 
     def status(self) -> dict[str, object]:
         """Return the node's status."""
@@ -178,32 +187,32 @@ class ClientService:
 
     def begin_backup(self, timeout_seconds: float) -> Deferred[tuple[str, bytes]]:
         """Begin a backup of this node's state."""
-        return Deferred.fromCoroutine(self.node.backups.begin(timeout_seconds))
+        return Deferred.fromCoroutine(self.backups.begin(timeout_seconds))
 
     def backup_piece(self, name: str, number: int) -> Deferred[bytes]:
         """Return a piece of a backup."""
-        return Deferred.fromCoroutine(self.node.backups.piece(name, number))
+        return Deferred.fromCoroutine(self.backups.piece(name, number))
 
     def end_backup(self, name: str) -> None:
         """Forget a backup."""
-        self.node.backups.end(name)
+        self.backups.end(name)
 
     def begin_restore(self, id: bytes, meta: bytes, replace: bool) -> None:
         """Take the pieces of a backup from here on."""
-        self.node.restorations.begin(id, meta, replace)
+        self.restorations.begin(id, meta, replace)
 
     def restore_piece(
         self, id: bytes, offset: int, piece: bytes, timeout_seconds: float
     ) -> Deferred[None]:
         """Append a piece of a backup."""
-        piecewise = self.node.restorations.piece(id, offset, piece, timeout_seconds)
+        piecewise = self.restorations.piece(id, offset, piece, timeout_seconds)
         return Deferred.fromCoroutine(piecewise)
 
     def end_restore(
         self, id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float
     ) -> Deferred[int]:
         """Let a backup replace the state."""
-        ending = self.node.restorations.end(id, size_bytes, digest, timeout_seconds)
+        ending = self.restorations.end(id, size_bytes, digest, timeout_seconds)
         return Deferred.fromCoroutine(ending)
 
 
@@ -229,8 +238,8 @@ class NamedService(ClientService):
 
     def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
         """Open a session that is the caller's."""
-        entries, marked = self.node.session_entries, self.caller.marked(nonce)
-        return self.node.serving.call(
+        entries, marked = self.sessions, self.caller.marked(nonce)
+        return self.requests.serving.call(
             timeout_seconds, lambda seconds: entries.open(seconds, marked, caller=self.caller)
         )
 
@@ -239,8 +248,8 @@ class NamedService(ClientService):
     ) -> Deferred[list[bool]]:
         """Keep the caller's sessions alive."""
         self.caller.require_own("KeepSessions", sessions)
-        keep = self.node.session_entries.keep
-        return self.node.serving.call(
+        keep = self.sessions.keep
+        return self.requests.serving.call(
             timeout_seconds, lambda left: keep(sessions, left, self.caller)
         )
 
@@ -249,7 +258,7 @@ class NamedService(ClientService):
     ) -> Deferred[list[bool]]:
         """End the caller's sessions."""
         self.caller.require_own("CloseSessions", sessions)
-        close = self.node.session_entries.close
-        return self.node.serving.call(
+        close = self.sessions.close
+        return self.requests.serving.call(
             timeout_seconds, lambda left: close(sessions, left, self.caller)
         )

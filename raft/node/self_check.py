@@ -48,7 +48,7 @@ class SelfCheck:
         slow_calls: SlowCalls,
         hand_over: Callable[[str, float], Deferred[str]],
     ) -> None:
-        """Take the reports of `network`; start nothing."""
+        """Start nothing."""
         self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
         self._context = context = turn.context
         # An application's own storage may measure nothing.
@@ -66,7 +66,6 @@ class SelfCheck:
         self._leader: str | None = None
         self._lost_at = self._found_at = context.clock()
         self._started_at = self._checked_at = context.clock()
-        network.take_reports(self.reports.heard)
 
     def start(self) -> None:
         """Let the first check come in a second, unless the settings turn checks off."""

@@ -27,6 +27,7 @@ from raft.transport.peer.incoming import Incoming, IncomingHooks
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import ReadingTurns
 from tests.fuzz.oracle import SEPARATOR, Source, as_input, check, fields, no_failure_logged
+from tests.transport.collaborators import events, policy
 
 IDENTITY = Identity("cluster", "a", "i-a")
 WORDS = (
@@ -164,13 +165,16 @@ def peers(octets: bytes) -> object:
     incoming = Incoming(
         IncomingHooks(
             identity=lambda: IDENTITY,
-            judge=lambda greeting: "not now" if greeting.incarnation == "refused" else None,
-            exclusion=lambda greeting: 0,
             greeted=lambda incoming: None,
-            receive=lambda *parts: received.append(parts),
-            contact=lambda sender, term: received.append((sender, term)),
+            handshakes=policy(
+                rejection=lambda greeting: "not now" if greeting.incarnation == "refused" else None
+            ),
+            events=events(
+                lambda *parts: received.append(parts),
+                fragment_received=lambda *parts: received.append(parts),
+                digest_received=lambda *parts: received.append(parts),
+            ),
             message_bytes=4096,
-            compare=lambda sender, digest: received.append((sender, digest)),
         ),
         Counters(),
     )

@@ -17,7 +17,7 @@ from raft.formats.records import SessionLimits
 from raft.node.callers.client_requests import ClientRequests
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
-from raft.node.client_service import ClientService, NodeCalls
+from raft.node.client_service import ClientService
 from raft.node.context import Serving
 from raft.transport.client import dialling
 from raft.transport.client import protocol as calls
@@ -116,7 +116,7 @@ class Pipe:
         self.world.callLater(0.1, server.protocol.connectionLost, Failure(ConnectionLost()))
 
 
-class Served(NodeCalls):
+class Served:
     """What a service puts around a node of a `World` for its clients."""
 
     def __init__(self, node: Node, limits: SessionLimits, does_forward: bool) -> None:
@@ -130,7 +130,7 @@ class Served(NodeCalls):
         requests = ClientRequests(
             context, self.serving, pending, self.forwarder, PLAIN, pending.read
         )
-        self.desk = ClientService(requests, self)
+        self.desk = ClientService(requests, self, self.session_entries, None, None, None)
         self.listener = ClientListener(node.world, Identity("c", node.id, "1"), self.desk)
 
     @property

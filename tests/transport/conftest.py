@@ -12,6 +12,7 @@ from twisted.internet.task import deferLater
 
 from raft.core.messages import Message
 from raft.transport.peer.network import Identity, PeerLimits, PeerNetwork, SnapshotChunk
+from tests.transport.collaborators import events, policy
 
 LIMITS = PeerLimits(redial_seconds=0.1)
 
@@ -42,16 +43,17 @@ class Node:
         self.compared: list[object] = []
         self.objection: str | None = None
         self.order: list[object] = []
-        self.network = PeerNetwork(
-            reactor,
-            evolve(Identity("cluster", server_id, f"i-{server_id}"), **changes),
-            self._receive,
-            lambda peer: self.events.append(("connected", peer)),
-            lambda peer: self.events.append(("disconnected", peer)),
-            self._contact,
-            lambda greeting: self.objection,
-            limits,
-            compare=lambda *told: self.compared.append(told),
+        identity = evolve(Identity("cluster", server_id, f"i-{server_id}"), **changes)
+        self.network = PeerNetwork(reactor, identity, limits=limits)
+        self.network.attach(
+            handshakes=policy(rejection=lambda _: self.objection),
+            events=events(
+                self._receive,
+                connected=lambda peer: self.events.append(("connected", peer)),
+                disconnected=lambda peer: self.events.append(("disconnected", peer)),
+                fragment_received=self._contact,
+                digest_received=lambda *told: self.compared.append(told),
+            ),
         )
         self.id = server_id
         self.address = ""

@@ -18,6 +18,7 @@ from raft.transport.boxes import Box, BoxParser, encode_box
 from raft.transport.connection import Counters
 from raft.transport.greeting import Identity, encode_greeting
 from raft.transport.peer.incoming import Incoming, IncomingHooks
+from tests.transport.collaborators import events, policy
 
 IDENTITY = Identity("cluster", "a", "i-a")
 HELLO = encode_greeting(Identity("cluster", "b", "i-b"), "peer", "a", b"1")
@@ -40,11 +41,9 @@ def connection(
 ) -> tuple[Incoming, StringTransport]:
     callbacks = IncomingHooks(
         identity=lambda: IDENTITY,
-        judge=lambda greeting: None,
-        exclusion=lambda greeting: 0,
         greeted=lambda incoming: None,
-        receive=lambda *parts: received.append(parts),
-        contact=lambda sender, term: None,
+        handshakes=policy(),
+        events=events(lambda *parts: received.append(parts)),
         message_bytes=1 << 20,
     )
     incoming = Incoming(callbacks, counters or Counters())

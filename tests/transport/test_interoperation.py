@@ -23,6 +23,7 @@ from raft.transport.arguments import pack_results
 from raft.transport.client.dialling import dial
 from raft.transport.peer.network import Identity, PeerNetwork, SnapshotChunk
 from raft.transport.server.listener import ClientListener
+from tests.transport.collaborators import events, policy
 
 encode, decode = msgspec.msgpack.encode, msgspec.msgpack.decode
 
@@ -291,7 +292,8 @@ async def test_a_stock_server_sends_messages_to_ours(until: Any) -> None:
     from twisted.internet import reactor
 
     received: list[tuple[Any, ...]] = []
-    network = PeerNetwork(reactor, IDENTITY, lambda *parts: received.append(parts))
+    network = PeerNetwork(reactor, IDENTITY)
+    network.attach(handshakes=policy(), events=events(lambda *parts: received.append(parts)))
     port = await network.listen("tcp:0:interface=127.0.0.1")
     stock = await stock_client(port)
     answer = await stock.callRemote(
@@ -328,7 +330,8 @@ async def test_a_stock_server_takes_messages_of_ours(until: Any) -> None:
     from twisted.internet import reactor
 
     port, made = await stock_server()
-    network = PeerNetwork(reactor, IDENTITY, lambda *parts: None)
+    network = PeerNetwork(reactor, IDENTITY)
+    network.attach(handshakes=policy(), events=events(lambda *_: None))
     network.set_peers({"b": f"127.0.0.1:{port.getHost().port}"})
     await until(lambda: network.is_connected("b"))
     network.send("b", m.AppendEntries(3, 7, 2, m.Entries(8), 6, 4), b"r" * 100_000)

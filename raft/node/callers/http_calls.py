@@ -10,10 +10,8 @@ from typing import Any, TypeVar
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
-from raft.codec import Codec
 from raft.errors import Unauthorized
 from raft.formats.records import NONCE_BYTES
-from raft.node.callers.api import RequestCalls
 from raft.node.callers.named_callers import NamedCaller
 from raft.node.callers.write_once import WriteOnce
 from raft.numbering import OpenedSession, SessionCall
@@ -27,9 +25,9 @@ T = TypeVar("T")
 class HttpCalls:
     """See `raft.ops.api.server.Calls`. A call raises at once what the caller may not do."""
 
-    node: RequestCalls
     once: WriteOnce
-    codec: Codec
+    write_anywhere: Callable[[object, float, SessionCall], Deferred[Any]]
+    read_here: Callable[..., Deferred[Any]]
     tls: NodeTls | None
 
     def _writer(self, name: Principal | None, command: str) -> NamedCaller | None:
@@ -39,7 +37,7 @@ class HttpCalls:
             error = Unauthorized(f"{command} needs the role writer; {name} has {name.role}")
             self.tls.note_refusal(command, error)
             raise error
-        return NamedCaller(name, self.tls, self.codec, self.node.context.calls)
+        return NamedCaller(name, self.tls, self.once.codec, self.once.context.calls)
 
     def _retried(self, timeout: float | None, send: Callable[[float], Deferred[T]]) -> Deferred[T]:
         """Send to the leader until a try may have had an effect."""
@@ -47,7 +45,7 @@ class HttpCalls:
         def attempt(seconds: float) -> Deferred[Any]:
             return Deferred.fromCoroutine(self.once.attempt(send, seconds))
 
-        return self.node.serving.call(timeout, partial(self.once.retries.retried, attempt))
+        return self.once.serving.call(timeout, partial(self.once.retries.retried, attempt))
 
     def write(
         self,
@@ -57,19 +55,17 @@ class HttpCalls:
         name: Principal | None,
     ) -> Deferred[Any]:
         """Apply a command in the caller's session, or else in that of the node."""
-        self.node.checked_seconds(timeout)
+        seconds = self.once.serving.seconds_of(timeout)
         if (caller := self._writer(name, "Write")) is not None:
-            caller.check(self.codec.encode(command))
+            caller.check(self.once.codec.encode(command))
             caller.require_own("Write", [session.id] if session else [])
         if session is None:
-            return self.node.write_once(command, timeout)
-        return self._retried(
-            timeout, lambda seconds: self.node.write_anywhere(command, seconds, session)
-        )
+            return self.once.write(command, seconds)
+        return self._retried(timeout, lambda left: self.write_anywhere(command, left, session))
 
     def read(self, query: object, timeout: float | None, consistency: str) -> Deferred[Any]:
         """Answer a query."""
-        return self.node.read(query, timeout, consistency=consistency, retry=True)
+        return self.read_here(query, timeout, consistency=consistency, retry=True)
 
     def open(self, timeout: float | None, name: Principal | None) -> Deferred[OpenedSession]:
         """Open a session that is the caller's."""

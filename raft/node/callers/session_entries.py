@@ -29,7 +29,7 @@ from raft.formats.records import (
 )
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.named_callers import NamedCaller
-from raft.node.context import NodeContext, Serving
+from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome, error_of, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
@@ -70,7 +70,7 @@ class SessionEntries:
         anywhere: bool = False,
         caller: NamedCaller | None = None,
     ) -> Deferred[OpenedSession]:
-        """See `SessionCalls.open_session`; `anywhere` passes it on whatever the settings say."""
+        """See `RaftService.open_session`; `anywhere` passes it on whatever the settings say."""
         drawn = secrets.token_bytes(NONCE_BYTES) if nonce is None else nonce
 
         def read(encoded: bytes) -> OpenedSession:
@@ -137,7 +137,7 @@ class SessionEntries:
     def keep(
         self, sessions: Sequence[bytes], seconds: float, caller: NamedCaller | None = None
     ) -> Deferred[list[bool]]:
-        """See `SessionCalls.keep_sessions`."""
+        """See `RaftService.keep_sessions`."""
         return self._name(
             Kind.KEEP_ALIVE,
             sessions,
@@ -153,7 +153,7 @@ class SessionEntries:
         caller: NamedCaller | None = None,
         anywhere: bool = False,
     ) -> Deferred[list[bool]]:
-        """See `SessionCalls.close_sessions`."""
+        """See `RaftService.close_sessions`."""
         return self._name(
             Kind.CLOSE_SESSION,
             sessions,
@@ -208,65 +208,3 @@ class SessionEntries:
         batch.answer = answer
         self.pending.write(batch)
         return told
-
-
-class SessionCalls:
-    """Sessions: within one, a command takes effect once, however often it is sent.
-
-    Open one, number its commands (`raft.numbering.Numbering`), and give each `write` its
-    `SessionCall`; a command that was not answered may be written again with the same number,
-    on any node. All fail so, besides what is said at each:
-
-        NotLeader, ElectionInProgress, Overloaded, StorageFull, NotAppended: nothing was done.
-        Timeout, OutcomeUnknown: it may have been done; to ask again is safe.
-
-    Cancelling before the end of this reactor turn is definite; later it forgets the caller.
-    """
-
-    serving: Serving
-    session_entries: SessionEntries
-
-    def open_session(
-        self, timeout: float | None = None, nonce: bytes | None = None
-    ) -> Deferred[OpenedSession]:
-        """Open a session; fires with its id, and with what the servers remember for it.
-
-        A session that nobody uses or keeps for its timeout ends, so one
-        without an answer to its opening costs nothing.
-
-        Args:
-            timeout: in seconds, 3 by default.
-            nonce: 8 bytes that nobody else would draw; drawn here if there are none.
-
-        Raises:
-            Overloaded: besides queues, there are as many sessions as may be, all in use.
-        """
-        return self.serving.call(timeout, lambda seconds: self.session_entries.open(seconds, nonce))
-
-    def keep_sessions(
-        self, sessions: Sequence[bytes], timeout: float | None = None
-    ) -> Deferred[list[bool]]:
-        """Keep sessions alive that are not used; fires with whether each is there.
-
-        At most 1,000 ids. A third of the session's timeout is a good interval.
-
-        Raises:
-            BadCommand: one of them is no session's id, or there are too many.
-        """
-        return self.serving.call(
-            timeout, lambda seconds: self.session_entries.keep(sessions, seconds)
-        )
-
-    def close_sessions(
-        self, sessions: Sequence[bytes], timeout: float | None = None
-    ) -> Deferred[list[bool]]:
-        """End sessions; fires with whether each was there.
-
-        At most 1,000 ids. What is written in them afterwards is `SessionExpired`.
-
-        Raises:
-            BadCommand: one of them is no session's id, or there are too many.
-        """
-        return self.serving.call(
-            timeout, lambda seconds: self.session_entries.close(sessions, seconds)
-        )

@@ -44,7 +44,7 @@ class Skipping:
         It is committed then. An entry that the log skips already is not skipped again.
 
         Raises:
-            RaftError: as `raft.node.rescue.api.RescueCalls.skip`.
+            RaftError: as `RaftService.skip`.
         """
         at = self._checked(index)
         if at:

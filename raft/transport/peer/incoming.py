@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from raft.core.messages import KeepAlive, Message
+from raft.core.messages import KeepAlive
 from raft.transport import wire
 from raft.transport.boxes import (
     BOX_BYTES,
@@ -27,13 +27,12 @@ from raft.transport.greeting import (
     read_greeting,
 )
 from raft.transport.peer.fast_path import lone_message
+from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.tls.causes import PLAINTEXT
 from raft.transport.tls.node_side import NodeTls
 
 LARGEST_CHUNK_BYTES: Final = 1 << 20
 """The largest chunk of a snapshot: it must fit into one box."""
-
-Receive = Callable[[str, Message, bytes, wire.SnapshotChunk | None], object]
 
 
 @define
@@ -87,21 +86,10 @@ class IncomingHooks:
     """The network's part in an incoming connection."""
 
     identity: Callable[[], Identity]
-    judge: Callable[[Greeting], str | None]
-    exclusion: Callable[[Greeting], int]
-    """The index of the configuration without the server that greets; 0 if it is a member."""
     greeted: Callable[[Incoming], object]
-    receive: Receive
-    contact: Callable[[str, int], object]
+    handshakes: IHandshakePolicy
+    events: IPeerEvents
     message_bytes: int
-    compare: Callable[[str, wire.StateDigest], object] = lambda _sender, _digest: None
-    outlived: Callable[[Greeting], bool] = lambda _greeting: False
-    """Whether a refused server is told that its cluster lives without it."""
-    stranger: Callable[[Greeting], object] = lambda _greeting: None
-    """Called with each greeting that is refused because of its cluster or its servers."""
-    receive_alone: Receive | None = None
-    """Takes an ordinary message that was read alone, in place of `receive`."""
-    report: Callable[[str, bytes], object] = lambda _sender, _content: None
 
 
 class Incoming(BoxConnection):
@@ -121,8 +109,8 @@ class Incoming(BoxConnection):
         self.greeting: Greeting | None = None
         self.keepalive_received: Callable[[str], object] = lambda _sender: None
         self._hooks = hooks
-        self._receive = hooks.receive
-        self._receive_alone = hooks.receive_alone or hooks.receive
+        self._receive = hooks.events.receive
+        self._receive_alone = hooks.events.receive_alone
         self._assembly = Assembly()
         self._node_tls = tls
         if tls is not None:
@@ -147,13 +135,13 @@ class Incoming(BoxConnection):
         if command == b"AppendFragment" and b"keepalive" not in box:
             fragment = wire.decode_fragment(box)
             self._assembly.add(fragment, self._hooks.message_bytes)
-            self._hooks.contact(self.speaker, fragment.term)
+            self._hooks.events.fragment_received(self.speaker, fragment.term)
             return
         if command == b"Report":
-            self._hooks.report(self.speaker, box.get(b"report", b""))
+            self._hooks.events.report_received(self.speaker, box.get(b"report", b""))
             return
         if command == b"StateDigest":
-            self._hooks.compare(self.speaker, wire.decode_digest(box))
+            self._hooks.events.digest_received(self.speaker, wire.decode_digest(box))
             return
         before = self._assembly.take(box) if b"fragment_bytes" in box else b""
         message, records, chunk = wire.decode(box, before)
@@ -172,17 +160,17 @@ class Incoming(BoxConnection):
             return
         objected = objection(self._hooks.identity(), greeting, "peer")
         if objected is not None:
-            self._hooks.stranger(greeting)
-        reason = objected or self._hooks.judge(greeting)
+            self._hooks.events.foreign_node_refused(greeting)
+        reason = objected or self._hooks.handshakes.rejection(greeting)
         if reason is not None:
             # Tell it also if another cluster's id came from a line that was edited in its file.
-            self._refuse(ask, greeting, reason, self._hooks.outlived(greeting))
+            self._refuse(ask, greeting, reason, self._hooks.handshakes.is_outlived(greeting))
             return
         self.is_greeted = True
         self.speaker, self.greeting = greeting.server_id, greeting
         self.parser.limit_bytes = BOX_BYTES
         self.parser.limit_keys = BOX_KEYS
-        excluded_index = self._hooks.exclusion(greeting)
+        excluded_index = self._hooks.handshakes.excluded_index(greeting)
         self.post(encode_answer(self._hooks.identity(), ask, excluded_index))
         self.flush()
         self._hooks.greeted(self)

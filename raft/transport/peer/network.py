@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from attrs import evolve, frozen
+from attrs import frozen
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory
@@ -22,7 +22,8 @@ from raft.errors import BadConfiguration
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import parse_dial, server_endpoint
 from raft.transport.greeting import Greeting, Identity, objection
-from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks, Receive
+from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks
+from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
 from raft.transport.peer.stalled_writes import StalledWrites
 from raft.transport.strangers import pace_accepts, surplus_stranger
@@ -71,8 +72,7 @@ class PeerLimits:
 class PeerNetwork:
     """All connections of one server with its peers.
 
-    Everything is called in the reactor's thread. `receive`, `contact`, `connected` and
-    `disconnected` must not raise.
+    Everything is called in the reactor's thread.
 
     Attributes:
         identity: this server's identity; replace it when the cluster id becomes known.
@@ -81,73 +81,24 @@ class PeerNetwork:
     """
 
     _tls: NodeTls | None = None
+    _handshakes: IHandshakePolicy
+    _events: IPeerEvents
+    _hooks: IncomingHooks
 
     def __init__(
         self,
         reactor: Any,
         identity: Identity,
-        receive: Callable[[str, Message, bytes, SnapshotChunk | None], object],
-        connected: Callable[[str], object] = lambda _peer: None,
-        disconnected: Callable[[str], object] = lambda _peer: None,
-        contact: Callable[[str, int], object] = lambda _sender, _term: None,
-        accept: Callable[[Greeting], str | None] = lambda _greeting: None,
+        *,
         limits: PeerLimits | None = None,
-        chance: random.Random | None = None,
-        exclusion: Callable[[Greeting], int] = lambda _greeting: 0,
-        term: Callable[[], int] = lambda: 0,
-        is_member: Callable[[str], bool] = lambda _server: True,
-        compare: Callable[[str, StateDigest], object] = lambda _sender, _digest: None,
-        committed: Callable[[], bool] = lambda: False,
-        outlived: Callable[[Greeting], bool] = lambda _greeting: False,
-        told_outlived: Callable[[str], object] = lambda _peer: None,
-        member_index: Callable[[], int] = lambda: 0,
-        stranger: Callable[[Greeting], object] = lambda _greeting: None,
-        is_new: Callable[[], bool] = lambda: False,
+        rng: random.Random | None = None,
     ) -> None:
-        """Connect to no server yet.
-
-        Args:
-            reactor: for time, names and sockets.
-            identity: this server's identity.
-            receive: called with (sender's id, message, records, snapshot chunk). The entries
-                of an AppendEntries are empty but for their start: the receiver
-                summarises `records`.
-            connected: called with a peer's id once messages can be sent to it.
-            disconnected: called when they no longer can: the last messages may be lost.
-            contact: called with (sender's id, term) at each fragment of a message that is
-                still arriving: it counts as hearing that leader.
-            accept: asked about each greeting, of both directions, that is otherwise right;
-                a text refuses it.
-            exclusion: asked about each greeting that is let in: returns the index of the committed
-                configuration without that server, or 0. The server is told it.
-            limits: the bounds.
-            chance: draws the jitter of reconnections.
-            is_member: asked about a server's id if there is no place for one more
-                connection: a server that is no member makes room.
-            term: returns the last term that is durable, for greetings; 0 for none.
-            compare: called with (sender's id, digest) at each digest of another server.
-            committed: tells for greetings whether a leader of this server's cluster has
-                committed an entry.
-            outlived: asked about each greeting that is refused: whether its server is told
-                that its cluster lives without it.
-            told_outlived: called with the id of a peer that says so of this server.
-            member_index: tells for greetings the index of the committed configuration that names
-                this very directory.
-            stranger: called with each greeting that is refused because of another cluster.
-            is_new: tells for greetings whether this server's log has no entry of a leader.
-        """
+        """Connect to no server yet; `rng` draws the jitter of reconnections."""
         self.identity = identity
         self.counters = Counters()
         self.limits = limits or PeerLimits()
         self._reactor = reactor
-        self._connected, self._disconnected = connected, disconnected
-        self._accept = accept
-        self._is_member = is_member
-        self._term = term
-        self._committed = committed
-        self._told_outlived = told_outlived
-        self._member_index, self._is_new = member_index, is_new
-        self._chance = chance or random.Random()
+        self._rng = rng or random.Random()
         self._links: dict[str, PeerLink] = {}
         self._dirty: dict[str, Outgoing] = {}
         self.stalled = StalledWrites(self._links)
@@ -159,9 +110,6 @@ class PeerNetwork:
         self._outgoing: dict[Outgoing, None] = {}
         self._ports: list[IListeningPort] = []
         self._stopped = False
-        calls = (accept, exclusion, self._greeted, receive, contact)
-        size = self.limits.message_bytes
-        self._hooks = IncomingHooks(self._speaking, *calls, size, compare, outlived, stranger)
         self._tick_seconds = self.limits.tick_seconds
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
 
@@ -170,22 +118,14 @@ class PeerNetwork:
         self._tls = tls
         tls.reviews.append(lambda: tls.review_peers([*self._incoming, *self._outgoing]))
 
-    def take_lone_messages(self, receive: Receive) -> None:
-        """Call this `receive` if one read held one ordinary message; call it before `listen`."""
-        self._hooks = evolve(self._hooks, receive_alone=receive)
-
-    def take_reports(self, report: Callable[[str, bytes], object]) -> None:
-        """Call `report` with the sender and content of each `Report`; call it before `listen`."""
-        self._hooks = evolve(self._hooks, report=report)
+    def attach(self, *, handshakes: IHandshakePolicy, events: IPeerEvents) -> None:
+        """Take the collaborators, which may need the network to exist; call it before all else."""
+        self._handshakes, self._events = handshakes, events
+        size_bytes = self.limits.message_bytes
+        self._hooks = IncomingHooks(self._speaking, self._greeted, handshakes, events, size_bytes)
 
     def _speaking(self) -> Identity:
-        return evolve(
-            self.identity,
-            term=self._term(),
-            committed=self._committed(),
-            member_index=self._member_index(),
-            is_new=self._is_new(),
-        )
+        return self._handshakes.describe(self.identity)
 
     # -- Sending ---------------------------------------------------------------------------
 
@@ -213,7 +153,7 @@ class PeerNetwork:
                     address,
                     self._open_connection,
                     self.limits.connect_seconds,
-                    RedialBackoff(self._chance, most_seconds=self.limits.redial_seconds),
+                    RedialBackoff(self._rng, most_seconds=self.limits.redial_seconds),
                     self.counters.log,
                     self._tls,
                 )
@@ -227,7 +167,7 @@ class PeerNetwork:
             link.connection.finish("this peer was dropped, or its address changed")
         if connection is not None:
             self._dirty.pop(peer, None)
-            self._disconnected(peer)
+            self._events.disconnected(peer)
 
     def send(
         self, peer: str, message: Message, records: bytes = b"", chunk: SnapshotChunk | None = None
@@ -317,12 +257,12 @@ class PeerNetwork:
         connection = Outgoing(
             link.peer,
             self._speaking,
-            self._accept,
+            self._handshakes.rejection,
             lambda: self._outgoing_opened(connection),
             lambda: self._outgoing_greeted(link, connection),
             self.counters,
             self.limits.queue_bytes,
-            lambda: self._told_outlived(link.peer),
+            lambda: self._events.outlived(link.peer),
         )
         connection.closed.addCallback(self._outgoing_lost, link, connection)
         return connection
@@ -344,14 +284,14 @@ class PeerNetwork:
             peer=link.peer,
             address=link.address,
         )
-        self._connected(link.peer)
+        self._events.connected(link.peer)
 
     def _outgoing_lost(self, text: str, link: PeerLink, connection: Outgoing) -> str:
         self._outgoing.pop(connection, None)
         if self._dirty.get(link.peer) is connection:
             del self._dirty[link.peer]
         if connection.is_greeted and self._links.get(link.peer) is link:
-            self._disconnected(link.peer)
+            self._events.disconnected(link.peer)
         return text
 
     # -- Receiving -------------------------------------------------------------------------
@@ -397,7 +337,9 @@ class PeerNetwork:
             self._send_away(oldest, "too many connections without a handshake")
         elif len(self._incoming) >= self.limits.connections:
             for each in self._incoming:
-                if (each.is_greeted or each.is_proven) and not self._is_member(each.speaker):
+                if (each.is_greeted or each.is_proven) and not self._handshakes.is_member(
+                    each.speaker
+                ):
                     self._send_away(each, "too many connections, and it is no member")
                     return
 
@@ -440,7 +382,7 @@ class PeerNetwork:
     def review(self, judge: Callable[[Greeting], str | None]) -> None:
         """Close connections with servers that would not be let in again.
 
-        `judge` returns the reason, or None, as `accept` does. The other demands on a greeting are
+        `judge` returns the rejection reason, or None. The other demands on a greeting are
         checked as well: this server's own identity may have changed.
         """
         for incoming in list(self._incoming):

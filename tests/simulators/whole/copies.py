@@ -81,7 +81,7 @@ class Copies:
     def _has_noted(self, other: Host, id: str, starts: int) -> bool:
         if not other.is_serving or other.service is None:
             return False
-        noted = other.service.members.starts.noted.get(id)
+        noted = other.service.components.members.starts.noted.get(id)
         return noted is not None and noted[1].count > starts
 
     # A second process.
@@ -112,7 +112,7 @@ class Copies:
         """Tell whether a server is in touch with all others, and nothing waits to befall it."""
         if not host.is_serving or host.service is None or host.view.is_lost:
             return False
-        network = host.service.network
+        network = host.service.components.network
         others = [id for id in self.world.hosts if id != host.id]
         is_calm = host.process is not None and not host.process.is_paused
         is_whole = host.disk_fuse is None and host.disk.capacity_bytes is None
@@ -150,7 +150,7 @@ class Copies:
         if second is None:
             return
         if second.service is not None:
-            network = second.service.network
+            network = second.service.components.network
             met = [id for id in self.world.hosts if network.is_connected(id)]
             if met:
                 self.world.verdict.note("M9", f"{met} speak with a copy of {second.service.id}")

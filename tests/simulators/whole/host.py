@@ -152,7 +152,7 @@ class Host:
         except RaftError as error:
             self._refuse(process, error)
             return
-        repair = service.log_repair.repair
+        repair = service.components.log_repair.repair
         if repair is not None and repair.state != DONE:
             world.fired["repair begun"] += 1
             world.tell(self.id, f"repairs its log: {repair}")
@@ -196,7 +196,7 @@ class Host:
         return WatchedStorage(log, self.view)
 
     def _watch(self, service: RaftService, process: Process) -> None:
-        turn, network, view = service.turn, service.network, self.view
+        turn, network, view = service.turn, service.components.network, self.view
         send, turned = network.send, turn.turned
 
         def seen(peer: str, message: Any, *beside: Any) -> bool:
@@ -209,12 +209,12 @@ class Host:
             return is_sent
 
         def seen_turn() -> None:
-            if process.is_alive and service.turns.is_open:
-                view.turned(service.snapshots.installing.is_active)
+            if process.is_alive and service.components.turns.is_open:
+                view.turned(service.components.snapshots.installing.is_active)
                 self.world.bounds.look(service)
             turned()
 
-        pending = service.pending
+        pending = service.components.pending
         pending.reads = WatchedReads(pending.reads, view)  # type: ignore[assignment]
         network.send = seen  # type: ignore[method-assign, assignment]
         turn.turned = seen_turn

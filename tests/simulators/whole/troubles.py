@@ -277,7 +277,7 @@ class Troubles:
         service = host.service
         if service is None or not host.is_serving or host.process is None:
             return False
-        taking = service.snapshots
+        taking = service.components.snapshots
 
         def ask() -> None:
             taking.take().addErrback(lambda why: why.trap(RaftError))

@@ -1,0 +1,251 @@
+"""The components of one node, and the calls that pass between them.
+
+`raft.node.assembly` makes them, and `RaftService` is their public interface.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Any
+
+from attrs import evolve
+from twisted.internet.defer import Deferred, DeferredList
+from twisted.logger import Logger
+
+from raft.core import outputs as out
+from raft.errors import NodeStopped, Refused
+from raft.interfaces import IStorage
+from raft.node.callers.forwarding import Forwarder
+from raft.node.callers.local_calls import LocalReads, LocalWrites
+from raft.node.callers.session_entries import SessionEntries
+from raft.node.callers.write_once import WriteOnce
+from raft.node.client_service import ClientService
+from raft.node.context import NodeContext, Serving, TurnQueue
+from raft.node.health.divergence import DivergenceWatch
+from raft.node.health.log_repair import LogRepair
+from raft.node.health.observers import Observers
+from raft.node.health.slow_calls import SlowCalls
+from raft.node.health.slowness import SlownessWatch
+from raft.node.members.changes import Changes
+from raft.node.members.cloned_directories import ClonedDirectories
+from raft.node.members.connections import Connections
+from raft.node.members.founding import FoundingWatch
+from raft.node.members.full_disk import FullDisk
+from raft.node.members.known_members import KnownMembers
+from raft.node.members.machine_versions import MachineVersions
+from raft.node.members.transfer import hand_over
+from raft.node.parked_queries import ParkedQueries
+from raft.node.requests.pending import PendingRequests
+from raft.node.requests.reads import ReadBatch
+from raft.node.requests.refusals import refusal
+from raft.node.requests.waiters import Waiters
+from raft.node.rescue.backups import Backups
+from raft.node.rescue.restorations import Restorations
+from raft.node.rescue.skipping import Skipping
+from raft.node.self_check import SelfCheck
+from raft.node.settings import NodeSettings
+from raft.node.snapshots.snapshots import Snapshots
+from raft.node.status import Parts
+from raft.node.ticks import Ticks
+from raft.node.turn.turn import Turn
+from raft.node.watchdog.calls import MachineCalls, Watchdog
+from raft.replica import Replica
+from raft.runtime.monotonic_reactor import MonotonicReactor
+from raft.storage.directory.data_directory import DataDirectory
+from raft.storage.directory.starts import PeerLives
+from raft.transport.peer.network import PeerNetwork
+from raft.transport.server.listener import ClientListener
+from raft.transport.tls.node_side import NodeTls
+
+_log = Logger()
+
+CLOSE_SECONDS = 10.0
+"""How long a stop waits for the disk."""
+
+
+@cache
+def _watchdog_of(_reactor: MonotonicReactor) -> Watchdog:
+    """Return the one watchdog that all nodes of a reactor share."""
+    return Watchdog()
+
+
+class Components:
+    """All that a node is made of. What is only declared here exists from the start on."""
+
+    # Storage and the core.
+    storage: IStorage
+    log_repair: LogRepair
+    context: NodeContext
+    turn: Turn
+    pending: PendingRequests
+    snapshots: Snapshots
+
+    # The other nodes.
+    network: PeerNetwork
+    connections: Connections
+    members: KnownMembers
+    founding: FoundingWatch
+    clones: ClonedDirectories
+    changes: Changes
+    versions: MachineVersions
+
+    # Health.
+    divergence: DivergenceWatch
+    full_disk: FullDisk
+    slowness: SlownessWatch
+    slow_calls: SlowCalls
+    self_check: SelfCheck
+    status_parts: Parts
+
+    # Requests.
+    listener: ClientListener
+    client_service: ClientService
+    writes: LocalWrites
+    reads: LocalReads
+    write_once: WriteOnce
+    forwarder: Forwarder
+    session_entries: SessionEntries
+    ticks: Ticks | None
+    parked: ParkedQueries | None
+    backups: Backups
+    restorations: Restorations
+    skipping: Skipping
+
+    def __init__(
+        self, settings: NodeSettings, reactor: Any, clock: Callable[[], float], replica: Replica
+    ) -> None:
+        """Make what needs no data directory."""
+        self.settings, self.reactor, self.clock, self.replica = settings, reactor, clock, replica
+        self.machine_calls = MachineCalls(replica, clock)
+        if isinstance(reactor, MonotonicReactor):
+            self.machine_calls.watchdog = _watchdog_of(reactor)
+        self.turns = TurnQueue(reactor)
+        self.serving = Serving(self.turns, settings.timeout_seconds)
+        self.waiters = Waiters(reactor)
+        self.observers = Observers(settings.id)
+        self.tls: NodeTls | None = None
+        self.directory: DataDirectory | None = None
+
+    def is_member(self, id: str) -> bool:
+        """Tell whether a server is in the latest configuration."""
+        return self.context.server.configuration.member(id) is not None
+
+    def changed(self, change: out.Change) -> None:
+        """Pass an event of the core on."""
+        if isinstance(change, out.LogRepaired):
+            self.log_repair.ended()
+        elif isinstance(change, out.RoleChanged):
+            self.self_check.role_changed(change)
+            self.write_once.leader_changed(change.leader)
+        self.observers.tell(change)
+
+    def turned(self) -> None:
+        """A turn is over: write the answers, and call the components that it may concern."""
+        if self.listener.unflushed or self.listener.reading.end is not None:
+            self.listener.flush()
+        if self.turns.is_open:
+            if not self.turn.is_ordinary:
+                self.members.follow()
+                self.versions.follow()
+                self.self_check.memory.follow()
+                self.full_disk.follow()
+                self.divergence.turned()
+            elif self.replica.last_applied >= self.divergence.due_index:
+                self.divergence.turned()
+            if (now := self.clock()) >= self.slowness.due:
+                self.slowness.look(now - self.context.server.now)
+            if now >= self.self_check.due:
+                self.self_check.run(now)
+            if self.ticks is not None:
+                self.ticks.follow()
+            if self.parked is not None:
+                self.parked.follow()
+        if self.waiters.waiting:
+            self.waiters.look()
+
+    def hand_over(
+        self, target: str | None, seconds: float, heirs: Sequence[str] = ()
+    ) -> Deferred[str]:
+        """Transfer the leadership to `target`, or to the best of `heirs` or of all voters."""
+        core = self.pending.core
+        return hand_over(self.context, core, self.waiters, target, seconds, heirs)
+
+    def note_peers(self, peers: PeerLives) -> None:
+        """Note durably what was seen of other servers' starts."""
+        if self.directory is not None:
+            self.directory.note_peers(peers)
+
+    def take_cluster_id(self, cluster_id: str) -> None:
+        """Belong to `cluster_id` from here on, durably."""
+        if self.directory is None:
+            raise NodeStopped()
+        self.directory.set_cluster_id(cluster_id)
+        identity = evolve(self.network.identity, cluster_id=cluster_id)
+        self.network.identity = self.listener.identity = identity
+        self.network.review(self.members.is_another)
+
+    def park(self, batch: ReadBatch) -> None:
+        """Take an encoded query that waits."""
+        if not self.serving.is_on:
+            batch.finish(self.serving.refusal())
+        elif self.parked is None:
+            batch.finish(Refused("the state machine does not provide IWaitingStateMachine"))
+        else:
+            self.parked.take(batch)
+
+    def read_batch(self, batch: ReadBatch) -> None:
+        """Take encoded queries."""
+        context = self.context
+        leads = context.server.role is out.Role.LEADER
+        if leads or context.settings.forward or batch.terms.on_any_node:
+            self.pending.read(batch)
+        else:
+            batch.finish(refusal(context.server, out.Refusal.NOT_LEADER))
+
+    def has_answered(self) -> bool:
+        """Tell whether no write is in flight that a leader could still bring to its end."""
+        server = self.context.server
+        if not self.forwarder.follows and server.configuration.voters != {self.settings.id}:
+            return True
+        return not self.pending.writes.appended and self.forwarder.is_idle
+
+    def abandon(self) -> None:
+        """Undo a start that failed."""
+        for name in ("slow_calls", "log_repair", "founding", "turn", "network", "listener", "tls"):
+            part = getattr(self, name, None)
+            if part is not None:
+                part.stop()
+        self.machine_calls.run("close", self.replica.close)
+        storage = getattr(self, "storage", None)
+        if storage is not None:
+            storage.stop()
+        if self.directory is not None:
+            self.directory.release()
+
+    async def close(self, keeps_listener: bool) -> None:
+        """Stop all components, and close files and ports."""
+        self.slow_calls.stop()
+        self.founding.stop()
+        self.log_repair.stop()
+        self.turn.stop()
+        self.divergence.stop()
+        if self.parked is not None:
+            self.parked.stop()
+        self.backups.close()
+        self.restorations.close()
+        self.forwarder.close()
+        self.waiters.fail_all(self.serving.refusal())
+        files = [self.storage.stop(), self.snapshots.idle()]
+        sockets = [self.network.stop()]
+        if not keeps_listener:
+            sockets.append(self.listener.stop())
+        closing = DeferredList([*files, *sockets], consumeErrors=True)
+        results = await closing.addTimeout(CLOSE_SECONDS, self.reactor)
+        for closed, failure in results:
+            if not closed:
+                _log.failure("{id} did not close all it had open", failure, id=self.settings.id)
+        self.machine_calls.run("close", self.replica.close)
+        # If a thread may still write, the lock stays until the process ends.
+        if self.directory is not None and all(closed for closed, _ in results[: len(files)]):
+            self.directory.release()
