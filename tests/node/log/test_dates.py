@@ -16,7 +16,7 @@ from raft.codec import PLAIN
 from raft.formats.backup_file import BackupWriter, encode_meta
 from raft.formats.records import NO_OP_PAYLOAD, Kind, encode
 from raft.interfaces import Context, IRevivedStateMachine, Value
-from raft.node.rescue import api
+from raft.node.rescue import restore_file
 from raft.replica import Replica
 from raft.testing import SimCluster, check_determinism
 from raft.testing.cluster.in_process import InProcessCluster
@@ -128,7 +128,7 @@ async def test_a_restored_backup_moves_the_time_and_not_the_date(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A wall clock that is set meanwhile does not end the restoration."""
-    monkeypatch.setattr(api, "PIECE_BYTES", 10)
+    monkeypatch.setattr(restore_file, "PIECE_BYTES", 10)
     nodes, year_us = Nodes(tmp_path), 365 * 86_400_000_000
     try:
         (node,) = await nodes.found("a", machine=Diary())

@@ -27,7 +27,7 @@ from raft.formats.backup_file import BackupWriter, encode_meta
 from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.stack import Stack
 from raft.node.bounds import Bounds
-from raft.node.rescue import api, restorations
+from raft.node.rescue import restorations, restore_file
 from raft.node.rescue.restorations import Restorations
 from raft.node.service import RaftService
 from raft.numbering import Numbering
@@ -45,7 +45,7 @@ def nodes(tmp_path: Path) -> Any:
 
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api, "PIECE_BYTES", PIECE)
+    monkeypatch.setattr(restore_file, "PIECE_BYTES", PIECE)
     monkeypatch.setattr("raft.client.backups.RESTORE_PIECE_BYTES", PIECE)
 
 
@@ -62,7 +62,7 @@ async def backed_up(nodes: Nodes, path: Path) -> RaftService:
 
 def an_hour_older(path: Path, other: Path) -> None:
     """Write the backup at `path` to `other` as one whose cluster is an hour older."""
-    with api.BackupReader.open(str(path)) as reader:
+    with restore_file.BackupReader.open(str(path)) as reader:
         meta = msgspec.structs.replace(reader.meta, time_us=3_600_000_000)
         writer = BackupWriter.open(str(other), encode_meta(meta))
         for chunk in reader.chunks():
@@ -205,7 +205,7 @@ async def test_a_client_that_dies_midway_holds_up_snapshots_for_a_while_only(
     await node.write(["set", "k", "v"])
     meta_bytes = b""
     await node.backup(str(path))
-    with api.BackupReader.open(str(path)) as reader:
+    with restore_file.BackupReader.open(str(path)) as reader:
         meta_bytes = reader.meta_bytes
     own = node.restorations
     own.begin(b"1" * 16, meta_bytes, True)
@@ -250,7 +250,7 @@ async def test_a_restoration_is_given_up_once_the_log_takes_that(
     (node,) = await nodes.found("a")
     await node.write(["set", "k", "v"])
     await node.backup(str(tmp_path / "x"))
-    with api.BackupReader.open(str(tmp_path / "x")) as reader:
+    with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes = reader.meta_bytes
     own, refused = node.restorations, node.pending.writes.refused_count
     own.begin(b"1" * 16, meta_bytes, True)
@@ -274,7 +274,7 @@ async def test_pieces_are_taken_one_at_a_time_and_in_one_term(nodes: Nodes, tmp_
     (node,) = await nodes.found("a")
     await node.write(["set", "k", "v"])
     await node.backup(str(tmp_path / "x"))
-    with api.BackupReader.open(str(tmp_path / "x")) as reader:
+    with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes = reader.meta_bytes
     own, log = node.restorations, node.context.server.log
     own.begin(b"1" * 16, meta_bytes, True)
@@ -301,7 +301,7 @@ async def test_a_restoration_that_has_filled_the_disk_is_given_up_on_the_full_di
     (node,) = await nodes.found("a")
     await node.write(["set", "k", "v"])
     await node.backup(str(tmp_path / "x"))
-    with api.BackupReader.open(str(tmp_path / "x")) as reader:
+    with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes = reader.meta_bytes
     own = node.restorations
     own.begin(b"1" * 16, meta_bytes, True)
@@ -325,7 +325,7 @@ async def test_a_backup_that_is_refused_at_its_end_does_not_move_the_time(
     await node.write(["set", "k", "v"])
     await node.backup(str(tmp_path / "first"))
     an_hour_older(tmp_path / "first", tmp_path / "x")
-    with api.BackupReader.open(str(tmp_path / "x")) as reader:
+    with restore_file.BackupReader.open(str(tmp_path / "x")) as reader:
         meta_bytes, content = reader.meta_bytes, b"".join(reader.chunks())
     numbering = Numbering(await node.open_session())
     id = b"1" * 16
