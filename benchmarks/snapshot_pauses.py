@@ -218,7 +218,8 @@ def table(title: str, stretches: tuple[Stretch, ...], columns: list[list[float]]
 
 
 def rank(values: list[float], share: float) -> float:
-    return sorted(values)[min(len(values) - 1, int(share * len(values)))]
+    """Return a percentile; 0 for a stretch that ended before the probe's next turn."""
+    return sorted(values)[min(len(values) - 1, int(share * len(values)))] if values else 0.0
 
 
 def main() -> None:

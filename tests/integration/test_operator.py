@@ -18,6 +18,7 @@ import pytest
 from benchmarks.rolling_restart import Roll
 from raft import errors
 from raft.blocking import BlockingClient
+from raft.blocking.sockets import Sockets
 from raft.cli import all_nodes, main
 from raft.release import VERSION
 from raft.testing.processes import ProcessCluster
@@ -157,12 +158,17 @@ def test_an_address_at_which_nobody_answers_is_explained(
 def test_a_longer_timeout_waits_for_a_slow_node(
     shared: ProcessCluster, raft: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    connect, allowed = socket.create_connection, set()
+    connect, allowed = Sockets.connect, []
     monkeypatch.setattr(
-        "socket.create_connection", lambda to, limit: allowed.add(limit) or connect(to, limit)
+        Sockets,
+        "connect",
+        lambda self, to, limit: allowed.append(limit) or connect(self, to, limit),
     )
     raft("version", "-e", ",".join(shared.addresses), "-t", 60)
-    assert allowed == {all_nodes.LONGEST_SECONDS}
+    assert allowed
+    assert all(
+        all_nodes.LONGEST_SECONDS / 2 < each <= all_nodes.LONGEST_SECONDS for each in allowed
+    )
 
 
 def on_a_terminal(cluster: ProcessCluster, *words: Any, typed: bytes = b"") -> bytes:

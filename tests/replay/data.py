@@ -73,8 +73,9 @@ def write_directory(
             content = b"".join(log[start:end])
             if index != cut:
                 writer.write([(1, HardState(9), None, start + 1, end + 1, content)])
-            if replica is not None:
-                replica.apply(content, deadline=float("inf"))
+            offset = 0
+            while replica is not None and offset < len(content):
+                offset = replica.apply(content, offset).offset
         done = index
         if replica is not None and index in {*snapshots, cut}:
             meta, chunks = replica.snapshot()

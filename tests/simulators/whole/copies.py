@@ -137,6 +137,7 @@ class Copies:
             ),
             open_directory=lambda path, id, cluster: DataDirectory.load(path, id, cluster, mount),
         )
+        service.date = process.date
         try:
             service.startService()
         except RaftError as error:

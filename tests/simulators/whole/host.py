@@ -146,6 +146,7 @@ class Host:
             make_storage=partial(self._make_storage, process, mount),
             open_directory=lambda path, id, cluster: DataDirectory.load(path, id, cluster, mount),
         )
+        service.date = process.date
         service.ended.addCallback(self._service_ended, process)
         try:
             service.startService()

@@ -198,6 +198,10 @@ class Process:
         finally:
             entropy.chance = outer
 
+    def date(self) -> float:
+        """Return the wall clock. The real one would make each run of a seed another."""
+        return 1_700_000_000 + self.seconds()
+
     def check(self) -> None:
         """Let nothing be done for what is dead."""
         if not self.is_alive:
