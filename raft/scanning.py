@@ -10,6 +10,8 @@ from collections.abc import Generator
 from functools import cache
 from typing import Any, Final, TypeVar
 
+from msgpack import StackError, Unpacker, UnpackException
+
 T = TypeVar("T")
 Steps = Generator[None, None, T]
 """Work that can be interrupted every few milliseconds, and its result."""
@@ -44,9 +46,6 @@ def header(count: int, is_dict: bool = False) -> bytes:
 
 
 def _fed(prefix: bytes, content: bytes | memoryview) -> Any:
-    # Few programs get here, and the others start sooner without the import.
-    from msgpack import Unpacker
-
     unpacker = Unpacker(max_buffer_size=len(prefix) + len(content) + 1)
     unpacker.feed(prefix)
     unpacker.feed(content)
@@ -56,10 +55,7 @@ def _fed(prefix: bytes, content: bytes | memoryview) -> Any:
 @cache
 def is_compiled() -> bool:
     """Tell whether msgpack has its compiled parser, with the stack that `overflows` counts on."""
-    try:
-        return overflows(b"\x91\x80", 1) and not overflows(b"\x91\x80", 2)
-    except ImportError:
-        return False
+    return overflows(b"\x91\x80", 1) and not overflows(b"\x91\x80", 2)
 
 
 def overflows(content: bytes, levels: int) -> bool:
@@ -67,8 +63,6 @@ def overflows(content: bytes, levels: int) -> bool:
 
     Bytes that are truncated or malformed are for the decoder to refuse.
     """
-    from msgpack import StackError, UnpackException
-
     try:
         # Lists around the value leave just `levels` of the parser's stack.
         _fed(b"\x91" * (_STACK_LEVELS - levels), content).skip()
@@ -79,8 +73,6 @@ def overflows(content: bytes, levels: int) -> bool:
 
 def _size(prefix: bytes, content: memoryview) -> int:
     """Return the bytes of `content` that complete the value after `prefix`; 0 if none do."""
-    from msgpack import UnpackException
-
     unpacker = _fed(prefix, content)
     try:
         unpacker.skip()

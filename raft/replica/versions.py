@@ -34,12 +34,14 @@ class Versions:
         oldest: the first version that the machine can; 1 for one that has no versions.
         newest: the last version that it can; 1 for one that has no versions.
         active: the version in force.
+        is_behind: whether the machine lacks that version.
     """
 
     machine: IVersionedStateMachine | None
     oldest: int = 1
     newest: int = 1
     active: int = 1
+    is_behind: bool = False
 
     @classmethod
     def of(cls, machine: object) -> Versions:
@@ -63,7 +65,7 @@ class Versions:
         return self.machine is not None
 
     def _set(self, version: int) -> None:
-        self.active = version
+        self.active, self.is_behind = version, version < self.oldest
         if self.machine is not None:
             try:
                 self.machine.active_version = version
@@ -72,11 +74,6 @@ class Versions:
                     f"{_name(self.machine)}.active_version cannot be set ({error}); make it an "
                     "ordinary attribute"
                 ) from error
-
-    @property
-    def is_behind(self) -> bool:
-        """Whether the machine lacks the version in force."""
-        return self.active < self.oldest
 
     def resume(self, version: int, what: str) -> None:
         """Behave as `version`, the one of `what`, before its state is there.

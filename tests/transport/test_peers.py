@@ -463,7 +463,7 @@ async def test_servers_that_are_no_members_make_room_for_members(nodes: Any) -> 
     """SECURITY 12, sc-N19: whoever greets under many names does not keep a member out."""
     b = await nodes("b", evolve(QUICK, connections=4))
     network = b.network
-    network._is_member = {"m1", "m2", "m3", "m4", "m5"}.__contains__
+    network._handshakes.is_member = {"m1", "m2", "m3", "m4", "m5"}.__contains__
     made: dict[str, Any] = {}
     for name in ("x1", "m1", "x2", "m2", "m3", "m4"):
         made[name] = network.admit("10.0.0.1")

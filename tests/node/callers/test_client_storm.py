@@ -289,7 +289,7 @@ def test_what_was_passed_on_over_a_link_that_breaks_is_unknown(monkeypatch: Any)
         network.serve(node, LIMITS, True)
     follower = next(each for each in network.served.values() if each.id != leader.id)
     world.run(1.0, lambda: follower.forwarder.is_needed)
-    opened = Outcome(follower.open_session(3.0))
+    opened = Outcome(follower.session_entries.open(3.0, None))
     world.run(1.0, lambda: opened.fired)
     (pipe,) = network.pipes
     answers: list[Any] = []

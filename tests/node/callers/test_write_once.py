@@ -291,7 +291,8 @@ def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None
                     cluster.restart(id)
         cluster.until(lambda: len(ends) == len(calls), 70)
         applied = cluster.run(node.read(["get", "n"], 30, retry=True))
-        assert (node._once._calls, node._once._numbered_bytes) == ({}, 0)
+        once = node.components.write_once
+        assert (once._calls, once._numbered_bytes) == ({}, 0)
     assert applied == sorted(set(applied))
     positions = {number: at for at, number in enumerate(applied, 1)}
     for number, end in ends.items():
