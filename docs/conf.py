@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from docutils import nodes
+from sphinx.addnodes import desc_parameterlist
 from sphinx.application import Sphinx
 from sphinx.util.nodes import make_refnode
 
@@ -79,6 +80,25 @@ def mark_examples(*event: Any) -> None:
     lines[:] = text.split("\n")
 
 
+def keep_first_sentence(_app: Sphinx, what: str, *event: Any) -> None:
+    """Put a comment before an attribute's docstring, or all before a colon is taken for a type."""
+    lines: list[str] = event[-1]
+    if lines and what in ("attribute", "data", "property"):
+        lines[:0] = ["..", ""]
+
+
+def name_interfaces(*event: Any) -> tuple[str | None, ...]:
+    """Write a zope interface in a signature by its name; its repr cannot be parsed."""
+    return tuple(each and re.sub(r"<InterfaceClass (.+?)>", r"~\1", each) for each in event[-2:])
+
+
+def shorten_types(_: Sphinx, tree: nodes.document) -> None:
+    """Remove the modules from types that Sphinx cannot parse, such as those with a ParamSpec."""
+    for parameters in tree.findall(desc_parameterlist):
+        for text in list(parameters.findall(nodes.Text)):
+            text.parent.replace(text, nodes.Text(re.sub(r"~(\w+\.)*", "", text)))
+
+
 def link_public_name(app: Sphinx, env: Any, node: Any, content: nodes.Element) -> Any:
     """Link a class that is named without its module, if only one public class has that name."""
     target = node["reftarget"]
@@ -104,5 +124,8 @@ def setup(app: Sphinx) -> None:
     """Connect the functions above."""
     app.connect("source-read", add_navigation)
     app.connect("autodoc-process-docstring", mark_examples, priority=400)
+    app.connect("autodoc-process-docstring", keep_first_sentence, priority=400)
+    app.connect("autodoc-process-signature", name_interfaces)
+    app.connect("doctree-read", shorten_types)
     app.connect("missing-reference", link_public_name)
     app.connect("build-finished", add_index)

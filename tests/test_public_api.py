@@ -102,13 +102,16 @@ def shown() -> set[str]:
 
 
 def methods(thing: object) -> list[str]:
-    """Return the public methods and properties of a class, with those from our own bases."""
+    """Return the public methods and properties of a class, with those from our own bases.
+
+    An error's page names its base instead, where the inherited methods are.
+    """
     if isinstance(thing, InterfaceClass):
         return list(thing.names())
     own = [base for base in getattr(thing, "__mro__", ()) if base.__module__.startswith("raft")]
     return [
         name
-        for base in own
+        for base in ([thing] if is_error(thing) else own)
         for name, member in vars(base).items()
         if name[0] != "_" and isinstance(member, METHODS)
     ]

@@ -29,7 +29,7 @@ def photograph(url: str) -> None:
     """Save the top of the page once its charts have some history."""
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
-        page = browser.new_page(viewport={"width": 1280, "height": 640})
+        page = browser.new_page(viewport={"width": 1280, "height": 629})
         page.goto(url)
         page.wait_for_timeout(LOAD_SECONDS * 1000)
         page.screenshot(path=PICTURE)
