@@ -108,7 +108,7 @@ async def disk_error(stage: Stage, chance: random.Random) -> None:
 
 
 async def disk_full_call(stage: Stage, chance: random.Random) -> None:
-    """Refuse room for new files of the log for a while."""
+    """Refuse space for new files of the log for a while."""
     with stage.taken(chance) as id:
         await _injected(stage, id, "fallocate:error=ENOSPC", "ENOSPC", stage.units(chance, 2, 20))
 

@@ -51,7 +51,7 @@ def new(file: Path, as_json: bool) -> None:
 def rewrite(config: Path, as_json: bool) -> None:
     """Write a stopped node's log and snapshots again, as [encryption] says.
 
-    After it they need no former key. It takes room for a second copy, and may be interrupted.
+    After it they need no former key. It needs space for a second copy, and may be interrupted.
     """
     node = read_config(config)
     files = RealFiles(node.read_keys())

@@ -100,7 +100,7 @@ def _cells(entry: dict[str, object]) -> list[object]:
 
 @_command
 def stat(directory: str, keys: Keyring, as_json: bool) -> None:
-    """Print whose log it is, how far it reaches, and what takes the room."""
+    """Print whose log it is, how far it reaches, and what takes the space."""
     with progress("Reading"), stopped_log(directory, keys) as found:
         survey = found.survey
         kinds = Counter(

@@ -23,7 +23,7 @@ goes to `Server.step`.
 
 The rules kept here; T is the shortest election timeout:
 
-O1  The short way leaves the same state and the same outputs as the general step.
+O1  The fast path leaves the same state and the same outputs as the general path.
 """
 
 from __future__ import annotations

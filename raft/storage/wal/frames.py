@@ -6,7 +6,7 @@ A frame wraps whole records. Layout, little-endian:
     checksum   u32      CRC-32 of all that follows in the frame, header and body
     previous   u32      the checksum of the frame before, 0 for the very first
     length     u32      of the body, in bytes
-    segment    u64      the random id of the segment: a stranger's frame does not pass
+    segment    u64      the random id of the segment: a foreign frame does not pass
     sequence   u64      one more than the frame before, through all segments; the first is 1
     body       length bytes of whole records
 

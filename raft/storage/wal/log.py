@@ -15,7 +15,7 @@ D1  A write is one frame, chained to the one before, and written once that one i
     last frame was never acknowledged, and a bad one before it is damage.
 D2  A truncation is a record of its own. Saves are acknowledged by ticket, never by index.
 D3  After the first failed write or sync the server acknowledges nothing more.
-D4  A full disk is noticed when the next file of the log is made, with room held back for terms
+D4  A full disk is noticed when the next file of the log is made, with space reserved for terms
     and votes: writes are refused, reads and votes go on.
 D5  No answer depends on data that only the system's cache has.
 """
