@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,116 +12,46 @@ import pytest_twisted
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
+from raft.chaos.clients import Crowd, Notes
+from raft.chaos.verdict import judged, kept
 from raft.client import RaftClient
-from raft.errors import CommandError, NotApplied, OutcomeUnknown, RaftError, Timeout
-from raft.testing.history import Recorder
+from raft.errors import NotApplied, OutcomeUnknown, RaftError, Timeout
 from raft.testing.ledger import Ledger, read_everything
-from raft.testing.linearizability import Verdict, check
 from raft.testing.processes import ProcessCluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(80)]
 
 Connect = Callable[..., RaftClient]
 KILLS = 10
-CLIENTS = 3
-PAUSE_SECONDS = 0.01
+CLIENTS = 4
 UNHEARD_SECONDS = 0.1
 """For so long a leader may believe that it leads while nobody hears it."""
 
 
-class Load:
-    """One client that writes, and reads and changes keys which others change too."""
-
-    def __init__(self, name: str, client: RaftClient, recorder: Recorder, seed: int) -> None:
-        self.name = name
-        self.client = client
-        self.recorder = recorder
-        self.chance = random.Random(seed)
-        self.ledger = Ledger()
-        self.lives = 0
-        self.round = 0
-        self.running = True
-
-    async def run(self) -> None:
-        from twisted.internet import reactor
-
-        number = 0
-        while self.running:
-            number += 1
-            await self.ledger.write(self.client, f"{self.name} {number}", number, 2.0)
-            await self.operate(number)
-            await deferLater(reactor, PAUSE_SECONDS)
-
-    async def operate(self, number: int) -> None:
-        """Do one of the operations on shared keys, and record it with its outcome."""
-        # New keys in each round keep the search for an order short.
-        key = f"shared {self.round} {self.chance.randrange(2)}"
-        value = f"{self.name} {number}"
-        op, command = self.chance.choice(
-            [
-                ("get", ["get", key]),
-                ("set", ["set", key, value]),
-                ("cas", ["cas", key, None, value]),
-                ("delete", ["delete", key]),
-            ]
-        )
-        operation = self.recorder.begin(
-            f"{self.name}.{self.lives}", op, key, value if op in ("set", "cas") else None
-        )
-        try:
-            ask = self.client.read if op == "get" else self.client.write
-            operation.returned(await ask(command, 2.0))
-        except (NotApplied, CommandError):
-            operation.refused()
-        except (OutcomeUnknown, Timeout) as error:
-            if isinstance(error, Timeout) and not error.appended:
-                operation.refused()
-                return
-            operation.unknown()
-            # What may be done at any later time is still open: its client can do nothing more.
-            self.lives += 1
-
-
-async def compare(cluster: ProcessCluster, client: RaftClient, ledgers: list[Ledger]) -> None:
-    """Hold every node against every ledger."""
-    statuses = await cluster.wait_until_equal(1)
-    assert len(statuses) == len(cluster.nodes)
-    found = await read_everything(client, 10.0)
-    together = Ledger()
-    for ledger in ledgers:
-        together.acknowledged.update(ledger.acknowledged)
-        together.unknown.update(ledger.unknown)
-        together.refused.update(ledger.refused)
-    assert len(together.acknowledged) > 0
-    begins = tuple({key.partition(" ")[0] for key in together.acknowledged})
-    own = {key: value for key, value in found.items() if key.startswith(begins)}
-    assert list(together.differences(own)) == []
+async def wait_until_all_are_equal(cluster: ProcessCluster) -> None:
+    assert len(await cluster.wait_until_equal(1)) == len(cluster.nodes)
 
 
 @pytest_twisted.ensureDeferred
 async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
-    shared: ProcessCluster, connect: Connect
+    shared: ProcessCluster, connect: Connect, tmp_path: Path
 ) -> None:
     """S1, S4, sc-P1: what one client was told holds for all, whichever leaders are killed."""
     from twisted.internet import reactor
 
-    recorder = Recorder()
-    loads = [
-        Load(f"client{number}", connect(shared), recorder, seed=number) for number in range(CLIENTS)
-    ]
-    running = [Deferred.fromCoroutine(load.run()) for load in loads]
+    notes, history = Notes("failover", tmp_path / "acknowledged"), tmp_path / "history.jsonl"
+    crowd = Crowd(shared.client, CLIENTS, notes, history, random.Random(1), leases=False)
+    crowd.start(reactor)
     try:
         for kill in range(KILLS):
-            for load in loads:
-                load.round = kill
-            await progress(shared, loads)
+            await progress(shared, crowd)
             leader = await shared.wait_for_leader()
             first, second = (id for id in shared.nodes if id != leader)
             match kill % 3:
                 case 1:
                     # One follower is behind; it must not lead before it has caught up.
                     shared.pause(first)
-                    await progress(shared, loads)
+                    await progress(shared, crowd)
                     shared.kill(leader)
                     shared.resume(first)
                 case 2:
@@ -135,26 +66,26 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
                 case _:
                     shared.kill(leader)
             await shared.wait_for_leader(other_than=leader)
-            await progress(shared, loads)
+            await progress(shared, crowd)
             await shared.restart(leader)
     finally:
-        for load in loads:
-            load.running = False
-        await gatherResults(running)
-    await compare(shared, loads[0].client, [load.ledger for load in loads])
-    report = check(recorder.close())
-    assert report.verdict is Verdict.OK, report.text
+        await crowd.stop()
+    await wait_until_all_are_equal(shared)
+    assert notes.violations == []
+    assert len(notes.acknowledged) >= KILLS
+    assert await kept(connect(shared), notes) == []
+    judgement = await judged(history, tmp_path / "history.svg")
+    assert judgement.verdict == "linearizable", judgement.text
 
 
-async def progress(cluster: ProcessCluster, loads: list[Load]) -> None:
-    """Wait until each client was told of a new write."""
-    before = [len(load.ledger.acknowledged) for load in loads]
+async def progress(cluster: ProcessCluster, crowd: Crowd) -> None:
+    """Wait until each client has completed another operation; one of them only writes."""
+    done, before = crowd.notes.done, crowd.notes.done.copy()
 
-    async def told() -> bool:
-        now = [len(load.ledger.acknowledged) for load in loads]
-        return all(new > old for new, old in zip(now, before, strict=True))
+    async def all_went_on() -> bool:
+        return all(done[worker.name] > before[worker.name] for worker in crowd.workers)
 
-    await cluster.until(told, 20.0, "no write was acknowledged")
+    await cluster.until(all_went_on, 20.0, "a client has completed no operation")
 
 
 @pytest_twisted.ensureDeferred
@@ -183,7 +114,10 @@ async def test_nothing_acknowledged_is_lost_when_all_are_killed_at_once(
     await gatherResults(late)
     assert len(ledger.acknowledged) >= 3000
     await shared.start()
-    await compare(shared, client, [ledger])
+    await wait_until_all_are_equal(shared)
+    found = await read_everything(client, 10.0)
+    own = {key: value for key, value in found.items() if key.startswith(("key ", "late "))}
+    assert list(ledger.differences(own)) == []
 
 
 async def deferred_turns(count: int) -> None:
