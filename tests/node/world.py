@@ -13,7 +13,9 @@ from raft.codec import PLAIN
 from raft.errors import CommandError
 from raft.interfaces import IStateMachine
 from raft.node.bounds import Bounds
-from raft.node.context import NodeContext, TurnQueue
+from raft.node.callers.client_requests import ClientRequests
+from raft.node.callers.forwarding import Forwarder
+from raft.node.context import NodeContext, Serving, TurnQueue
 from raft.node.requests.batches import Batch
 from raft.node.settings import NodeSettings
 from raft.replica import Replica
@@ -93,6 +95,13 @@ class Node(WholeNode):
             wire, id, machine or Journal(), founders, storage, bounds=bounds, guarded=True, **told
         )
         self.port.keeps_sent = True
+
+    def client_requests(self) -> ClientRequests:
+        """Return what takes the boxes of clients, without a listener before it."""
+        context, pending = self.context, self.pending
+        serving = Serving(context.turns, context.settings.timeout_seconds, is_begun=True)
+        forwarder = Forwarder(context, lambda _: "")
+        return ClientRequests(context, serving, pending, forwarder, PLAIN, pending.read)
 
     def hold(self, is_held: bool) -> None:
         """Let the machine apply nothing, or go on."""

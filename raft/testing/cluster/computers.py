@@ -183,6 +183,8 @@ class MemorySocket:
     other: Any = None
     disconnecting: bool = False
     _protocol: Any = None
+    _producer: Any = None
+    _is_stalled: bool = False
     _is_reading: bool = True
     _arrived: deque[tuple[float, bytes | None]] = Factory(deque)
     """When which bytes are there; None is the end."""
@@ -213,7 +215,8 @@ class MemorySocket:
         arrived, computer = self._arrived, self.computer
         if computer.is_cut_off or self.other.computer.is_cut_off:
             return
-        while self._is_reading and arrived and arrived[0][0] <= computer.seconds():
+        now = computer.seconds()
+        while self._is_reading and not self._is_stalled and arrived and arrived[0][0] <= now:
             _, piece = arrived.popleft()
             if piece is None:
                 self.loseConnection()
@@ -232,6 +235,22 @@ class MemorySocket:
 
     abortConnection = loseConnection
 
+    def stall(self, is_stalled: bool) -> None:
+        """Let nothing arrive at either end and pause their writers, or let all of it arrive."""
+        for end in (self, self.other):
+            if end._is_stalled != is_stalled:
+                end._is_stalled = is_stalled
+                end.wake()
+                if (producer := end._producer) is not None and not end.disconnecting:
+                    (producer.pauseProducing if is_stalled else producer.resumeProducing)()
+
+    def break_off(self, delivers_sent: bool = False) -> None:
+        """Lose the connection at this end; the other may still get what this one has sent."""
+        if not delivers_sent and not self.disconnecting:
+            self.other._arrived.clear()
+        self.loseConnection()
+        self.stall(False)
+
     def getPeer(self) -> IPv4Address:
         """See `ITransport`."""
         return self.address
@@ -248,7 +267,9 @@ class MemorySocket:
         self.wake()
 
     def registerProducer(self, producer: object, streaming: bool) -> None:
-        """Do nothing: this transport is never full."""
+        """See `IConsumer`. This transport is full only while it is stalled."""
+        self._producer = producer
 
     def unregisterProducer(self) -> None:
-        """Do nothing."""
+        """See `IConsumer`."""
+        self._producer = None

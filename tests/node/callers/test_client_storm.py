@@ -1,14 +1,15 @@
 """`RaftClient` before real nodes in a storm: what it tells is held against what was applied.
 
-The client, its connections, the listener, the desk, the passing on to the leader, the shells
-and the sessions are those of a process; the clock, the wires and the disks are the test's.
+Clients and nodes are those of a process; the clock, the network and the disks are the test's.
 """
 
 from __future__ import annotations
 
 import random
 from collections import Counter
+from functools import cache
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from attrs import Factory, define
@@ -17,15 +18,29 @@ from raft.client import RaftClient, SavedSession
 from raft.codec import PLAIN
 from raft.errors import NotAppended, NotApplied, OutcomeUnknown, Overloaded, Timeout
 from raft.formats.records import SessionLimits
-from raft.node.callers import forwarding
+from raft.node.bounds import Bounds
+from raft.node.service import RaftService
 from raft.numbering import SessionCall
+from raft.testing import InProcessCluster
+from raft.testing.cluster.computers import MemorySocket
 from raft.transport.arguments import unpack_results
-from tests.node.pipes import Network, address_of
-from tests.node.world import Node, Outcome, Wire, World, cluster, leader_of
+from tests.node.world import Journal, Outcome
 
-SEEDS = (*range(10), 202, 222, 225)
-"""In the last ones a command had got the number, and the result, of one that was given up."""
+SEEDS = range(12)
 BLOWS = 220
+WEIGHTS = {
+    "isolate": 2,
+    "heal": 5,
+    "crash": 1,
+    "hang": 2,
+    "sync": 8,
+    "take": 2,
+    "break": 6,
+    "stall": 3,
+    "flow": 6,
+    "away": 1,
+    "nothing": 58,
+}
 LIMITS = SessionLimits(timeout_us=6_000_000, sessions=5, results=8, results_bytes=1 << 20)
 
 
@@ -53,14 +68,8 @@ class Application:
         self.client = self.connect()
 
     def connect(self, session: SavedSession | None = None) -> RaftClient:
-        return RaftClient(
-            [address_of(id) for id in "abc"],
-            reactor=self.storm.world,
-            chance=random.Random(self.chance.random()),
-            dial=self.storm.network.dial,
-            timeout_seconds=3.0,
-            session=session,
-        )
+        chance = random.Random(self.chance.random())
+        return self.storm.cluster.client(chance=chance, timeout_seconds=3.0, session=session)
 
     def write(self, tag: int, timeout: float) -> None:
         told = Outcome(self.client.write(["add", tag], timeout))
@@ -106,104 +115,112 @@ class Application:
         self.client.close()
 
 
+def dialled_by(node: RaftService) -> list[MemorySocket]:
+    """Return the connections on which `node` passes requests on to a leader."""
+    others = [each for each in node.context.server.configuration.members if each.id != node.id]
+    ports = {int(each.client_address.rpartition(":")[2]) for each in others}
+    return [each for each in node.reactor.sockets if each.address.port in ports]
+
+
+def sync(node: RaftService, is_automatic: bool) -> None:
+    """Let the node's disk hang, or complete all saves."""
+    node.components.storage.automatic = is_automatic
+    if is_automatic:
+        node.components.storage.complete()
+
+
 class Storm:
-    """Three nodes, their wires, and the applications' connections."""
+    """Three nodes and four applications."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
-        self.settings: dict[str, Any] = {
-            "snapshot_entries": self.chance.choice([0, 15, 60]),
-            "trailing_entries": self.chance.choice([0, 3]),
-        }
-        self.world: World
-        self.wire: Wire
-        self.world, self.wire, nodes = cluster(3, **self.settings)
-        self.network = Network(self.world, self.chance)
-        self.forwards = seed % 2 == 1
-        for node in nodes.values():
-            self.network.serve(node, LIMITS, self.forwards)
+        bounds = Bounds(
+            snapshot_entries=self.chance.choice([0, 15, 60]),
+            trailing_entries=self.chance.choice([0, 3]),
+        )
+        self.cluster = InProcessCluster(
+            Journal, bounds=bounds, session_limits=LIMITS, forward=seed % 2 == 1
+        )
         self.applications = [Application(name, self) for name in range(1, 5)]
+        self.stalled: list[MemorySocket] = []
 
     @property
-    def nodes(self) -> list[Node]:
-        return [self.wire.nodes[id] for id in sorted(self.wire.nodes)]
+    def nodes(self) -> list[RaftService]:
+        return [node for _, node in sorted(self.cluster.nodes.items())]
 
     def blow(self) -> None:
-        chance = self.chance
-        node = chance.choice(self.nodes)
-        leaders = [each for each in self.nodes if each.leads]
-        if leaders and chance.random() < 0.7:
-            node = chance.choice(leaders)
-        pipe = chance.choice(self.network.pipes) if self.network.pipes else None
-        what = [
-            "isolate",
-            "heal",
-            "crash",
-            "hang",
-            "sync",
-            "take",
-            "break",
-            "stall",
-            "flow",
-            "away",
-        ]
-        match chance.choices([*what, "nothing"], [2, 5, 1, 2, 8, 2, 5, 2, 6, 1, 60])[0]:
+        chance, cluster = self.chance, self.cluster
+        id = chance.choice(self.nodes).id
+        node = cluster.nodes[(cluster.leader or id) if chance.random() < 0.7 else id]
+        host = chance.choice([node.reactor, *(each.client.reactor for each in self.applications)])
+        host.delay_seconds = chance.choice([0.0002, 0.001, 0.02])
+        sockets = dialled_by(node) if host is node.reactor else list(host.sockets)
+        match chance.choices(list(WEIGHTS), list(WEIGHTS.values()))[0]:
             case "isolate":
-                self.wire.isolate(node.id)
+                cluster.cut_off(node.id)
             case "heal":
-                self.wire.heal()
+                cluster.heal()
             case "crash":
-                again = node.restarted(**self.settings)
-                again.storage.automatic = True
-                again.storage.complete()
-                self.network.serve(again, LIMITS, self.forwards)
+                cluster.crash(node.id)
+                cluster.restart(node.id)
+                sync(cluster.nodes[node.id], True)
             case "hang":
-                node.storage.automatic = False
+                sync(node, False)
             case "sync":
                 self.sync()
             case "take":
-                node.snapshots.take().addErrback(lambda _: 0)
-            case "break" if pipe:
-                pipe.break_off(has_strays=chance.random() < 0.7)
-            case "stall" if pipe:
-                pipe.stall(True)
+                node.take_snapshot().addErrback(lambda _: 0)
+            case "break" if sockets:
+                chance.choice(sockets).break_off(delivers_sent=chance.random() < 0.7)
+            case "stall" if sockets:
+                self.stalled.append(chance.choice(sockets))
+                self.stalled[-1].stall(True)
             case "flow":
-                self.network.calm()
+                self.flow()
             case "away":
-                self.world.run(chance.choice([2.0, 7.0]))
-        self.world.run(chance.choice([0.0, 0.0, 0.01, 0.03, 0.2]))
+                cluster.advance(chance.choice([2.0, 7.0]))
+        cluster.advance(chance.choice([0.0, 0.0001, 0.01, 0.03, 0.2]))
 
     def sync(self) -> None:
         for each in self.nodes:
-            each.storage.automatic = True
-            each.storage.complete()
+            sync(each, True)
+
+    def flow(self) -> None:
+        while self.stalled:
+            self.stalled.pop().stall(False)
 
     def end(self) -> None:
         """Let all calm down, and every call come to its end."""
-        self.wire.heal()
+        self.cluster.heal()
         self.sync()
-        self.network.calm()
-        self.world.run(1.0)
-        leader_of(self.wire, seconds=10.0)
+        self.flow()
+        self.cluster.advance(1.0)
         calls = [told for each in self.applications for told in each.life.told]
-        self.world.run(20.0, lambda: all(told.fired for told in calls))
+        self.cluster.until(lambda: self.cluster.leader and all(told.fired for told in calls), 30.0)
         for each in self.applications:
             each.finish()
-        self.world.run(6.0)
+        self.cluster.advance(6.0)
 
 
-def storm_of(seed: int, monkeypatch: Any) -> Storm:
-    storm = Storm(seed)
-    monkeypatch.setattr(
-        forwarding, "dial", lambda _, address, seconds, tls: storm.network.dial(address, seconds)
-    )
-    for _ in range(BLOWS):
-        for application in storm.applications:
-            if storm.chance.random() < 0.5:
-                application.act()
-        storm.blow()
-    storm.end()
-    return storm
+@cache
+def outcomes_of(seed: int) -> Counter[str]:
+    """Run a storm and check it; return how often there was which outcome."""
+    # A node draws the seed of its election timeouts from the system.
+    node_seeds = patch("secrets.randbits", random.Random(seed).getrandbits)
+    with node_seeds, (storm := Storm(seed)).cluster:
+        for _ in range(BLOWS):
+            for application in storm.applications:
+                if storm.chance.random() < 0.5:
+                    application.act()
+            storm.blow()
+        storm.end()
+        nodes = storm.nodes
+        assert [node.failure for node in nodes] == [None] * 3
+        journals = [node.replica.machine.applied for node in nodes]
+        assert journals == [journals[0]] * 3
+        assert len({node.replica.digest for node in nodes}) == 1
+        assert all(not node.components.pending.order.lines for node in nodes)
+        return check(storm)
 
 
 def is_definite(value: Any) -> bool:
@@ -212,7 +229,7 @@ def is_definite(value: Any) -> bool:
 
 def check(storm: Storm) -> Counter[str]:
     """Hold every outcome against the journal; return how often there was which."""
-    journal = storm.nodes[0].machine.applied
+    journal = storm.nodes[0].replica.machine.applied
     times = Counter(command[1] for command in journal)
     seen: Counter[str] = Counter()
     assert max(times.values()) == 1, "a command was applied twice"
@@ -236,26 +253,18 @@ def check(storm: Storm) -> Counter[str]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_clients_were_told_is_what_was_applied(seed: int, monkeypatch: Any) -> None:
+def test_what_clients_were_told_is_what_was_applied(seed: int) -> None:
     """S2, S7, S9: an acknowledged write counts once, a definite refusal never, the rest at most so.
 
     Connections break and stall, leaders fall, disks hang, sessions expire and make room, and
     applications die and repeat what they had saved.
     """
-    storm = storm_of(seed, monkeypatch)
-    nodes = storm.nodes
-    assert [node.failures for node in nodes] == [[], [], []]
-    assert all(node.machine.applied == nodes[0].machine.applied for node in nodes)
-    assert len({node.replica.digest for node in nodes}) == 1
-    check(storm)
-    assert all(not node.pending.order.lines for node in nodes)
+    assert outcomes_of(seed)["applied"]
 
 
-def test_the_storm_is_one(monkeypatch: Any) -> None:
+def test_the_storm_is_one() -> None:
     """The test above would pass where nothing ever went wrong."""
-    seen: Counter[str] = Counter()
-    for seed in (2, 3, 4, 5):
-        seen += check(storm_of(seed, monkeypatch))
+    seen = sum(map(outcomes_of, (2, 3, 4, 5)), Counter())
     assert seen["applied"] > 300
     assert seen["not"] > 5
     assert seen["OutcomeUnknown"] + seen["Timeout"] > 20
@@ -263,54 +272,45 @@ def test_the_storm_is_one(monkeypatch: Any) -> None:
 
 def test_behind_a_part_that_found_no_room_no_part_of_the_box_goes() -> None:
     """S9: it would only wait for its turn, and hold the answer up."""
-    world, wire, _ = cluster(3, queued_bytes=1_500_000)
-    leader = leader_of(wire)
-    network = Network(world, random.Random(1))
-    network.serve(leader, LIMITS, False)
-    desk = network.served[leader.id].desk
-    opened = Outcome(desk.open_session(bytes(8), 3.0))
-    world.run(1.0, lambda: opened.fired)
-    leader.write(["add", "x" * 600_000])
-    commands = [PLAIN.encode(["add", "y" * size]) for size in (1_000_000, 500_000)]
-    answers: list[Any] = []
-    desk.write_batch(commands, 3.0, answers.append, session=SessionCall(opened.value.id, 1, 1))
-    (packed,) = answers
-    assert [type(each) for each in unpack_results(packed)] == [Overloaded, NotAppended]
-    assert leader.pending.order.lines == {}
+    with InProcessCluster(Journal, bounds=Bounds(queued_bytes=1_500_000)) as cluster:
+        leader = cluster.nodes[cluster.leader]
+        service = leader.components.client_service
+        session = SessionCall(cluster.run(leader.open_session()).id, 1, 1)
+        Outcome(leader.write(["add", "x" * 600_000]))
+        commands = [PLAIN.encode(["add", "y" * size]) for size in (1_000_000, 500_000)]
+        answers: list[Any] = []
+        service.write_batch(commands, 3.0, answers.append, session=session)
+        (packed,) = answers
+        assert [type(each) for each in unpack_results(packed)] == [Overloaded, NotAppended]
+        assert leader.components.pending.order.lines == {}
 
 
-def test_what_was_passed_on_over_a_link_that_breaks_is_unknown(monkeypatch: Any) -> None:
+def test_what_was_passed_on_over_a_link_that_breaks_is_unknown() -> None:
     """S7: the leader may have it. Before it was passed on it is definitely not applied."""
-    world, wire, _ = cluster(3)
-    leader = leader_of(wire)
-    network = Network(world, random.Random(1))
-    monkeypatch.setattr(forwarding, "dial", lambda _, *given, tls: network.dial(*given))
-    for node in wire.nodes.values():
-        network.serve(node, LIMITS, True)
-    follower = next(each for each in network.served.values() if each.id != leader.id)
-    world.run(1.0, lambda: follower.forwarder.is_needed)
-    opened = Outcome(follower.session_entries.open(3.0, None))
-    world.run(1.0, lambda: opened.fired)
-    (pipe,) = network.pipes
-    answers: list[Any] = []
+    with InProcessCluster(Journal, forward=True) as cluster:
+        follower = next(node for id, node in cluster.nodes.items() if id != cluster.leader)
+        opened = cluster.run(follower.open_session())
+        answers: list[Any] = []
 
-    def pass_on(number: int) -> None:
-        call = SessionCall(opened.value.id, number, number)
-        follower.desk.write_batch(
-            [PLAIN.encode(["add", number])], 3.0, answers.append, session=call
-        )
+        def pass_on(number: int) -> None:
+            call, commands = SessionCall(opened.id, number, number), [PLAIN.encode(["add", number])]
+            service = follower.components.client_service
+            service.write_batch(commands, 3.0, answers.append, session=call)
+            cluster.advance(0.1)
 
-    pipe.stall(True)
-    pass_on(1)
-    world.run(0.1)
-    pipe.break_off()
-    assert [type(each) for each in answers] == [NotAppended]
-    pass_on(2)
-    world.run(0.1)
-    assert len(answers) == 2
-    for other in wire.nodes.values():
-        other.storage.automatic = False
-    pass_on(3)
-    world.run(0.2)
-    network.pipes[-1].break_off()
-    assert [type(each) for each in answers[2:]] == [OutcomeUnknown]
+        def break_off() -> None:
+            (socket,) = dialled_by(follower)
+            socket.break_off()
+            cluster.advance(0.01)
+
+        dialled_by(follower)[0].stall(True)
+        pass_on(1)
+        break_off()
+        assert [type(each) for each in answers] == [NotAppended]
+        pass_on(2)
+        assert len(answers) == 2
+        for node in cluster.nodes.values():
+            sync(node, False)
+        pass_on(3)
+        break_off()
+        assert [type(each) for each in answers[2:]] == [OutcomeUnknown]

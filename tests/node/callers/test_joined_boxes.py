@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import random
 from itertools import pairwise
 from typing import Any
 
@@ -20,15 +19,12 @@ from raft.errors import (
     Superseded,
     Timeout,
 )
-from raft.formats.records import SessionLimits
 from raft.interfaces import PLAIN_TERMS, IPreparingStateMachine
-from raft.node.callers.client_requests import ClientRequests
 from raft.node.callers.joined_boxes import MOST_QUERIES, JoinedCommands
 from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.batches import BATCH_BYTES, Group
 from raft.node.requests.writes import Writes
 from raft.transport.arguments import unpack_results
-from tests.node.pipes import Network
 from tests.node.world import Journal, Node, Told, World, cluster, leader_of
 
 
@@ -45,9 +41,7 @@ class Door:
         self.world.callLater = lambda delay, *call, **named: later(
             max(delay, 0.0005), *call, **named
         )
-        network = Network(self.world, random.Random(1))
-        network.serve(self.leader, SessionLimits(), False)
-        self.desk: ClientRequests = network.served[self.leader.id].desk
+        self.desk = self.leader.client_requests()
         self.answers: dict[int, Any] = {}
         self.asked = 0
 

@@ -13,10 +13,8 @@ from typing import Any
 from raft.codec import PLAIN
 from raft.core.server import Options
 from raft.errors import OutcomeUnknown, RaftError, Timeout
-from raft.formats.records import SessionLimits
 from raft.node.callers.joined_boxes import JoinedCommands
 from raft.transport.arguments import unpack_results
-from tests.node.pipes import Network
 from tests.node.world import Node, cluster, leader_of
 
 SEEDS = 12
@@ -30,9 +28,8 @@ class Storm:
         self.chance = random.Random(seed)
         # Messages of two entries: a batch is on its way in parts.
         self.world, self.wire, _ = cluster(3, options=Options(max_append_entries=2))
-        self.network = Network(self.world, self.chance)
+        self.desks = {id: node.client_requests() for id, node in self.wire.nodes.items()}
         for node in self.wire.nodes.values():
-            self.network.serve(node, SessionLimits(), False)
             node.machine.on_apply = self.stall
         self.told: dict[int, Any] = {}
         self.doors: dict[tuple[str, bool], list[int]] = {}
@@ -65,8 +62,7 @@ class Storm:
             command = ["add", self.number]
             if by_desk:
                 answer = self.answer(self.number)
-                desk = self.network.served[node.id].desk
-                desk.write_batch([PLAIN.encode(command)], 0.5, answer)
+                self.desks[node.id].write_batch([PLAIN.encode(command)], 0.5, answer)
             else:
                 told = self.answer(self.number)
                 node.writes.write(command, 0.5).addCallbacks(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import random
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -11,16 +11,16 @@ from twisted.internet.task import Clock
 from raft.codec import PLAIN
 from raft.core.log import Log
 from raft.errors import Overloaded, RaftError
-from raft.formats.records import SessionLimits
 from raft.node.requests.answers import Answers
 from raft.node.requests.backlog import MARK_SECONDS, PAUSE_SECONDS, Backlog
 from raft.node.requests.writes import Writes
 from raft.node.turn.applying import Applying
 from raft.numbering import SESSION_BYTES, SessionCall
+from raft.testing import InProcessCluster
+from raft.transport.client.dialling import dial
 from raft.transport.overload import LONG_SECONDS
 from tests.core.cluster import build, leader
-from tests.node.pipes import Network, address_of
-from tests.node.world import Node, Outcome, a_context, cluster, leader_of
+from tests.node.world import Journal, a_context
 
 ENTRY_BYTES = 10_000
 
@@ -136,31 +136,33 @@ def test_a_large_entry_behind_small_ones_makes_no_nonsense_of_the_rate() -> None
 # -- Whole nodes ---------------------------------------------------------------------------
 
 
+@pytest.fixture
+def cluster() -> Iterator[InProcessCluster]:
+    with InProcessCluster(Journal) as made:
+        yield made
+
+
 class Crowd:
     """Many clients that know nothing of each other, and a leader whose machine is slow.
 
     It applies `per_second` commands. What each write came to is noted with how long that took.
     """
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, per_second: int) -> None:
-        self.world, self.wire, _ = cluster(3)
-        self.leader: Node = leader_of(self.wire)
-        self.per_second = per_second
+    def __init__(self, cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, per_second: int):
+        self.cluster, self.per_second = cluster, per_second
+        self.leader = cluster.nodes[cluster.leader]
         self.term = self.leader.context.server.current_term
         self.done: list[float] = []
         self.refused: list[float] = []
         self.failed: list[RaftError] = []
-        network = Network(self.world, random.Random(1))
-        network.serve(self.leader, SessionLimits(), False)
-        dialled = [Outcome(network.dial(address_of(self.leader.id))) for _ in range(40)]
-        self.world.run(1.0, lambda: all(each.fired for each in dialled))
-        self.connections = [each.value for each in dialled]
-        self.begun, self.first = self.world.seconds(), self.leader.applied
+        reactor, address = cluster.client().reactor, self.leader.leader_address()
+        self.connections = [cluster.run(dial(reactor, address)) for _ in range(40)]
+        self.begun, self.first = cluster.seconds, self.leader.replica.last_applied
         apply = Applying.turn
 
         def apply_slowly(applying: Applying) -> None:
             server = self.leader.context.server
-            if applying is self.leader.turn.applying:
+            if applying.context is self.leader.context:
                 server.apply_end = min(server.apply_end, self.reach)
             apply(applying)
 
@@ -168,27 +170,27 @@ class Crowd:
 
     @property
     def reach(self) -> int:
-        passed = self.world.seconds() - self.begun
+        passed = self.cluster.seconds - self.begun
         return self.first + 1 + int(passed * self.per_second)
 
     def offer(self, per_second: int, seconds: float) -> None:
         """Offer so much, at an even pace, each command over the next connection."""
-        begun, offered = self.world.seconds(), 0
-        while (passed := self.world.seconds() - begun) < seconds:
+        begun, offered = self.cluster.seconds, 0
+        while (passed := self.cluster.seconds - begun) < seconds:
             while offered < passed * per_second:
                 self.write(self.connections[offered % len(self.connections)])
                 offered += 1
-            self.world.run(0.01)
+            self.cluster.advance(0.01)
 
     def write(self, connection: Any) -> None:
-        begun = self.world.seconds()
+        begun = self.cluster.seconds
 
         def answered(_: object) -> None:
-            self.done.append(self.world.seconds() - begun)
+            self.done.append(self.cluster.seconds - begun)
 
         def refused(failure: Any) -> None:
             if isinstance(failure.value, Overloaded):
-                self.refused.append(self.world.seconds() - begun)
+                self.refused.append(self.cluster.seconds - begun)
             else:
                 self.failed.append(failure.value)
 
@@ -197,10 +199,11 @@ class Crowd:
 
 
 def test_a_crowd_that_asks_for_four_times_too_much_is_served_as_fast_as_ever(
+    cluster: InProcessCluster,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """sc-O1: the rest is refused at once, and nobody waits in vain."""
-    crowd = Crowd(monkeypatch, 100)
+    crowd = Crowd(cluster, monkeypatch, 100)
     crowd.offer(400, 6.0)
     assert len(crowd.done) > 0.85 * 6 * 100
     assert crowd.failed == []
@@ -210,21 +213,23 @@ def test_a_crowd_that_asks_for_four_times_too_much_is_served_as_fast_as_ever(
     assert crowd.leader.context.server.current_term == crowd.term
     # Those of the leader's own process wait in the same backlog.
     session = SessionCall(bytes(SESSION_BYTES), 1, 1)
-    own = [crowd.leader.write(["add"], 0.5, session=each) for each in (None, session)]
-    assert [type(each.value) for each in own] == [Overloaded, Overloaded]
+    for each in (None, session):
+        with pytest.raises(Overloaded):
+            cluster.run(crowd.leader.write(["add"], 0.5, session=each))
     # Most of it was never sent.
-    assert crowd.leader.pending.writes.refused_count < len(crowd.refused) / 2
+    assert crowd.leader.components.pending.writes.refused_count < len(crowd.refused) / 2
 
 
 def test_a_crowd_that_waits_for_a_machine_that_pauses_is_not_refused(
+    cluster: InProcessCluster,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    crowd = Crowd(monkeypatch, 1000)
+    crowd = Crowd(cluster, monkeypatch, 1000)
     crowd.offer(200, 1.0)
     crowd.per_second = 0
-    crowd.first = crowd.leader.applied
+    crowd.first = crowd.leader.replica.last_applied
     crowd.offer(200, 1.5)
-    crowd.per_second, crowd.begun = 1000, crowd.world.seconds()
+    crowd.per_second, crowd.begun = 1000, cluster.seconds
     crowd.offer(200, 2.0)
     assert crowd.refused == []
     assert crowd.failed == []
