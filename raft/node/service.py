@@ -60,7 +60,7 @@ from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
 from raft.storage.wal.log import WriteAheadLog
 from raft.transport.greeting import Identity
-from raft.transport.ports import address_of, at_once
+from raft.transport.ports import address_of, at_once, bound_address
 from raft.transport.tls.node_side import NodeTls
 
 if TYPE_CHECKING:
@@ -776,6 +776,14 @@ class RaftService(Service):
             self.ops = OpsDoor(self, self.reactor, self._api() if settings.http_api else None)
             self.components.self_check.has_news = self.ops.look_soon
             at_once(self.ops.listen(settings.http_endpoint, self.tls), "listen.http")
+        self._log_ports()
+
+    def _log_ports(self) -> None:
+        ports = {"peers": self.peer_port, "clients": self.client_port}
+        if self.ops is not None:
+            ports[self.ops.scheme] = self.ops.port
+        served = [f"for {what} on {bound_address(port)}" for what, port in ports.items() if port]
+        _log.info("{id} listens {ports}", id=self.id, ports=", ".join(served))
 
     def _api(self) -> Api:
         from raft.ops.api.server import Api

@@ -90,12 +90,14 @@ class OpsDoor:
 
     Attributes:
         port: what it listens on, or None.
+        scheme: "HTTP" or "HTTPS".
     """
 
     def __init__(self, node: ShownNode, reactor: Any, api: Api | None = None) -> None:
         """Serve `node`; open nothing."""
         self._api = api
         self.port: IListeningPort | None = None
+        self.scheme = "HTTP"
         self._reactor = reactor
         self._metrics = Metrics(node)
         self._events = EventStreams(node, reactor)
@@ -113,6 +115,7 @@ class OpsDoor:
         """
         if tls is not None and (needs_https(endpoint) or self._api is not None):
             self._door.secure(tls, has_open_pages=not needs_https(endpoint))
+            self.scheme = "HTTPS"
         self._metrics.start()
         self._events.start()
         listening = server_endpoint(self._reactor, endpoint).listen(self._door)
@@ -361,6 +364,10 @@ class _Limited(WrappingFactory):
     def __init__(self, site: Site, events: EventStreams, api: Api | None) -> None:
         self._events, self._api = events, api
         super().__init__(site)  # type: ignore[no-untyped-call]
+
+    def logPrefix(self) -> str:
+        """Return the name under which Twisted logs the port."""
+        return "HTTP server"
 
     def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
         """Take one more connection; if there are too many the oldest goes.

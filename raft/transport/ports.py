@@ -20,6 +20,14 @@ def address_of(port: IListeningPort) -> str:
     return "" if host.host in ("0.0.0.0", "::") else f"tcp:{host.host}:{host.port}"  # noqa: S104
 
 
+def bound_address(port: IListeningPort) -> str:
+    """Return the address that `port` is bound to, for people."""
+    host: Any = port.getHost()
+    if isinstance(host, UNIXAddress):
+        return address_of(port)
+    return f"[{host.host}]:{host.port}" if ":" in host.host else f"{host.host}:{host.port}"
+
+
 def at_once(listening: Deferred[IListeningPort], key: str) -> IListeningPort:
     """Return the port of an endpoint that listens at once, as all of Twisted's own do.
 

@@ -416,6 +416,23 @@ def test_plaintext_beyond_this_machine_needs_leave(make_node: Callable[..., Raft
         make_node(http_endpoint="tcp:9001")
 
 
+def test_the_log_says_which_address_serves_what(
+    make_node: Callable[..., RaftService], logged_texts: list[str]
+) -> None:
+    node = make_node(client_endpoint="tcp:0:interface=127.0.0.1")
+    ports = (node.peer_port, node.client_port, node.ops.port)
+    peers, clients, pages = (port.getHost().port for port in ports)
+    assert [text for text in logged_texts if "starting on" in text or "listens" in text] == [
+        f"Peer listener starting on {peers}",
+        f"Client listener starting on {clients}",
+        f"HTTP server starting on {pages}",
+        (
+            f"n1 listens for peers on 127.0.0.1:{peers}, for clients on 127.0.0.1:{clients}, "
+            f"for HTTP on 127.0.0.1:{pages}"
+        ),
+    ]
+
+
 def test_a_node_without_the_setting_has_no_door(make_node: Callable[..., RaftService]) -> None:
     assert make_node(http_endpoint="").ops is None
 

@@ -443,5 +443,9 @@ class _IncomingFactory(Factory):
     def __init__(self, network: PeerNetwork) -> None:
         self._network = network
 
+    def logPrefix(self) -> str:
+        """Return the name under which Twisted logs the port."""
+        return "Peer listener"
+
     def buildProtocol(self, addr: Any) -> Incoming | None:
         return self._network.admit(getattr(addr, "host", ""))

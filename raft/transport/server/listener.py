@@ -249,5 +249,9 @@ class _ClientFactory(Factory):
     def __init__(self, listener: ClientListener) -> None:
         self._listener = listener
 
+    def logPrefix(self) -> str:
+        """Return the name under which Twisted logs the port."""
+        return "Client listener"
+
     def buildProtocol(self, addr: Any) -> ClientServer | None:
         return self._listener.admit(getattr(addr, "host", ""))
