@@ -249,6 +249,13 @@ def no_asserts(source: Source) -> Iterator[str]:
             yield f"{source.module}:{node.lineno}: assert, which `python -O` drops"
 
 
+def no_packed_arguments(source: Source) -> Iterator[str]:
+    for node in ast.walk(source.tree):
+        for argument in node.args if isinstance(node, ast.Call) else ():
+            if isinstance(argument, ast.Starred) and isinstance(argument.value, ast.Tuple):
+                yield f"{source.module}:{argument.lineno}: packs arguments in a tuple; use keywords"
+
+
 def no_code_from_outside(source: Source) -> Iterator[str]:
     for line, name in imports(source):
         if name.partition(".")[0] in FORBIDDEN_MODULES:
@@ -285,6 +292,7 @@ CHECKERS: tuple[Checker, ...] = (
     directions,
     purity,
     no_asserts,
+    no_packed_arguments,
     no_code_from_outside,
     sizes,
     marks,
@@ -386,6 +394,7 @@ BROKEN: list[tuple[Checker, str, str]] = [
     (purity, "raft.core.server", "if TYPE_CHECKING:\n    import time"),
     (purity, "raft.errors", "import datetime"),
     (no_asserts, "raft.node.service", "def f(x):\n    assert x"),
+    (no_packed_arguments, "raft.node.service", "f(*(a, b), c)"),
     (no_code_from_outside, "raft.node.service", "import pickle"),
     (no_code_from_outside, "raft.node.service", "from marshal import loads"),
     (no_code_from_outside, "raft.node.service", "x = eval('1')"),

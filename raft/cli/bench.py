@@ -115,19 +115,28 @@ def listed(flag: str) -> Decorator:
 @counted("--connections", 1, 2000, 100, "The connections of W2, W4c and W10c.")
 @counted("--clients", 1, 100, 8, "The clients of W10.")
 @counted(
-    *("--load-processes", 1, 16, 1),
+    "--load-processes",
+    1,
+    16,
+    1,
     "Processes that load the nodes in W2, W4c and W10, if one is too slow.",
 )
 @counted("--kills", 1, 1000, 20, "The kills of W7.")
 @counted(
-    *("--entries", 1000, 100_000_000, 200_000),
+    "--entries",
+    1000,
+    100_000_000,
+    200_000,
     "The entries of W8r and W8b; the published figures have 1000000.",
 )
 @counted(
     "--megabytes", 1, 10_000, 32, "The size of the snapshot in W8s; the published figures have 100."
 )
 @counted(
-    *("--growth", 3, 9, 6),
+    "--growth",
+    3,
+    9,
+    6,
     "W9 writes 10 to the power of this many entries.",
 )
 @click.option(

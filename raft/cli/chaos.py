@@ -145,7 +145,9 @@ def chaos(
     draw = _draw(commands, template)
     chosen = random.SystemRandom().randrange(SEEDS_END) if seed is None else seed
     plan = ChaosPlan(
-        *(minutes * 60, min(40.0, minutes * 60), chosen),
+        minutes * 60,
+        min(40.0, minutes * 60),
+        chosen,
         nodes=nodes or max(3, len(configs)),
         clients=clients,
         faults=faults,

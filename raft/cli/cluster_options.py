@@ -283,7 +283,8 @@ tls_options = _together(
     _file("--token-file", "Show the token in this file in place of a certificate."),
 )
 _config_option = _option(
-    *("-c", "--config"),
+    "-c",
+    "--config",
     variable="RAFT_CONFIG",
     text="A node's file, to take addresses and certificates from.",
     type=NODE_FILE,
@@ -309,7 +310,10 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
     """Return the options that a context can stand in for; `aliases` are those of --endpoint."""
     return _together(
         _option(
-            *("-e", "--endpoint", *aliases, "endpoints"),
+            "-e",
+            "--endpoint",
+            *aliases,
+            "endpoints",
             variable=ENDPOINTS_VARIABLE,
             text="A node's address for clients; may be repeated.",
             metavar="ADDRESS",
@@ -317,7 +321,9 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
         ),
         config,
         _option(
-            *("-t", "--timeout", "timeout_seconds"),
+            "-t",
+            "--timeout",
+            "timeout_seconds",
             variable="RAFT_TIMEOUT",
             text=f"Give up after this many seconds; {TIMEOUT_SECONDS:g} by default.",
             type=Seconds(),

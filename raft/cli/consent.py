@@ -14,7 +14,8 @@ from raft.errors import BadConfiguration
 def consent_options(command: Command) -> Command:
     """Add the options that `check_name` and `ask` take."""
     named = click.option(
-        *("--cluster", "name"),
+        "--cluster",
+        "name",
         metavar="NAME",
         help="Refuse unless the cluster has this name or id. With a context, --yes needs it.",
     )

@@ -48,7 +48,9 @@ def set_(name: str, as_json: bool, **given: Any) -> None:
     tls, token_file = cluster.tls, given["tls_token_file"]
     found = read_contexts()
     found.contexts[name] = Reach(
-        *(cluster.endpoints, given["timeout_seconds"], cluster.allow_plaintext),
+        cluster.endpoints,
+        given["timeout_seconds"],
+        cluster.allow_plaintext,
         *((tls.certificate, tls.key, tls.authorities) if tls else ("", "", "")),
         token_file=os.path.abspath(token_file) if token_file else "",
     )

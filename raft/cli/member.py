@@ -197,7 +197,9 @@ def list_(cluster: Cluster, as_json: bool) -> None:
 members = click.Command("members", params=list_.params, callback=list_.callback, help=list_.help)
 
 _own_file = click.option(
-    *("-c", "--config", "path"),
+    "-c",
+    "--config",
+    "path",
     type=NODE_FILE,
     required=True,
     help="The new node's file, without [[members]].",

@@ -21,7 +21,9 @@ def progress(
 
     with Progress(
         TextColumn("{task.description}", markup=False),
-        *(BarColumn(), TextColumn("{task.fields[done]}"), TimeElapsedColumn()),
+        BarColumn(),
+        TextColumn("{task.fields[done]}"),
+        TimeElapsedColumn(),
         console=Console(stderr=True),
         transient=True,
         redirect_stdout=False,

@@ -240,18 +240,19 @@ class NodeContext:
         if (meta := found.snapshot) is not None:
             snapshot = (meta.index, meta.term, meta.configuration, meta.configuration_index)
         server = Server.recover(
-            settings.id,
-            settings.options,
-            chance,
-            clock(),
-            found.hard_state,
-            snapshot,
-            found.first_index,
-            found.prev_term,
-            found.runs,
-            found.configurations,
-            (replica.last_applied, replica.last_applied_term),
-            *(network.identity.incarnation, found.lost),
+            id=settings.id,
+            options=settings.options,
+            rng=chance,
+            now=clock(),
+            hard_state=found.hard_state,
+            snapshot=snapshot,
+            first_index=found.first_index,
+            prev_term=found.prev_term,
+            runs=found.runs,
+            configurations=found.configurations,
+            applied=(replica.last_applied, replica.last_applied_term),
+            incarnation=network.identity.incarnation,
+            lost=found.lost,
         )
         return cls(settings, reactor, clock, server, storage, replica, network, turns)
 

@@ -123,7 +123,9 @@ def _outside(status: Facts) -> Problem | None:
         return _problem("failed", id, status["failure"] or "It was told to stop.", again)
     if status["removed"]:
         return _problem(
-            *("removed", id, "It gets no new entries. The other nodes go on without it."),
+            "removed",
+            id,
+            "It gets no new entries. The other nodes go on without it.",
             ("Stop its process, and take its address out of your clients' lists.", ""),
             (
                 "To bring it back, empty its data directory, start it, and let it join:",
@@ -135,7 +137,9 @@ def _outside(status: Facts) -> Problem | None:
         return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
     if not status["leader"] and (awaited := status.get("founding_waits_for")):
         return _problem(
-            *("founding", "", f"All must answer once; {id} has not heard of {_names(awaited)}."),
+            "founding",
+            "",
+            f"All must answer once; {id} has not heard of {_names(awaited)}.",
             (f"Start {_names(awaited)}:", _started(awaited[0])),
             ("If all run, check the network, and that all files have the same [[members]].", ""),
         )
@@ -148,26 +152,24 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
     elif not status["leader"]:
         ask = f"raft status --endpoint {_address(status)}"
         yield _problem(
-            *(
-                "election",
-                "",
-                f"Writes and reads wait. {status['id']} says: {status['leaderless_reason']}.",
-            ),
+            "election",
+            "",
+            f"Writes and reads wait. {status['id']} says: {status['leaderless_reason']}.",
             ("Wait. If it lasts longer than 10 s, see what all nodes say:", ask),
         )
     elif status["voters"] == 2:
         yield _problem(
-            *("no-spare", "", "Both voters are needed: if one stops, writes and reads stop."),
+            "no-spare",
+            "",
+            "Both voters are needed: if one stops, writes and reads stop.",
             ("Start a third node, and let it join:", _joined(status)),
         )
     if status["disputed"]:
         sides = " against ".join(_names(side) for side in status["disputed"])
         yield _problem(
-            *(
-                "disputed",
-                "",
-                f"Since entry {status['disputed_index']:,}: {sides}. All go on, some wrongly.",
-            ),
+            "disputed",
+            "",
+            f"Since entry {status['disputed_index']:,}: {sides}. All go on, some wrongly.",
             ("Start the nodes that are down: their data may decide it.", ""),
             ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
         )
@@ -180,7 +182,8 @@ def _no_majority(status: Facts) -> Problem:
     gone = gone or ["a voter that is being removed"]
     which = _names(gone, "or") if _spare(status) == -1 else f"{-_spare(status)} of {_names(gone)}"
     return _problem(
-        *("no-majority", ""),
+        "no-majority",
+        "",
         f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing.",
         (f"Start {which} again, with the data directory as it is:", start),
         (f"If they run, check the network: they may go on without {id}.", ""),
@@ -212,7 +215,9 @@ def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
         yield _diverged(status, id, member["diverged_index"], _going_on(status))
     elif _spare(status) >= 0:
         yield _problem(
-            *("unreachable", id, _going_on(status)),
+            "unreachable",
+            id,
+            _going_on(status),
             ("See on its machine whether the process runs. Start it again:", _started(id)),
             (f"If the machine is lost for good, start {NEW_NODE}", _replaced(status, id)),
         )
@@ -238,27 +243,40 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
         )
     if own["snapshot_error"]:
         yield _problem(
-            *("snapshot", id, f"Its log grows until the disk is full: {own['snapshot_error']}"),
+            "snapshot",
+            id,
+            f"Its log grows until the disk is full: {own['snapshot_error']}",
             ("See whether the disk has room, and what the node's log says.", ""),
         )
+    yield from _of_speed(status, member)
+
+
+def _of_speed(status: Facts, member: Facts) -> Iterator[Problem]:
+    id = member["id"]
     if member["slow"] == "slow-disk":
         took = f"One sync takes {1000 * (member['sync_seconds'] or 0):,.0f} ms."
         yield _problem(
-            *("slow-disk", id, f"{took} {_waiting(status, member)}"),
+            "slow-disk",
+            id,
+            f"{took} {_waiting(status, member)}",
             ("See what keeps the disk busy, and whether it is failing:", "iostat -x 1"),
             (f"If it stays slow, start {NEW_NODE}", _replaced(status, id)),
         )
     elif member["slow"] == "slow-reactor":
         took = f"It stands still for {1000 * (member['stall_seconds'] or 0):,.0f} ms at a time."
         yield _problem(
-            *("slow-reactor", id, f"{took} {_waiting(status, member)}"),
+            "slow-reactor",
+            id,
+            f"{took} {_waiting(status, member)}",
             ("See whether its machine lacks processor or memory:", "vmstat 1"),
             ("If not, look in its log for slow calls, and for code that blocks the reactor.", ""),
         )
     elif (member["behind_seconds"] or 0) > BEHIND_SECONDS:
         lacks = f"{member['behind_entries']:,} entries, {member['behind_seconds']:.0f} s of writes"
         yield _problem(
-            *("behind", id, f"It lacks {lacks}."),
+            "behind",
+            id,
+            f"It lacks {lacks}.",
             (
                 (
                     "If it does not catch up, see what its log and the leader's say, and whether "
@@ -271,7 +289,8 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
 
 def _diverged(status: Facts, id: str, index: int, others: str) -> Problem:
     return _problem(
-        *("diverged", id),
+        "diverged",
+        id,
         f"It differs from the majority since entry {index:,}, and was set aside. {others}".strip(),
         ("Keep its data directory, and find out why: docs/howto/refused-node.md.", ""),
         (f"Start {NEW_NODE}", _replaced(status, id)),

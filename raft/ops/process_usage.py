@@ -49,7 +49,9 @@ def usage(pid: int) -> Usage | None:
     }
     return Usage(
         (int(fields[11]) + int(fields[12])) / _TICKS,
-        *(sizes.get("VmRSS", 0), sizes.get("VmHWM", 0), pid),
+        sizes.get("VmRSS", 0),
+        sizes.get("VmHWM", 0),
+        pid,
     )
 
 

@@ -55,7 +55,9 @@ class SnapshottingReplica(ReplicaState):
         )
         digest = self._outcomes.digest
         header = Header(
-            *(digest.records_crc, 0, self._context.seed),
+            digest.records_crc,
+            0,
+            self._context.seed,
             digests={FORMAT: (digest.value, digest.origin)},
         )
         chunks = self.machine.snapshot()

@@ -192,7 +192,7 @@ def _format(*keys: bytes) -> bytes:
 
 
 _APPEND: Final = pair(b"_command", b"AppendEntries") + _format(
-    *(b"term", b"prev_log_index", b"prev_log_term", b"leader_commit", b"sequence")
+    b"term", b"prev_log_index", b"prev_log_term", b"leader_commit", b"sequence"
 )
 _REPAIRING: Final = pair(b"repairing", b"True")
 _APPEND_RESULT: Final = (

@@ -145,8 +145,16 @@ def test_nodes_that_differ_are_found_and_all_is_kept(tmp_path: Path) -> None:
     (tmp_path / "forgetful.py").write_text(FORGETFUL.format(fault="False"))
     path = config(tmp_path, "forgetful:Forgetful")
     ended = chaos(
-        *("--minutes", "0.05", "--faults", "transfer", "--commands", "forgetful:draw"),
-        *("--config", str(path), "--directory", str(tmp_path)),
+        "--minutes",
+        "0.05",
+        "--faults",
+        "transfer",
+        "--commands",
+        "forgetful:draw",
+        "--config",
+        str(path),
+        "--directory",
+        str(tmp_path),
         path=tmp_path,
     )
     assert ended.returncode == 1, ended

@@ -46,8 +46,13 @@ async def test_join_under_load_remove_a_dead_node_replace_a_dead_node(
 
     await raft("member", "remove", "node4", "-e", fifth.address)
     await raft(
-        *("member", "add-learner", "node4", fourth.place.peers, fourth.address),
-        *("-e", fifth.address),
+        "member",
+        "add-learner",
+        "node4",
+        fourth.place.peers,
+        fourth.address,
+        "-e",
+        fifth.address,
     )
     del cluster.nodes[first], cluster.nodes[second]
     await load.settle()

@@ -163,8 +163,14 @@ def a_context(server: Any, clock: Clock, **settings: Any) -> NodeContext:
     turns = TurnQueue(clock, is_open=True)
     turns.take = lambda _: None
     return NodeContext(
-        *(NodeSettings(server.id, "", "", **settings), clock, clock.seconds, server),
-        *(MemoryStorage(), replica, Recording(), turns),
+        settings=NodeSettings(server.id, "", "", **settings),
+        reactor=clock,
+        clock=clock.seconds,
+        server=server,
+        storage=MemoryStorage(),
+        replica=replica,
+        network=Recording(),
+        turns=turns,
     )
 
 

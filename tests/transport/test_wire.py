@@ -40,7 +40,13 @@ plain = st.one_of(
     st.builds(m.RequestVoteResult, numbers, flags),
     st.builds(
         m.AppendEntriesResult,
-        *(numbers, flags, numbers, numbers, numbers, numbers, numbers),
+        numbers,
+        flags,
+        numbers,
+        numbers,
+        numbers,
+        numbers,
+        numbers,
         st.floats(0, 3600),
     ),
     st.builds(m.InstallSnapshotResult, numbers, numbers, numbers, flags, numbers),
@@ -61,7 +67,10 @@ snapshots = st.builds(
 )
 pieces = st.builds(
     wire.SnapshotChunk.of,
-    *(numbers, st.binary(max_size=200), st.just(-1) | numbers, st.binary()),
+    numbers,
+    st.binary(max_size=200),
+    st.just(-1) | numbers,
+    st.binary(),
     st.just(b"") | st.binary(min_size=32, max_size=32),
 )
 

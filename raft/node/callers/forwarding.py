@@ -147,7 +147,8 @@ class Forwarder:
             self._ask(self._connection, question)
         elif is_too_much(
             sum(each.size_bytes for each in self._waiting),
-            *(size_bytes, self.context.settings.bounds.forwarded_bytes),
+            size_bytes,
+            self.context.settings.bounds.forwarded_bytes,
         ):
             refuse(Overloaded("the connection with the leader is not made yet"))
         else:

@@ -444,8 +444,12 @@ class DivergenceWatch:
         found = narrowing.judgement
         is_exact = narrowing.is_known and narrowing.high - narrowing.low <= 1
         found = Judgement(
-            *(narrowing.high, is_exact, found.compared_index),
-            *(found.value, found.majority_value, found.majority),
+            index=narrowing.high,
+            is_exact=is_exact,
+            compared_index=found.compared_index,
+            value=found.value,
+            majority_value=found.majority_value,
+            majority=found.majority,
         )
         if is_exact:
             for peer in sorted(self.context.server.configuration.ids - {self.context.id}):

@@ -71,7 +71,9 @@ class Figures:
         self.reactor.append(lag)
         return Load(
             round(entries / seconds, 1),
-            *(quantile(commits, 0.5), quantile(commits, 0.99), quantile(syncs, 0.99)),
+            quantile(commits, 0.5),
+            quantile(commits, 0.99),
+            quantile(syncs, 0.99),
             uncommitted_bytes,
         )
 

@@ -78,8 +78,12 @@ class RecordEncoding:
             skips,
         )
         return ms.AppendEntries(
-            *(message.term, message.prev_log_index, message.prev_log_term),
-            *(entries, message.leader_commit, message.sequence),
+            message.term,
+            message.prev_log_index,
+            message.prev_log_term,
+            entries,
+            message.leader_commit,
+            message.sequence,
         )
 
     @property

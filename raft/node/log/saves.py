@@ -83,7 +83,12 @@ class Saves:
         self.waiting.append((ticket, save.ticket, None))
         self.prepared = partial(
             self.context.storage.save,
-            *(ticket, save.hard_state, save.truncate_from, start, end, records),
+            ticket,
+            save.hard_state,
+            save.truncate_from,
+            start,
+            end,
+            records,
         )
 
     def hand_over(self, waits: bool) -> int:

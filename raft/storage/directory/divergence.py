@@ -64,8 +64,13 @@ class _Form(msgspec.Struct):
 def encode_divergence(found: Divergence) -> bytes:
     """Return the file's bytes: one JSON object, for operators to read."""
     form = _Form(
-        *(1, found.index, found.is_exact, found.compared_index),
-        *(found.digest, found.majority_digest, found.majority),
+        format_version=1,
+        index=found.index,
+        is_exact=found.is_exact,
+        compared_index=found.compared_index,
+        digest=found.digest,
+        majority_digest=found.majority_digest,
+        majority=found.majority,
     )
     return msgspec.json.format(msgspec.json.encode(form), indent=2) + b"\n"
 
@@ -112,6 +117,10 @@ def read_divergence(files: Files, path: str) -> Divergence | None:
             "remove the server from the cluster and let it join again with an empty directory",
         ) from error
     return Divergence(
-        *(form.index, form.is_exact, form.compared_index),
-        *(form.digest, form.majority_digest, form.majority),
+        index=form.index,
+        is_exact=form.is_exact,
+        compared_index=form.compared_index,
+        digest=form.digest,
+        majority_digest=form.majority_digest,
+        majority=form.majority,
     )

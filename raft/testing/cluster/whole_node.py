@@ -16,7 +16,7 @@ from raft.core.configuration import Configuration, Member
 from raft.core.roles import Leader
 from raft.core.server import Options
 from raft.errors import Diverged
-from raft.interfaces import ReadTerms
+from raft.interfaces import ReadTerms, Recovered
 from raft.node.bounds import Bounds
 from raft.node.callers.local_calls import LocalReads, LocalWrites
 from raft.node.context import NodeContext, TurnQueue
@@ -85,17 +85,7 @@ class WholeNode:
         self.failures: list[BaseException] = []
         self.replica = Replica(machine, codec, clock=self.clock)
         self.port = Port(wire, id)
-        found = self.storage.recover()
-        if found.snapshot is not None:
-            self.replica.restore(*self.storage.open_snapshot(found.snapshot.index))
-        self.context = NodeContext.recovered(
-            NodeSettings(id, "", "", options=options, bounds=bounds),
-            *(self.world, self.clock, found, chance or random.Random(id)),
-            *(self.storage, self.replica, self.port, TurnQueue(self.world)),
-        )
-        self.turn = Turn.recovered(
-            self.context, found, self._changed, self.turned, self.failures.append
-        )
+        found = self._recover(NodeSettings(id, "", "", options=options, bounds=bounds), chance)
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
         self.writes = LocalWrites(self.context, self.pending, codec)
         self.reads = LocalReads(self.context)
@@ -108,6 +98,26 @@ class WholeNode:
         self.turn.begin()
         if not found.hard_state.current_term:
             self._found(founders)
+
+    def _recover(self, settings: NodeSettings, chance: random.Random | None) -> Recovered:
+        found = self.storage.recover()
+        if found.snapshot is not None:
+            self.replica.restore(*self.storage.open_snapshot(found.snapshot.index))
+        self.context = NodeContext.recovered(
+            settings=settings,
+            reactor=self.world,
+            clock=self.clock,
+            found=found,
+            chance=chance or random.Random(self.id),
+            storage=self.storage,
+            replica=self.replica,
+            network=self.port,
+            turns=TurnQueue(self.world),
+        )
+        self.turn = Turn.recovered(
+            self.context, found, self._changed, self.turned, self.failures.append
+        )
+        return found
 
     def _simulate_sources(self, chance: random.Random | None) -> None:
         encoding = self.turn.log.encoding

@@ -139,13 +139,11 @@ class ClientListener:
             return None
         make = ClientServer if self._tls is None else partial(AuthorizingServer, self._tls)
         connection = make(
-            *(
-                self.service,
-                lambda: self._told(self.identity),
-                limits,
-                self.counters,
-                self._answered,
-            ),
+            self.service,
+            lambda: self._told(self.identity),
+            limits,
+            self.counters,
+            self._answered,
             turns=self.reading,
         )
         self._connections[connection] = host

@@ -131,9 +131,12 @@ class Copies:
             reactor=process,
             clock=process.seconds,
             make_storage=lambda settings, incarnation: clocked_log(
-                *(process, mount, settings.data_directory, settings.segment_size_bytes),
-                incarnation,
-                lambda: 0.0,
+                process=process,
+                disk=mount,
+                directory=settings.data_directory,
+                segment_size_bytes=settings.segment_size_bytes,
+                incarnation=incarnation,
+                turn_seconds=lambda: 0.0,
             ),
             open_directory=lambda path, id, cluster: DataDirectory.load(path, id, cluster, mount),
         )

@@ -127,7 +127,13 @@ class Host:
         chance = random.Random(f"{world.seed}/{self.id}/{self.lives}")
         rate = world.rates[self.id]
         process = Process(
-            *(world.timeline, world.network, self.address, chance, world.broke, world.entropy, rate)
+            timeline=world.timeline,
+            network=world.network,
+            host=self.address,
+            chance=chance,
+            broke=world.broke,
+            entropy=world.entropy,
+            rate=rate,
         )
         process.died, process.wrote = self._died, self._wrote
         self.process = process
@@ -190,9 +196,13 @@ class Host:
             return process.chance.uniform(*self.disk_seconds)
 
         log = clocked_log(
-            *(process, mount, DIRECTORY, settings.segment_size_bytes, incarnation),
-            turn_seconds,
-            self.world.parts.writer,
+            process=process,
+            disk=mount,
+            directory=DIRECTORY,
+            segment_size_bytes=settings.segment_size_bytes,
+            incarnation=incarnation,
+            turn_seconds=turn_seconds,
+            writer_class=self.world.parts.writer,
         )
         return WatchedStorage(log, self.view)
 
