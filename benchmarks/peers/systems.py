@@ -171,18 +171,8 @@ class Etcd:
 
     def run(self, shape: Shape, span: Span, place: Path) -> Figures:
         """Measure one shape."""
-        ports = free_ports(6)
-        clients = [f"http://{HOST}:{port}" for port in ports[:3]]
-        peers = [f"http://{HOST}:{port}" for port in ports[3:]]
-        cluster = ",".join(f"n{number}={peer}" for number, peer in enumerate(peers))
         with ExitStack() as stack:
-            for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-                words = ["--name", f"n{number}", "--data-dir", str(place / f"n{number}")]
-                words += ["--listen-client-urls", client, "--advertise-client-urls", client]
-                words += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-                words += ["--initial-cluster", cluster, "--log-level", "error"]
-                stack.enter_context(started(["etcd", *words], place))
-            leader = self._leader(clients)
+            leader = start_etcd(stack, place)
             words = ["--endpoint", leader, "--clients", str(shape.outstanding)]
             words += ["--connections", str(shape.connections)]
             words += ["--value-bytes", str(shape.value_bytes), *(["--reads"] * shape.reads)]
@@ -190,20 +180,32 @@ class Etcd:
             load = stack.enter_context(started([str(self._load), *words], place))
             return first_line(load, place, ANSWER_SECONDS + span.seconds)
 
-    def _leader(self, clients: Sequence[str]) -> str:
-        deadline = time.monotonic() + START_SECONDS
-        while time.monotonic() < deadline:
-            for client in clients:
-                request = urllib.request.Request(f"{client}/v3/maintenance/status", b"{}")
-                try:
-                    with urllib.request.urlopen(request, timeout=2) as answer:
-                        status = json.load(answer)
-                except OSError:
-                    continue
-                if status.get("leader", "0") == status["header"]["member_id"]:
-                    return client
-            time.sleep(0.1)
-        raise CannotRun("no leader was elected")
+
+def start_etcd(stack: ExitStack, place: Path) -> str:
+    """Start three nodes that end with `stack`; return the leader's URL."""
+    ports = free_ports(6)
+    clients = [f"http://{HOST}:{port}" for port in ports[:3]]
+    peers = [f"http://{HOST}:{port}" for port in ports[3:]]
+    cluster = ",".join(f"n{number}={peer}" for number, peer in enumerate(peers))
+    for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+        words = ["--name", f"n{number}", "--data-dir", str(place / f"n{number}")]
+        words += ["--listen-client-urls", client, "--advertise-client-urls", client]
+        words += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        words += ["--initial-cluster", cluster, "--log-level", "error"]
+        stack.enter_context(started(["etcd", *words], place))
+    deadline = time.monotonic() + START_SECONDS
+    while time.monotonic() < deadline:
+        for client in clients:
+            request = urllib.request.Request(f"{client}/v3/maintenance/status", b"{}")
+            try:
+                with urllib.request.urlopen(request, timeout=2) as answer:
+                    status = json.load(answer)
+            except OSError:
+                continue
+            if status.get("leader", "0") == status["header"]["member_id"]:
+                return client
+        time.sleep(0.1)
+    raise CannotRun("no leader was elected")
 
 
 class HashicorpRaft:
