@@ -70,21 +70,16 @@ class PlaceInLine:
         self.is_sent = True
         # In the session, so that it cannot arrive after the command that removes the place.
         # Shielded, for a cancelled write fails as a lost one does, and would be repeated.
-        answer = await access.insist(lambda: shielded(access.client.write(command)))
-        if answer == 0:
-            answer = await self._awaited([self.verbs[1], self.name, self.id])
+        written = await access.insist(lambda: shielded(access.client.write_indexed(command)))
+        answer, query = written.value, [self.verbs[1], self.name, self.id]
+        while answer == 0:
+            # The index keeps a node that is behind from calling the place unknown.
+            answer = await access.insist(
+                lambda: access.express.wait(query, min_index=written.index)
+            )
         # The grant may be old news: the lease may have ended since.
         while answer and self.lease.seconds_left <= 0:
             await self.lease.renewed
-        return answer
-
-    async def _awaited(self, query: list[object]) -> Any:
-        access = self.access
-        # The index keeps a node that is behind from calling the place unknown.
-        found = await access.insist(lambda: access.client.read_indexed(query))
-        answer = found.value
-        while answer == 0:
-            answer = await access.insist(lambda: access.express.wait(query, min_index=found.index))
         return answer
 
     def leave(self) -> Deferred[Any]:
