@@ -100,6 +100,14 @@ def test_the_longest_steps_are_measured_for_every_command_and_query(
     assert f"sent: {' '.join(sorted(verbs.split()))}\n" in output
 
 
+@pytest.mark.slow
+@pytest.mark.integration
+def test_the_comparison_of_clients_measures_this_library(tmp_path: Path) -> None:
+    script = str(ROOT / "benchmarks/peers/python_clients.py")
+    arguments = "--alone --rounds 1 --seconds 0.05 write one-lock queue watch async-get".split()
+    assert len(re.findall(r'"txraft": [1-9]', output_of([script, *arguments], tmp_path))) == 9
+
+
 def test_no_benchmark_is_without_a_test() -> None:
     tests = "".join(path.read_text("utf-8") for path in (ROOT / "tests").rglob("*.py"))
     for name in {path.stem for path in (ROOT / "benchmarks").glob("*.py")} - RUNS.keys():

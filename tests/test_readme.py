@@ -24,7 +24,7 @@ def test_the_gate_runs_the_line_that_the_readme_gives() -> None:
     (line,) = [block.strip() for block in blocks("sh") if block.strip().endswith("tox")]
     gate = ROOT / ".ci" / "run"
     if gate.exists():  # Not beside the copy of the tests that runs against the wheel.
-        assert gate.read_text().rstrip().splitlines()[-1] == line
+        assert f"readme='{line}'" in gate.read_text().splitlines()
 
 
 def test_the_state_machine_of_the_tutorial_is_the_example_that_is_run() -> None:
