@@ -32,6 +32,7 @@ async def wait_until_all_are_equal(cluster: ProcessCluster) -> None:
     assert len(await cluster.wait_until_equal(1)) == len(cluster.nodes)
 
 
+@pytest.mark.quick
 @pytest_twisted.ensureDeferred
 async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
     shared: ProcessCluster, connect: Connect, tmp_path: Path

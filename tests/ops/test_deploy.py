@@ -14,7 +14,8 @@ import pytest
 import yaml
 
 from raft.config import read_config
-from raft.node.service import CLOSE_SECONDS, STOP_SECONDS
+from raft.node.components import CLOSE_SECONDS
+from raft.node.service import STOP_SECONDS
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 
