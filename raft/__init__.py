@@ -29,6 +29,7 @@ if TYPE_CHECKING:
         test_cluster,
         write,
     )
+    from raft.bulk.iterators import BlockingBulkWrite, BulkWrite
     from raft.client import RaftClient, SavedSession
     from raft.core.configuration import Configuration, Member
     from raft.core.outputs import ConfigurationCommitted, RoleChanged
@@ -61,6 +62,8 @@ if TYPE_CHECKING:
     from raft.tap import make_node
 
 __all__ = [
+    "BlockingBulkWrite",
+    "BulkWrite",
     "CommandError",
     "Configuration",
     "ConfigurationCommitted",
@@ -111,6 +114,7 @@ __all__ = [
 ]
 
 _ROOMS = {
+    "raft.bulk.iterators": ("BlockingBulkWrite", "BulkWrite"),
     "raft.client": ("RaftClient", "SavedSession"),
     "raft.core.configuration": ("Configuration", "Member"),
     "raft.core.outputs": ("ConfigurationCommitted", "RoleChanged"),

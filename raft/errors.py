@@ -21,7 +21,7 @@ never `str`.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Self
 
 Fact = str | int | bool | None
@@ -249,6 +249,27 @@ class ResultDropped(OutcomeUnknown):
 
     code = "RESULT_DROPPED"
     _template = "the command was applied, but its result is not available: {}"
+
+
+class BulkWriteStopped(OutcomeUnknown):
+    """`write_many` stopped early; some of its commands may be applied.
+
+    Its `__cause__` is the first error that stopped it. Positions count from 0.
+
+    Attributes:
+        taken: the number of commands that were taken from the iterable; no later one was sent.
+        unknown: the positions of those that may or may not be applied.
+        not_applied: the positions of those that may be written again. All others were applied or
+            refused.
+        outcomes: if the call was awaited as a whole, the outcome of each command that was taken.
+    """
+
+    code = "BULK_WRITE_STOPPED"
+    _template = "write_many stopped early: {}"
+    taken: int = 0
+    unknown: Sequence[int] = ()
+    not_applied: Sequence[int] = ()
+    outcomes: Sequence[Any] = ()
 
 
 class LeaseInDoubt(OutcomeUnknown):

@@ -23,6 +23,7 @@ RUNS = {
         "main()",
         r"reading back +[\d,]+ entries/s",
     ),
+    "bulk": ({}, "--rounds 1 --writes 1100", "react(b.main)", r"BlockingClient .* times W1"),
     "security": ({"WRITES": 2}, "calls", "main()", r"tls=True: \d+ calls"),
     "pace": ({"ROUNDS": 1, "PACES": {"at once": (0.0, 10)}}, "", "main()", r"\d+ us of CPU"),
     "objects": ({"WRITES": 10}, "--rounds 1 --rows 100", "react(b.main)", r"ratio: (?s:.*)memory"),

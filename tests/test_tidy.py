@@ -44,6 +44,7 @@ numbering           errors
 security            errors
 interfaces          core errors numbering
 codec               canonical errors interfaces scanning
+bulk                errors
 formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
 transport           clock codec core defaults errors formats interfaces numbering security runtime
@@ -68,6 +69,7 @@ node.ticks          core errors interfaces node.context node.requests node.turn
 node.parked_queries errors interfaces node.context node.requests node.turn
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
 node.rescue         node.snapshots replica
+node.callers        bulk
 node.callers        codec core errors formats interfaces node.context node.requests numbering
 node.callers        node.parked_queries node.watchdog transport security
 node.members        core errors formats node.context node.requests replica storage transport
@@ -92,7 +94,7 @@ node.assembly       node.ticks node.turn replica storage transport
 node.service        clock codec core errors formats interfaces node.assembly node.callers
 node.service        node.components node.context node.health node.log node.members node.requests
 node.service        node.rescue node.settings node.status node.turn numbering ops replica runtime
-node.service        storage transport
+node.service        bulk storage transport
 service             node.service
 config              codec core errors interfaces transport security
 config              defaults formats node.bounds
@@ -100,11 +102,14 @@ tap                 clock codec config core errors formats node.bounds node.serv
 tap                 node.settings ops transport runtime
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security runtime
+client              bulk
 client              codec core errors formats interfaces numbering transport security runtime
 coordination        client clock errors interfaces machines transport runtime
 bridge              client clock codec coordination errors numbering security
+aio                 bulk
 aio                 bridge client codec coordination errors formats interfaces machines numbering
 aio                 clock config node.service security tap transport runtime
+blocking            bulk
 blocking            bridge client clock codec coordination errors formats interfaces numbering
 blocking            machines security transport runtime
 replay              codec errors formats interfaces machines objects replica security storage

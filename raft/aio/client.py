@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
+from raft.aio import bulk
 from raft.bridge.remote import ClientOptions, RemoteClient
+from raft.bulk.iterators import BulkWrite
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
     RESTORE_SECONDS,
@@ -72,6 +74,13 @@ class AsyncClient:
         plain = remote.plain(command)
         result = await remote.call(lambda client: client.write_indexed(plain, timeout)).wait_async()
         return remote.codec.written(result) if remote.codec.is_typed else result
+
+    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+        """Apply each of `commands` exactly once, in their order; see `RaftClient.write_many`.
+
+        Iterate the result with `async for`, or await it. The iterable runs in the caller's task.
+        """
+        return bulk.write_many(self._remote, commands, timeout)
 
     async def read(
         self,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from twisted.internet.asyncioreactor import AsyncioSelectorReactor
@@ -11,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, LogEvent, STDLibLogObserver, globalLogPublisher
 from zope.interface import provider
 
+from raft.bulk.iterators import BulkWrite
 from raft.clock import elapsed_seconds
 from raft.codec import Codec
 from raft.errors import NodeStopped
@@ -100,6 +102,10 @@ class AsyncNode:
         return await self.run(
             node.write_once(command) if timeout is None else node.write_once(command, timeout)
         )
+
+    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+        """Apply each of `commands` exactly once, in their order; see `RaftService.write_many`."""
+        return self._running().write_many(commands, timeout)._through(self.run)
 
     async def read(
         self,

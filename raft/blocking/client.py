@@ -13,6 +13,8 @@ from raft.blocking import batches
 from raft.blocking.connections import Channels, run
 from raft.blocking.session_writes import SessionWrites
 from raft.blocking.sockets import Sockets
+from raft.bulk.iterators import BlockingBulkWrite
+from raft.bulk.pipeline import Pipeline, require_session
 from raft.client import member_changes
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
 from raft.client.cluster_requests import (
@@ -155,6 +157,30 @@ class BlockingClient:
                     batches.write_without_session(state.channels, payload, indexed, remaining)
                 )
         return self._codec.written(result) if self._codec.is_typed else result
+
+    def write_many(
+        self, commands: Iterable[object], timeout: float | None = None
+    ) -> BlockingBulkWrite:
+        """Apply each of `commands` exactly once, in their order; see `RaftClient.write_many`.
+
+        Nothing is written until the result is iterated, with `for` or `list`.
+        """
+        require_session(self._has_sessions)
+        seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
+        typed = self._codec.written if self._codec.is_typed else None
+
+        def write(payloads: list[bytes]) -> list[Any]:
+            try:
+                with self._time(seconds) as remaining:
+                    outcomes = self._state.writes.write_all(payloads, self._is_monotonic, remaining)
+            except NotAppended as closed:
+                return [closed] * len(payloads)
+            return [
+                each.after(seconds, "write") if type(each) is Timeout else each for each in outcomes
+            ]
+
+        pipeline = Pipeline(commands, self._codec.encode, elapsed_seconds, seconds, typed, depth=1)
+        return BlockingBulkWrite(pipeline, write)
 
     def read(
         self,

@@ -56,12 +56,10 @@ class _Write:
 
     __slots__ = ("in_doubt", "indexed", "is_open", "outcome", "payload", "wake")
 
-    def __init__(self, payload: bytes, indexed: bool) -> None:
-        self.payload, self.indexed = payload, indexed
+    def __init__(self, payload: bytes, indexed: bool, wake: threading.Lock) -> None:
+        self.payload, self.indexed, self.wake = payload, indexed, wake
         self.outcome: Indexed | BaseException | None = None
         self.in_doubt, self.is_open = False, True
-        self.wake = threading.Lock()
-        self.wake.acquire()
 
     def end(self, outcome: Indexed | BaseException) -> None:
         if self.is_open:
@@ -102,7 +100,7 @@ class SessionWrites:
 
     def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
         """Apply a command once; `remaining` raises when the client is closed."""
-        write, trouble = _Write(payload, indexed), None
+        write, trouble = _Write(payload, indexed, _acquired_lock()), None
         # Not `finally`: a KeyboardInterrupt at its beginning would skip it.
         try:
             with self._mutex:
@@ -118,6 +116,39 @@ class SessionWrites:
         if isinstance(write.outcome, Indexed):
             return write.outcome
         raise write.outcome or _unanswered(trouble, write.in_doubt)
+
+    def write_all(self, payloads: list[bytes], indexed: bool, remaining: Remaining) -> list[Any]:
+        """Apply commands once, in their order; return the result or error of each."""
+        wake, trouble = _acquired_lock(), None
+        writes = [_Write(payload, indexed, wake) for payload in payloads]
+        try:
+            with self._mutex:
+                self._queue += writes
+            try:
+                for write in writes:
+                    if write.outcome is None:
+                        self._wait(write, remaining)
+                        if write.is_open:
+                            break
+                        self._leave(write)
+            except RaftError as error:
+                trouble = error
+            self._leave_all(writes)
+        except BaseException:
+            self._leave_all(writes)
+            raise
+        return [
+            each.outcome.value
+            if isinstance(each.outcome, Indexed)
+            else each.outcome or _unanswered(trouble, each.in_doubt)
+            for each in writes
+        ]
+
+    def _leave_all(self, writes: list[_Write]) -> None:
+        with self._mutex:
+            for write in writes:
+                if write.is_open or write is self._sender:
+                    self._leave(write)
 
     def _wait(self, write: _Write, remaining: Remaining) -> None:
         while write.is_open and (left := remaining()) > 0:
@@ -283,6 +314,12 @@ class SessionWrites:
             with suppress(RaftError):
                 sessions = pack_sessions([session.id])
                 run(channel.request("CloseSessions", CLOSE_SECONDS, sessions=sessions))
+
+
+def _acquired_lock() -> threading.Lock:
+    lock = threading.Lock()
+    lock.acquire()
+    return lock
 
 
 def _unanswered(trouble: RaftError | None, in_doubt: bool) -> RaftError:

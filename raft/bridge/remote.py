@@ -155,6 +155,7 @@ class RemoteClient(PerProcess[RaftClient]):
     Attributes:
         codec: gives results their type.
         has_sessions: as `RaftClient` has it.
+        timeout_seconds: of a call that names none.
     """
 
     def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
@@ -167,6 +168,7 @@ class RemoteClient(PerProcess[RaftClient]):
             options = {**options, "codec": limits}
         checked = RaftClient(addresses, reactor=Clock(), **options)
         self.has_sessions = checked.has_sessions
+        self.timeout_seconds = checked._timeout_seconds
         checked.close(keep_session=True)
 
         def make(reactor: Any) -> RaftClient:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from raft.bulk.slots import Slot
 from raft.client.window import Passage
 from raft.core.values import value
 from raft.errors import NotAppended, OutcomeUnknown, RaftError
@@ -31,6 +34,9 @@ them. Only one that fills a box by itself does not wait for others.
 
 REQUEST_BYTES: Final = 64
 """The weight of a request besides its bytes: it bounds the number of small ones as well."""
+
+Request = Deferred[Any] | Slot
+"""Takes the outcome of one command or query."""
 
 
 @value
@@ -108,7 +114,7 @@ class RequestBatch:
         self.deadline = deadline
         self.ahead_bytes = 0
         self.options: AnswerOptions | None = None
-        self.requests: list[Deferred[Any]] = []
+        self.requests: list[Request] = []
         self.payloads: list[bytes] = []
         self.size_bytes = 0
         self.done = False
@@ -152,7 +158,7 @@ class RequestBatch:
         rest.rest, self.rest = self.rest, rest
         return rest
 
-    def take(self) -> list[Deferred[Any]]:
+    def take(self) -> list[Request]:
         """Return the requests and forget them, with their payloads."""
         taken, self.requests, self.payloads = self.requests, [], []
         self.queue.size_bytes -= self.size_bytes
@@ -170,14 +176,24 @@ class RequestBatch:
         self.queue.size_bytes -= before - self.size_bytes
 
 
-def answer_all(requests: Iterable[Deferred[Any]], error: BaseException) -> None:
+def boxes_of(payloads: list[bytes], limit_bytes: float) -> Iterator[tuple[int, int]]:
+    """Yield the ranges of `payloads` that fill one box each; a larger payload has its own."""
+    before = [0, *accumulate([len(payload) + REQUEST_BYTES for payload in payloads])]
+    begin = 0
+    while begin < len(payloads):
+        end = max(begin + 1, bisect_right(before, before[begin] + limit_bytes) - 1)
+        yield begin, end
+        begin = end
+
+
+def answer_all(requests: Iterable[Request], error: BaseException) -> None:
     """Fail those of `requests` that are not cancelled."""
     for request in requests:
         if not request.called:
             request.errback(Failure(error))
 
 
-def tell_all(requests: Iterable[Deferred[Any]], results: Iterable[Any]) -> None:
+def tell_all(requests: Iterable[Request], results: Iterable[Any]) -> None:
     """Give each request its result or error."""
     for request, result in zip(requests, results, strict=True):
         # A caller that cancelled has its outcome already.

@@ -14,8 +14,11 @@ from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from raft.bulk.iterators import BulkWrite, Wait
+from raft.bulk.pipeline import Pipeline, require_session
+from raft.bulk.slots import Slots
 from raft.client import member_changes
-from raft.client.batches import AnswerOptions, RequestBatch
+from raft.client.batches import AnswerOptions, Request, RequestBatch
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
@@ -163,6 +166,7 @@ class RaftClient:
             reactor, self._seconds, lambda batch: batch.queue.expire(batch)
         )
         self._seen: int | None = 0 if monotonic else None
+        self._write_options = AnswerOptions() if monotonic else None
         self._turn: Any = None
         self._pause: Any = None
         self._is_seeking = False
@@ -223,7 +227,7 @@ class RaftClient:
             Overloaded: too many requests have no answer.
             Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
         """
-        return self._write(command, timeout, self._options(False))
+        return self._write(command, timeout, self._write_options)
 
     def write_indexed(self, command: object, timeout: float | None = None) -> Deferred[Indexed]:
         """Do as `write` does; fires with the result and an index of the log.
@@ -231,10 +235,46 @@ class RaftClient:
         It is that of the command's entry, or of a later one that was written with it. A read
         with that as `min_index`, on any server, sees the write.
         """
-        return self._write(command, timeout, self._options(True))
+        return self._write(command, timeout, AnswerOptions(indexed=True))
 
-    def _options(self, indexed: bool) -> AnswerOptions | None:
-        return AnswerOptions(indexed=indexed) if indexed or self._seen is not None else None
+    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+        """Apply each of `commands` exactly once, in their order; not atomically.
+
+        Nothing is written until the result is iterated or awaited. It takes commands only as fast
+        as the cluster answers and the caller consumes, so there may be any number of them:
+
+            async for outcome in client.write_many(commands):
+                if isinstance(outcome, RaftError):
+                    ...
+
+        It goes on after a command that is refused. After a timeout it takes no further command, and
+        ends with `BulkWriteStopped`, which names the unknown ones.
+
+        Args:
+            commands: any iterable. It runs in the reactor's thread, and must not block.
+            timeout: seconds for each command from when it is taken, in place of `timeout_seconds`.
+
+        Raises:
+            BadConfiguration: the client has `sessions=False`.
+            BadCommand: `timeout` is no number of seconds.
+        """
+        require_session(self.has_sessions)
+        seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
+        typed = self._codec.written if self._codec.is_typed else None
+        pipeline = Pipeline(commands, self._codec.encode, self._seconds, seconds, typed)
+        return BulkWrite(pipeline, partial(self._write_chunk, seconds=seconds))
+
+    def _write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
+        """Begin to write encoded commands; `AsyncClient` calls it too."""
+        slots = Slots(self._reactor, len(payloads))
+        requests: list[Request] = list(slots.each)
+        if self._recording is not None:
+            for at, slot in enumerate(slots.each):
+                requests[at] = answer = Deferred[Any]()
+                self._recording.command(PLAIN.decode_trusted(payloads[at]), answer)
+                answer.addCallbacks(slot.callback, slot.errback)
+        self._writes.add_many(payloads, requests, seconds, self._write_options)
+        return slots.wait
 
     def _write(
         self, command: object, timeout: float | None, options: AnswerOptions | None

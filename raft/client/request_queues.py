@@ -15,7 +15,7 @@ queue of their own, in `raft.client.session_writes`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import frozen
@@ -28,8 +28,10 @@ from raft.client.batches import (
     FULL_REQUESTS,
     REQUEST_BYTES,
     AnswerOptions,
+    Request,
     RequestBatch,
     answer_all,
+    boxes_of,
     cancellation,
     tell_all,
     with_indexes,
@@ -48,7 +50,7 @@ from raft.errors import (
 from raft.interfaces import PLAIN_TERMS, Indexed
 from raft.transport.arguments import Result
 from raft.transport.client.boxes import ANSWER_SHARE, Results
-from raft.transport.overload import Admission, is_too_much
+from raft.transport.overload import Admission
 
 if TYPE_CHECKING:
     from raft.client.connections import NodeLink
@@ -116,7 +118,7 @@ class RequestQueue:
     ) -> Deferred[Any]:
         """Take an encoded request; the hot path."""
         size = len(payload) + REQUEST_BYTES
-        if is_too_much(self.size_bytes, size, self.limit_bytes):
+        if self.size_bytes + size > self.limit_bytes and self.size_bytes:
             return fail(Overloaded(f"{self.size_bytes} bytes of requests have no answer yet"))
         batch = self.open
         if (
@@ -125,7 +127,7 @@ class RequestQueue:
             # Over a slow link all of a larger box would be late, and none of it answered.
             or batch.size_bytes + size > self.window.limit_bytes
             or batch.timeout_seconds != timeout_seconds
-            or batch.options != options
+            or (batch.options is not options and batch.options != options)
         ):
             refusal = self.closed or self.admission.refusal(self.size_bytes, timeout_seconds)
             if refusal is not None:
@@ -143,6 +145,27 @@ class RequestQueue:
         ):
             self._hooks.filled(self)
         return request
+
+    def add_many(
+        self,
+        payloads: list[bytes],
+        requests: Sequence[Request],
+        timeout_seconds: float,
+        options: AnswerOptions | None,
+    ) -> None:
+        """Take a chunk of `write_many`. It limits itself, so it is never refused as too much."""
+        if self.closed is not None:
+            answer_all(requests, self.closed)
+            return
+        self.open = None
+        for begin, end in boxes_of(payloads, min(BOX_BYTES, self.window.limit_bytes)):
+            batch = self._hooks.begin(self, timeout_seconds)
+            batch.options, batch.ahead_bytes = options, self.size_bytes
+            batch.requests, batch.payloads = list(requests[begin:end]), payloads[begin:end]
+            batch.size_bytes = sum(map(len, batch.payloads)) + REQUEST_BYTES * (end - begin)
+            self.size_bytes += batch.size_bytes
+            self.waiting.append(batch)
+        self._hooks.filled(self)
 
     @property
     def wanted(self) -> bool:
@@ -293,7 +316,7 @@ class RequestQueue:
 
     def _taken(
         self, batch: RequestBatch, answer: Results, again: list[int]
-    ) -> tuple[list[Deferred[Any]], list[Any]]:
+    ) -> tuple[list[Request], list[Any]]:
         """Return (requests, results) of all but the places `again`, which stay in the batch."""
         self._finished(batch)
         self._learn(batch)

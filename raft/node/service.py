@@ -15,7 +15,7 @@ All public calls are here, and delegate to `raft.node.components`.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -26,6 +26,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
+from raft.bulk.iterators import BulkWrite
 from raft.clock import elapsed_seconds
 from raft.codec import Codec, codec_of
 from raft.core import member_edits as edits
@@ -225,6 +226,24 @@ class RaftService(Service):
         return self.serving.call(
             timeout, lambda seconds: self.components.write_once.write(command, seconds)
         )
+
+    def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
+        """Apply each of `commands` as `write_once` does, in their order; not atomically.
+
+        Nothing is written until the result is iterated with `async for`, or awaited. It gives each
+        command's result or `RaftError`, and takes commands only as fast as they are answered and
+        consumed. See `RaftClient.write_many`.
+
+        Args:
+            commands: any iterable. It runs in the reactor's thread, and must not block.
+            timeout: seconds for each command from when it is taken; that of `write` by default.
+
+        Raises:
+            NodeStopped, NodeFailed: this node does not run; nothing was taken.
+            BadCommand: `timeout` is no number of seconds.
+        """
+        seconds = self.serving.seconds_of(timeout)
+        return self.components.write_once.write_many(commands, seconds)
 
     def write_indexed(
         self,

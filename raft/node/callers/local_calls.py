@@ -11,6 +11,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
+from raft.bulk.slots import Slot
 from raft.codec import WIDE_BYTES, Codec
 from raft.errors import (
     BadCommand,
@@ -25,7 +26,7 @@ from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswe
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.joined_boxes import JoinedWrites
 from raft.node.context import NodeContext
-from raft.node.requests.answers import Outcome, error_of, nobody
+from raft.node.requests.answers import NOTHING, Outcome, error_of, nobody
 from raft.node.requests.batches import BATCH_BYTES, Batch, Place
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
@@ -40,7 +41,7 @@ _decode_outcomes = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
 
 def tell(
     context: NodeContext,
-    deferred: Deferred[Any],
+    deferred: Deferred[Any] | Slot,
     outcome: Outcome,
     index: int | None = None,
     age_seconds: float = 0.0,
@@ -256,8 +257,13 @@ def _tell_each(
             if not deferred.called:
                 deferred.errback(result)
         return
+    is_plain = not context.replica.codec.has_result_type
     for deferred, outcome in zip(waiting, result, strict=True):
-        if not deferred.called:
+        if deferred.called:
+            continue
+        if outcome is NOTHING and is_plain:
+            deferred.callback(None)
+        else:
             tell(context, deferred, outcome)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import secrets
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
@@ -20,6 +20,9 @@ from typing import Any, Final, TypeVar
 from attrs import Factory, define
 from twisted.internet.defer import CancelledError, Deferred, fail
 
+from raft.bulk.iterators import BulkWrite, Wait
+from raft.bulk.pipeline import Pipeline
+from raft.bulk.slots import Slot, Slots
 from raft.codec import Codec
 from raft.errors import (
     NotAppended,
@@ -89,7 +92,7 @@ class WriteOnce:
     codec: Codec
     write_batch: WriteBatch
     retries: Retries = Factory(lambda self: Retries(self.context, self.serving), takes_self=True)
-    _calls: dict[Call, Deferred[Any]] = Factory(dict)
+    _calls: dict[Call, Deferred[Any] | Slot] = Factory(dict)
     """All that have no answer. The two queues may hold others, which are passed over."""
     _new: deque[Call] = Factory(deque)
     _again: list[Call] = Factory(list)
@@ -121,6 +124,28 @@ class WriteOnce:
         if self._next_flush is None:
             self._flush_soon()
         return answer
+
+    def write_many(self, commands: Iterable[object], seconds: float) -> BulkWrite:
+        """See `RaftService.write_many`."""
+        pipeline = Pipeline(commands, self.codec.encode, self.context.clock, seconds)
+        return BulkWrite(pipeline, partial(self.write_chunk, seconds=seconds))
+
+    def write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
+        """Begin to write encoded commands."""
+        self.serving.check_thread()
+        slots = Slots(self.context.reactor, len(payloads))
+        if not self.serving.is_on:
+            for slot in slots.each:
+                slot.errback(self.serving.refusal())
+        elif payloads:
+            deadline = self.context.clock() + seconds
+            calls = [Call(next(self._orders), payload, deadline, seconds) for payload in payloads]
+            self._calls.update(zip(calls, slots.each, strict=True))
+            self._new += calls
+            if deadline < self._expires_at:
+                self._expire_at(deadline)
+            self._flush_soon()
+        return slots.wait
 
     def _cancel(self, call: Call, _: object) -> None:
         if call.is_in_flight:
@@ -268,8 +293,8 @@ class WriteOnce:
             self._numbered_bytes -= len(call.payload)
             call.numbering = None
 
-    def _end(self, call: Call) -> Deferred[Any]:
-        """Forget a call, and with the last one all timers; return the Deferred of its caller."""
+    def _end(self, call: Call) -> Deferred[Any] | Slot:
+        """Forget a call, and with the last one all timers; return what takes its outcome."""
         answer = self._calls.pop(call)
         self._release(call)
         call.payload = b""

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from raft.codec import PLAIN
 from raft.errors import CommandError, RaftError, ResultDropped, from_wire
+from raft.replica.outcomes import NOTHING as NOTHING
 from raft.replica.outcomes import encoded_error
 from raft.transport.arguments import pack_array
 from raft.transport.client.boxes import ANSWER_BYTES

@@ -1,0 +1,220 @@
+"""The decisions of one `write_many`, without I/O: what to send next, and when to stop.
+
+Commands are taken from the iterable in *chunks*. The session of the node or client that sends a
+chunk retries it, and keeps the order. A chunk is taken only when the caller has consumed the
+outcomes of an earlier one, so the memory is bounded and a slow consumer slows the writes down.
+
+Each chunk has the whole timeout. The first has one command, and the size then follows the latency:
+a slow machine or link never gets more than it can answer well within the timeout.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import Any, Final
+
+from attrs import Factory, define, field, frozen
+
+from raft.errors import (
+    BadConfiguration,
+    BulkWriteStopped,
+    NotApplied,
+    OutcomeUnknown,
+    PeerRefused,
+    RaftError,
+    Refused,
+    ResultDropped,
+    Timeout,
+    cause_of,
+)
+
+FLIGHT_COMMANDS: Final = 1000
+"""The most commands in flight: a session keeps that many results by default."""
+
+FLIGHT_BYTES: Final = 1 << 20
+"""The chunks in flight share these bytes; each may exceed its part by its last command."""
+
+QUEUEING_SHARE: Final = 0.1
+"""The share of the timeout by which a chunk may take longer than the quickest one."""
+
+GROWTH: Final = 4
+"""The factor by which a chunk may be larger than the last one that was answered."""
+
+TAKING_SECONDS: Final = 0.02
+"""A chunk is closed after this time, so a slow iterable holds back neither commands nor a loop."""
+
+
+@frozen
+class Chunk:
+    """Consecutive commands.
+
+    Attributes:
+        payloads: those that could be encoded; there may be none.
+        refused: the errors of the others, by their offset in the chunk.
+    """
+
+    payloads: list[bytes]
+    refused: dict[int, RaftError]
+    taken_at: float
+
+
+@define(eq=False)
+class Pipeline:
+    """The state of one `write_many`.
+
+    Attributes:
+        typed: gives a result the application's type, if there is one; it may raise a `RaftError`.
+        depth: the number of chunks that may be in flight.
+        taken: the number of commands that were taken from the iterable.
+        ready: the outcomes that the caller has not consumed; it takes them from the left.
+    """
+
+    _commands: Iterable[object]
+    _encode: Callable[[object], bytes]
+    _clock: Callable[[], float]
+    timeout_seconds: float
+    typed: Callable[[Any], Any] | None = None
+    depth: int = 2
+    taken: int = field(default=0, init=False)
+    ready: deque[Any] = field(factory=deque, init=False)
+    _rest: Iterator[object] | None = field(
+        default=Factory(lambda self: iter(self._commands), takes_self=True), init=False
+    )
+    _in_flight: deque[Chunk] = field(factory=deque, init=False)
+    _settled: int = field(default=0, init=False)
+    _chunk_commands: int = field(default=1, init=False)
+    _quickest_seconds: float = field(default=math.inf, init=False)
+    _unknown: list[int] = field(factory=list, init=False)
+    _not_applied: list[int] = field(factory=list, init=False)
+    _failure: RaftError | None = field(default=None, init=False)
+    _raised: Exception | None = field(default=None, init=False)
+
+    @property
+    def unknown(self) -> list[int]:
+        """The positions of commands that, for all the caller was told, may be applied or not."""
+        consumed = self._settled - len(self.ready)
+        return [at for at in self._unknown if at < consumed] + list(range(consumed, self.taken))
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether no further command will be taken."""
+        return self._rest is None
+
+    def stop(self) -> None:
+        """Take no further command."""
+        self._rest = None
+
+    def take(self) -> list[bytes] | None:
+        """Return the payloads of the next chunk, for the caller to send; None if none is due."""
+        if self._rest is None or len(self._in_flight) >= self.depth:
+            return None
+        payloads: list[bytes] = []
+        refused: dict[int, RaftError] = {}
+        try:
+            if not self._fill(self._rest, payloads, refused):
+                self.stop()
+        except Exception as error:
+            self._raised = error
+            self.stop()
+        except BaseException:
+            self.stop()
+            raise
+        if not payloads and not refused:
+            return None
+        self.taken += len(payloads) + len(refused)
+        self._in_flight.append(Chunk(payloads, refused, self._clock()))
+        return payloads
+
+    def _fill(
+        self, commands: Iterator[object], payloads: list[bytes], refused: dict[int, RaftError]
+    ) -> bool:
+        """Encode the commands of one chunk; tell whether the iterable may have more."""
+        encode, clock, count = self._encode, self._clock, self._chunk_commands
+        left_bytes, deadline = FLIGHT_BYTES // self.depth, clock() + TAKING_SECONDS
+        for command in islice(commands, count):
+            try:
+                payload = encode(command)
+            except RaftError as error:
+                refused[len(payloads) + len(refused)] = error
+            else:
+                payloads.append(payload)
+                left_bytes -= len(payload)
+            if left_bytes <= 0 or clock() > deadline:
+                return True
+        return len(payloads) + len(refused) == count
+
+    def settle(self, outcomes: list[Any]) -> None:
+        """Take the result or `RaftError` of each payload of the oldest chunk in flight."""
+        chunk = self._in_flight.popleft()
+        if chunk.payloads:
+            self._resize(len(outcomes) + len(chunk.refused), self._clock() - chunk.taken_at)
+        if self.typed is not None:
+            outcomes = [_converted(self.typed, each) for each in outcomes]
+        for offset, error in chunk.refused.items():
+            outcomes.insert(offset, error)
+        if any(issubclass(kind, RaftError) for kind in set(map(type, outcomes))):
+            for position, each in enumerate(outcomes, self._settled):
+                if isinstance(each, RaftError) and not _concerns_one_command(each):
+                    self._fail(position, each)
+        self._settled += len(outcomes)
+        self.ready += outcomes
+
+    def interrupted(self) -> None:
+        """Give up the chunks in flight: nothing will tell their outcomes."""
+        self.stop()
+        while self._in_flight:
+            error = OutcomeUnknown("the call was interrupted")
+            self.settle([error] * len(self._in_flight[0].payloads))
+
+    def _resize(self, count: int, seconds: float) -> None:
+        self._quickest_seconds = min(self._quickest_seconds, seconds)
+        allowed_seconds = self._quickest_seconds + QUEUEING_SHARE * self.timeout_seconds
+        factor = GROWTH if seconds * GROWTH <= allowed_seconds else allowed_seconds / seconds
+        self._chunk_commands = max(1, min(round(count * factor), FLIGHT_COMMANDS // self.depth))
+
+    def _fail(self, position: int, error: RaftError) -> None:
+        self.stop()
+        self._failure = self._failure or error
+        is_definite = isinstance(error, NotApplied | Refused) or (
+            isinstance(error, Timeout) and not error.appended
+        )
+        (self._not_applied if is_definite else self._unknown).append(position)
+
+    def finish(self) -> None:
+        """Raise, once, what ended the call early; for when all outcomes are consumed."""
+        failure, raised = self._failure, self._raised
+        self._failure = self._raised = None
+        if failure is not None:
+            stopped = BulkWriteStopped(
+                f"of {self.taken} commands taken, {len(self._unknown)} have an unknown outcome and "
+                f"{len(self._not_applied)} were not applied; {cause_of(failure)}"
+            )
+            stopped.taken = self.taken
+            stopped.unknown, stopped.not_applied = tuple(self._unknown), tuple(self._not_applied)
+            stopped.__cause__, stopped.__context__ = failure, raised
+            raise stopped
+        if raised is not None:
+            raise raised
+
+
+def require_session(has_sessions: bool) -> None:
+    """Raise `BadConfiguration` for a client that could not retry a chunk."""
+    if not has_sessions:
+        raise BadConfiguration("sessions: write_many needs a client with sessions=True")
+
+
+def _concerns_one_command(error: RaftError) -> bool:
+    """Tell whether the next command has a chance after `error`."""
+    if isinstance(error, PeerRefused | BadConfiguration):
+        return False
+    return isinstance(error, Refused | ResultDropped)
+
+
+def _converted(typed: Callable[[Any], Any], outcome: Any) -> Any:
+    try:
+        return outcome if isinstance(outcome, RaftError) else typed(outcome)
+    except RaftError as error:
+        return error

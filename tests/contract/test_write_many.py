@@ -1,0 +1,185 @@
+"""`write_many` behaves alike for the three clients and a node, against real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from twisted.internet.threads import blockingCallFromThread
+
+from raft import RaftClient, errors
+from raft.aio import AsyncClient, AsyncNode
+from raft.blocking import BlockingClient
+from raft.codec import COMMAND_LIMIT_BYTES, Codec
+from raft.testing.processes import ProcessCluster
+from tests.contract.test_clients import Seat, in_thread, three  # noqa: F401
+
+pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
+
+CLIENTS = [RaftClient, AsyncClient, BlockingClient]
+each_client = pytest.mark.parametrize("kind", CLIENTS, ids=lambda kind: kind.__name__)
+each_writer = pytest.mark.parametrize("kind", [*CLIENTS, AsyncNode], ids=lambda kind: kind.__name__)
+
+
+def write_many(
+    kind: type,
+    cluster: ProcessCluster,
+    commands: Iterable[object],
+    take: Callable[[Any], object],
+    timeout: float = 30.0,
+    **options: Any,
+) -> None:
+    """Give `take` each outcome. An `AsyncNode` runs the first node, which must not run yet."""
+
+    async def consume(writer: Any) -> None:
+        await writer.write(["delete", "opens the session"], 60)
+        async for outcome in writer.write_many(commands, timeout):
+            take(outcome)
+
+    async def with_asyncio(writer: Any) -> None:
+        async with writer:
+            await consume(writer)
+
+    async def with_twisted() -> None:
+        client = RaftClient(cluster.addresses, **options)
+        try:
+            await consume(client)
+        finally:
+            await client.close()
+
+    if kind is RaftClient:
+        blockingCallFromThread(reactor, lambda: Deferred.fromCoroutine(with_twisted()))
+    elif kind is AsyncClient:
+        asyncio.run(with_asyncio(AsyncClient(cluster.addresses, **options)))
+    elif kind is AsyncNode:
+        asyncio.run(with_asyncio(AsyncNode(cluster.node("node1").config_path)))
+    else:
+        with BlockingClient(cluster.addresses, **options) as client:
+            client.write(["delete", "opens the session"], 60)
+            for outcome in client.write_many(commands, timeout):
+                take(outcome)
+
+
+@each_writer
+@in_thread
+def test_each_command_has_its_outcome_in_order(
+    kind: type,
+    three: ProcessCluster,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    bad = {
+        700: (object(), errors.BadCommand),
+        701: (["set", "large", bytes(COMMAND_LIMIT_BYTES)], errors.CommandTooLarge),
+        1500: (["nonsense"], errors.CommandError),
+    }
+
+    def commands() -> Iterator[object]:
+        for at in range(2500):
+            yield bad[at][0] if at in bad else ["append", kind.__name__, at]
+        raise ZeroDivisionError
+
+    outcomes: list[Any] = []
+    cluster = ProcessCluster(tmp_path, 1) if kind is AsyncNode else three
+    with pytest.raises(ZeroDivisionError):
+        write_many(kind, cluster, commands(), outcomes.append)
+    assert {at: type(outcomes[at]) for at in bad} == {at: error for at, (_, error) in bad.items()}
+    assert [each for at, each in enumerate(outcomes) if at not in bad] == list(range(1, 2498))
+
+
+@pytest.mark.slow
+@each_client
+@in_thread
+def test_each_is_applied_once_if_the_leader_is_killed_half_way(
+    kind: type,
+    three: ProcessCluster,  # noqa: F811
+) -> None:
+    with BlockingClient(three.addresses, timeout_seconds=60) as admin:
+        admin.read(["count"])
+        leader, outcomes = admin.leader()[0], []
+
+        def take(outcome: Any) -> None:
+            outcomes.append(outcome)
+            if len(outcomes) == 2000:
+                three.kill(leader)
+
+        commands = (["append", f"killed {kind}", at] for at in range(5000))
+        try:
+            write_many(kind, three, commands, take)
+        finally:
+            three.node(leader).destroy()
+            three.start_processes()
+        assert outcomes == list(range(1, 5001))
+        assert admin.read(["get", f"killed {kind}"]) == list(range(5000))
+
+
+@pytest.mark.slow
+@each_client
+@in_thread
+def test_after_a_timeout_it_names_the_unknown_commands(
+    kind: type,
+    three: ProcessCluster,  # noqa: F811
+) -> None:
+    outcomes: list[Any] = []
+
+    def take(outcome: Any) -> None:
+        outcomes.append(outcome)
+        if len(outcomes) == 1:
+            for id in three.nodes:
+                three.pause(id)
+
+    commands = (["append", f"late {kind}", at] for at in count())
+    try:
+        with pytest.raises(errors.BulkWriteStopped) as caught:
+            write_many(kind, three, commands, take, 1.0)
+    finally:
+        for id in three.nodes:
+            three.resume(id)
+    stopped = caught.value
+    failed = [at for at, each in enumerate(outcomes) if isinstance(each, errors.RaftError)]
+    assert len(outcomes) == stopped.taken
+    assert sorted([*stopped.unknown, *stopped.not_applied]) == failed != []
+    with BlockingClient(three.addresses) as admin:
+        applied = admin.read(["get", f"late {kind}"], 60) or []
+    answered = [at for at in range(stopped.taken) if at not in failed]
+    assert [at for at in applied if at not in stopped.unknown] == answered
+
+
+@each_client
+@in_thread
+def test_a_result_of_another_type_is_dropped(kind: type, three: ProcessCluster) -> None:  # noqa: F811
+    outcomes: list[Any] = []
+    commands = [["set", "typed", 1], ["append", f"typed {kind}", 1], ["delete", "typed"]]
+    write_many(kind, three, commands, outcomes.append, codec=Codec(None, bool | Seat | None))
+    assert [outcomes[0], type(outcomes[1]), outcomes[2]] == [None, errors.ResultDropped, True]
+
+
+@each_client
+def test_it_needs_a_session_and_a_timeout(kind: type) -> None:
+    with pytest.raises(errors.BadConfiguration, match="sessions=True"):
+        kind("127.0.0.1:1", sessions=False).write_many([])
+    with pytest.raises(errors.BadCommand, match="timeout"):
+        kind("127.0.0.1:1").write_many([], -1)
+
+
+def test_a_cancelled_task_leaves_exactly_what_was_taken(three: ProcessCluster) -> None:  # noqa: F811
+    async def main() -> None:
+        async with AsyncClient(three.addresses, timeout_seconds=60) as client:
+            many = client.write_many(["append", "cancelled", at] for at in count())
+            task = asyncio.ensure_future(many)
+            while many.taken < 2000:
+                await asyncio.sleep(0.001)
+            task.cancel()
+            await asyncio.wait([task])
+            assert await many == list(range(1, many.taken + 1))
+            assert await client.read(["get", "cancelled"]) == list(range(many.taken))
+        with pytest.raises(errors.BulkWriteStopped, match="closed") as caught:
+            await client.write_many(count())
+        assert (caught.value.unknown, len(caught.value.outcomes)) == ((), caught.value.taken)
+
+    asyncio.run(main())
