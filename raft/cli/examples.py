@@ -72,6 +72,8 @@ raft kv get greeting
 raft kv cas greeting hello goodbye
 raft kv scan user/ --limit 10
 raft kv count
+raft kv export keys.jsonl
+raft kv import keys.jsonl
 raft kv delete greeting
 raft sql run "SELECT name, price FROM item WHERE name = ?" pen
 raft sql run "SELECT shop, sum(amount) FROM sale GROUP BY shop" --timeout 60 --json

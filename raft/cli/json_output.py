@@ -29,20 +29,26 @@ def from_json(text: str) -> Any:
         ValueError: it is no JSON, a number is larger than any float, or a key stands twice.
     """
     return json.loads(
-        text, parse_float=_finite, parse_constant=_refused, object_pairs_hook=_without_doubles
+        text,
+        parse_float=finite_float,
+        parse_constant=refuse_constant,
+        object_pairs_hook=without_doubles,
     )
 
 
-def _finite(text: str) -> float:
+def finite_float(text: str) -> float:
+    """Return a number of JSON; raise ValueError if it is larger than any float."""
     value = float(text)
-    return value if math.isfinite(value) else _refused(text)
+    return value if math.isfinite(value) else refuse_constant(text)
 
 
-def _refused(text: str) -> NoReturn:
+def refuse_constant(text: str) -> NoReturn:
+    """Raise ValueError for a word such as NaN."""
     raise ValueError(f"{text[:60]} is no number that can be stored")
 
 
-def _without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Return an object of JSON; raise ValueError if a key stands twice."""
     found = dict(pairs)
     if len(found) < len(pairs):
         names = [name for name, _ in pairs]

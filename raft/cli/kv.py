@@ -13,6 +13,7 @@ from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.coordination import usage_of
 from raft.cli.json_output import from_json, to_json
+from raft.cli.kv_transfer import export, import_
 from raft.errors import Timeout
 from raft.interfaces import CONSISTENCIES
 
@@ -191,3 +192,5 @@ def count(context: Context) -> int:
 
 for _each in (get, set_, delete, cas, scan, count):
     kv.add_command(_command(_each))
+kv.add_command(import_)
+kv.add_command(export)

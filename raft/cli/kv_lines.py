@@ -1,0 +1,136 @@
+"""Keys and values as JSON Lines, without loss.
+
+A line is `{"key": KEY, "value": VALUE}`. What JSON does not have is an object with one tag; the
+first three are those of histories:
+
+    {"$bytes": "00ff"}   {"$map": [[KEY, VALUE], ...]}   {"$float": "nan"}   {"$time": "2026-..."}
+"""
+
+from __future__ import annotations
+
+import codecs
+import io
+import json
+import math
+import re
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from raft.cli.json_output import finite_float, refuse_constant, without_doubles
+
+FORM: Final = 'write {"key": KEY, "value": VALUE}'
+
+_UNSAFE: Final = re.compile("[\x7f-\x9f\u2028\u2029]")
+"""JSON allows these, but a terminal obeys them, or a reader takes them for line ends."""
+
+_NOT_TEXT: Final = re.compile("[\ud800-\udfff]")
+
+
+def line_of(key: str | bytes, value: Any) -> bytes:
+    """Return the line of a key, with its line end."""
+    text = _to_json({"key": _tagged(key), "value": _tagged(value)})
+    return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode() + b"\n"
+
+
+def _tagged(value: Any) -> Any:
+    kind = type(value)
+    if kind is bytes:
+        return {"$bytes": value.hex()}
+    if kind is list or kind is tuple:
+        return [_tagged(each) for each in value]
+    if kind is dict:
+        looks_tagged = len(value) == 1 and value.keys() <= _TAGS.keys()
+        if looks_tagged or any(type(key) is not str for key in value):
+            return {"$map": [[_tagged(key), _tagged(each)] for key, each in value.items()]}
+        return {key: _tagged(each) for key, each in value.items()}
+    if kind is float and not math.isfinite(value):
+        return {"$float": repr(value)}
+    return {"$time": value.isoformat()} if kind is datetime else value
+
+
+def numbered_lines(file: io.BufferedReader) -> Iterator[tuple[int, str]]:
+    """Yield the lines that are not blank, of UTF-8, or of UTF-16 with a byte order mark."""
+    is_wide = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    errors = "surrogatepass" if is_wide else "surrogateescape"
+    text = io.TextIOWrapper(file, "utf-16" if is_wide else "utf-8", errors)
+    try:
+        for number, line in enumerate(text, 1):
+            # Files that were joined have a byte order mark each.
+            if stripped := line.lstrip("\ufeff").strip():
+                yield number, stripped
+    finally:
+        if not file.closed:
+            text.detach()
+
+
+def pair_of(line: str) -> tuple[str | bytes, Any]:
+    """Return the key and value of a line.
+
+    Raises:
+        ValueError: it has none; the text says why.
+    """
+    if not line.isascii() and _NOT_TEXT.search(line):
+        raise ValueError("it is not UTF-8; convert the file")
+    try:
+        found = _from_json(line)
+    except json.JSONDecodeError as error:
+        what = error.msg.removesuffix(" at")
+        raise ValueError(f"no JSON: {what} at column {error.colno}; {FORM} on one line") from None
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
+    if type(found) is not dict:
+        raise ValueError(f"it is no JSON object; {FORM}")
+    if found.keys() != {"key", "value"}:
+        names = ", ".join(repr(name)[:40] for name in list(found)[:5]) or "nothing"
+        raise ValueError(f"it has {names}; {FORM}")
+    if type(found["key"]) not in (str, bytes):
+        raise ValueError(f'the key {str(found["key"])[:40]} is no string and no {{"$bytes": HEX}}')
+    return found["key"], found["value"]
+
+
+def _object(pairs: list[tuple[str, Any]]) -> Any:
+    if len(pairs) != 1 or pairs[0][0] not in _TAGS:
+        return without_doubles(pairs)
+    ((tag, content),) = pairs
+    read, needs = _TAGS[tag]
+    try:
+        return read(content)
+    except (TypeError, ValueError, KeyError, OverflowError):
+        raise ValueError(f"{tag} is {repr(content)[:40]}; it needs {needs}") from None
+
+
+def _map(pairs: Any) -> dict[Any, Any]:
+    if type(pairs) is not list or any(type(pair) is not list for pair in pairs):
+        raise TypeError
+    found = {_hashable(key): value for key, value in pairs}
+    if len(found) < len(pairs):
+        raise ValueError
+    return found
+
+
+def _hashable(key: Any) -> Any:
+    return tuple(map(_hashable, key)) if type(key) is list else key
+
+
+def _time(text: str) -> datetime:
+    moment = datetime.fromisoformat(text)
+    if moment.tzinfo is None:
+        raise ValueError
+    return moment.astimezone(UTC)
+
+
+_TAGS: Final[dict[str, tuple[Callable[[Any], Any], str]]] = {
+    "$bytes": (bytes.fromhex, "hexadecimal digits, two for each byte"),
+    "$map": (_map, "a list of [KEY, VALUE], with distinct keys that are no objects"),
+    "$float": (
+        lambda word: {"nan": float("nan"), "inf": math.inf, "-inf": -math.inf}[word],
+        '"nan", "inf" or "-inf"',
+    ),
+    "$time": (_time, "a time with its offset, such as 2026-01-31T12:00:00Z"),
+}
+
+_to_json: Final = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
+_from_json: Final = json.JSONDecoder(
+    parse_float=finite_float, parse_constant=refuse_constant, object_pairs_hook=_object
+).decode

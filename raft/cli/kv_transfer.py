@@ -1,0 +1,230 @@
+"""raft kv import and raft kv export: all keys from and to JSON Lines."""
+
+from __future__ import annotations
+
+import io
+import os
+import struct
+import sys
+import tempfile
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import IO, Any, Final, cast
+
+import click
+from attrs import frozen
+from msgspec import Raw
+
+from raft.blocking import BlockingClient
+from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.coordination import usage_of
+from raft.cli.json_output import tell
+from raft.cli.kv_lines import line_of, numbered_lines, pair_of
+from raft.cli.progress import progress
+from raft.cli.tables import harmless
+from raft.codec import COMMAND_LIMIT_BYTES, PLAIN, Codec
+from raft.errors import (
+    BadCommand,
+    CommandError,
+    CommandFailed,
+    CommandTooLarge,
+    RaftError,
+    cause_of,
+)
+from raft.formats.partial_files import open_partial, publish
+
+PAGE: Final = 1000
+"""The keys of one read, and between two updates of the progress bar."""
+
+_HEAD: Final = struct.Struct("<QI")
+"""Before each command in the temporary file: the number of its line, and its size."""
+
+
+@frozen
+class Store:
+    """What a cluster's machine takes.
+
+    Attributes:
+        codec: has the node's limit for a command.
+        value_bytes: the largest value of the coordination machine; None for the key-value store.
+    """
+
+    codec: Codec
+    value_bytes: int | None
+
+    @classmethod
+    def of(cls, client: BlockingClient) -> Store:
+        """Ask the cluster; raise `click.ClickException` if its machine has no keys."""
+        try:
+            has_keys = type(client.read(["scan", "", 1])) is list
+        except (CommandError, CommandFailed, BadCommand):
+            has_keys = False
+        if not has_keys:
+            raise click.ClickException('this needs a cluster with machine = "kv" or "coordination"')
+        channel = client._state.channels.kept
+        codec = Codec(limit_bytes=COMMAND_LIMIT_BYTES if channel is None else channel.command_bytes)
+        usage = usage_of(client)
+        return cls(codec, None if usage is None else usage["limits"]["value_bytes"])
+
+    def commands(self, key: str | bytes, value: Any) -> list[bytes]:
+        """Return the encoded commands that store a value; raise the error that they would get."""
+        encode = self.codec.encode
+        if self.value_bytes is not None:
+            from raft.machines.coordination.checks import name
+
+            payload = encode(["set", name(key), value])
+            if (size_bytes := len(PLAIN.encode_result(value))) > self.value_bytes:
+                raise ValueError(
+                    f"the value has {size_bytes} bytes, and the limit is {self.value_bytes}"
+                )
+            return [payload]
+        count = len(value) if type(value) is list else 0
+        while True:
+            try:
+                first = encode(["set", key, value[:count] if type(value) is list else value])
+            except (CommandTooLarge, BadCommand):
+                if not count:
+                    raise
+                # `append` can make a list larger, or one level deeper, than a command may be.
+                count //= 2
+            else:
+                rest = value[count:] if type(value) is list else ()
+                return [first, *(encode(["append", key, each]) for each in rest)]
+
+
+@click.command("import")
+@cluster_options
+@click.argument(
+    "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
+)
+def import_(cluster: Cluster, as_json: bool, file: Path) -> int:
+    """Store the keys of FILE, which has {"key": KEY, "value": VALUE} in each line.
+
+    All lines are checked before the first is written, in temporary space of about the size of the
+    file. Other keys stay. The import is not atomic; after a failure, run it again. A FILE of - is
+    read from standard input.
+    """
+    shown = "standard input" if str(file) == "-" else str(file)
+    with cluster.connect(sessions=True) as client, tempfile.TemporaryFile() as checked:
+        store = Store.of(client)
+        with nullcontext(sys.stdin.buffer) if str(file) == "-" else file.open("rb") as source:
+            keys = _check(cast("io.BufferedReader", source), shown, store, checked)
+        checked.seek(0)
+        _write(client, checked, shown, keys)
+    tell(as_json, harmless(f"Imported {_counted(keys)} from {shown}."), file=str(file), keys=keys)
+    return 0
+
+
+def _check(source: io.BufferedReader, shown: str, store: Store, checked: IO[bytes]) -> int:
+    """Write the commands for all lines to `checked`; return the number of lines."""
+    keys = number = 0
+    with progress("Checking", unit="keys") as done:
+        try:
+            for number, line in numbered_lines(source):
+                for payload in store.commands(*pair_of(line)):
+                    checked.write(_HEAD.pack(number, len(payload)) + payload)
+                keys += 1
+                if not keys % PAGE:
+                    done(keys)
+        except UnicodeError as error:
+            raise click.ClickException(
+                f"{shown} cannot be read after line {number}: {error}; nothing was written"
+            ) from error
+        except (ValueError, RaftError) as error:
+            raise click.ClickException(
+                f"{shown}, line {number}: {cause_of(error)}; nothing was written"
+            ) from error
+    return keys
+
+
+def _write(client: BlockingClient, checked: IO[bytes], shown: str, keys: int) -> None:
+    """Write the checked commands; stop at the first that fails."""
+    lines: deque[int] = deque()
+
+    def commands() -> Iterator[Raw]:
+        while head := checked.read(_HEAD.size):
+            number, size_bytes = _HEAD.unpack(head)
+            lines.append(number)
+            yield Raw(checked.read(size_bytes))
+
+    def rest(line: int) -> str:
+        return (
+            f"The lines before {line} are written, and none after {max([line, *lines])}; "
+            "importing again is safe"
+        )
+
+    line = written = 0
+    with progress("Importing", keys, unit="keys") as done:
+        try:
+            for outcome in client.write_many(commands()):
+                previous, line = line, lines.popleft()
+                if isinstance(outcome, RaftError):
+                    raise click.ClickException(
+                        f"{shown}, line {line}: {cause_of(outcome)}. {rest(line)}"
+                    ) from outcome
+                written += line != previous
+                if not written % PAGE:
+                    done(written)
+        except (click.Abort, KeyboardInterrupt):
+            if lines:
+                click.echo(f"raft: {rest(lines[0])}", err=True)
+            raise
+
+
+@click.command()
+@cluster_options
+@click.option("--prefix", default="", help="Export only the keys that begin with this.")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
+def export(cluster: Cluster, as_json: bool, prefix: str, file: str) -> int:
+    """Write the keys as JSON Lines to the new file FILE, or to standard output.
+
+    They are read in pages. Each page shows one moment, but the whole export does not; for that, use
+    `raft backup`.
+    """
+    keys, is_on_screen = 0, file == "-" and sys.stdout.isatty()
+    with cluster.connect() as client, _output(file) as output:
+        prefixes: list[str | bytes] = [prefix]
+        if Store.of(client).value_bytes is None:
+            prefixes.append(os.fsencode(prefix))
+        with progress("Exporting", is_shown=not is_on_screen, unit="keys") as done:
+            for each in prefixes:
+                for page in _pages(client, each):
+                    output.write(b"".join([line_of(key, value) for key, value, *_ in page]))
+                    keys += len(page)
+                    done(keys)
+    if file != "-":
+        tell(as_json, harmless(f"Exported {_counted(keys)} to {file}."), file=file, keys=keys)
+    return 0
+
+
+def _pages(client: BlockingClient, prefix: str | bytes) -> Iterator[list[Any]]:
+    after: list[str | bytes] = []
+    while page := client.read(["scan", prefix, PAGE, *after]):
+        yield page
+        after = [page[-1][0]]
+
+
+@contextmanager
+def _output(file: str) -> Iterator[IO[bytes]]:
+    """Yield where to write; a file gets its name only when it is whole and durable."""
+    if file == "-":
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+        return
+    path = os.path.abspath(file)
+    try:
+        temporary, descriptor = open_partial(path)
+    except OSError as error:
+        raise click.ClickException(f"{file} cannot be written: {error.strerror}") from error
+    try:
+        with open(descriptor, "wb") as output:
+            yield output
+            publish(output, temporary, path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)
+
+
+def _counted(keys: int) -> str:
+    return f"{keys:,} {'key' if keys == 1 else 'keys'}"
