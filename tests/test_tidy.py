@@ -118,7 +118,7 @@ testing             coordination node.service node.ticks runtime
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
 testing             node.turn numbering replica storage transport security
-chaos               client codec config errors interfaces replica testing transport
+chaos               aio blocking client codec config errors interfaces replica testing transport
 bench               client codec config errors node.service ops storage tap testing transport
 bench               runtime security
 cli                 blocking codec coordination core node.log release security

@@ -12,7 +12,7 @@ import os
 import random
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ from attrs import Factory, define
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
+from raft.chaos.rotation import RotatingClient
 from raft.client import RaftClient
 from raft.errors import (
     CommandError,
@@ -123,7 +124,7 @@ class ChaosClient:
     """One client, which takes one step after another until it is told to stop."""
 
     name: str
-    client: RaftClient
+    client: RaftClient | RotatingClient
     notes: Notes
     chance: random.Random
     step: Step
@@ -270,6 +271,7 @@ class Crowd:
     def __init__(
         self,
         make: Callable[..., RaftClient],
+        addresses: Sequence[str],
         count: int,
         notes: Notes,
         history: Path,
@@ -291,7 +293,12 @@ class Crowd:
             given = dict(options)
             if draw is None and step not in UNRECORDED:
                 given["record"] = history
-            client = make(timeout_seconds=CALL_SECONDS, **given)
+            client: RaftClient | RotatingClient
+            # The counter needs the order of one session, and `BlockingClient` spreads no reads.
+            if step is counter or "spread_reads" in given:
+                client = make(timeout_seconds=CALL_SECONDS, **given)
+            else:
+                client = RotatingClient(make, addresses, timeout_seconds=CALL_SECONDS, **given)
             name = "pqrstuvwxyz"[number]
             own = random.Random(chance.getrandbits(64))
             self.workers.append(ChaosClient(name, client, notes, own, step))

@@ -236,6 +236,7 @@ class Run:
         history = self.directory / f"{phase}.history.jsonl"
         crowd = Crowd(
             self._cluster.outside_client,
+            self._cluster.doors,
             self.plan.clients,
             notes,
             history,

@@ -41,7 +41,9 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
     from twisted.internet import reactor
 
     notes, history = Notes("failover", tmp_path / "acknowledged"), tmp_path / "history.jsonl"
-    crowd = Crowd(shared.client, CLIENTS, notes, history, random.Random(1), leases=False)
+    crowd = Crowd(
+        shared.client, shared.addresses, CLIENTS, notes, history, random.Random(1), leases=False
+    )
     crowd.start(reactor)
     try:
         for kill in range(KILLS):
