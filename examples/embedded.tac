@@ -16,7 +16,7 @@ from raft import RaftError, make_node
 log = Logger(namespace="visits")
 application = Application("visits")
 node = make_node(os.environ.get("RAFT_CONFIG", "node.toml"), machine=Counter())
-node.setServiceParent(application)  # type: ignore[no-untyped-call]
+node.setServiceParent(application)
 
 
 async def count_a_start() -> None:

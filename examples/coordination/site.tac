@@ -58,7 +58,7 @@ class Home(resource.Resource):
 application = Application("site")
 services = OrderedServices()  # the scheduler stops first, while its node still serves
 services.setServiceParent(application)
-node.setServiceParent(services)  # type: ignore[no-untyped-call]
+node.setServiceParent(services)
 port = int(os.environ["SITE_PORT"])
 TCPServer(port, server.Site(Home()), interface="127.0.0.1").setServiceParent(services)
 SingletonService(scheduler, coordination, "scheduler", lease_seconds=5).setServiceParent(services)

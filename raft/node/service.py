@@ -464,15 +464,12 @@ class RaftService(Service):
 
         - NotLeader, ElectionInProgress: this node does not lead. Nothing was done.
         - ConfigurationInProgress: another change is under way, or the configuration is not the
-        expected
-          one. Nothing was done.
+          expected one. Nothing was done.
         - NotAppended: this node belongs to no cluster, and an index was expected. Nothing was done.
         - BadConfiguration: the members make no cluster, or would leave it without a majority that
-        is
-          alive. Nothing was done.
-        - ConfigurationAbandoned: a newcomer did not catch up, or too few of the voters that were to
-        be
-          were heard. The members are those before.
+          is alive. Nothing was done.
+        - ConfigurationAbandoned: a newcomer did not catch up, or too few of the voters that were
+          to be were heard. The members are those before.
         - Superseded: another leader's entry stands in its place. The members are those before.
         - Timeout: `appended` says whether the change is under way, and goes on.
         - OutcomeUnknown: the node stopped, or others have changed the members since.

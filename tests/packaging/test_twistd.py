@@ -156,7 +156,7 @@ async def test_a_good_file_runs_until_it_is_told_to_end(programs: Any, node: Pat
     [
         (
             "raise errors.StorageFailed('the directory is in use')",
-            "(the directory is in use)",
+            "Storage failed: the directory is in use.",
         ),
         ("raise OSError(98, 'Address already in use')", "[Errno 98] Address already in use"),
         (
