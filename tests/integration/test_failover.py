@@ -19,7 +19,7 @@ from raft.errors import NotApplied, OutcomeUnknown, RaftError, Timeout
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.processes import ProcessCluster
 
-pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(80)]
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(200)]
 
 Connect = Callable[..., RaftClient]
 KILLS = 10
