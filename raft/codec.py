@@ -146,21 +146,24 @@ class Codec:
             BadCommand: it is no plain value, or too deeply nested.
             CommandTooLarge: its bytes exceed `limit_bytes`.
         """
-        size, encode = 0, self.encode_result
+        size, encode, may_nest = 0, self.encode_result, self.depth_limit < 1
         # By hand for nearly every command: a list of a few texts and numbers.
         for each in value if type(value) is list and len(value) <= FEW_VALUES else (value,):
             kind = type(each)
             if kind is str or kind is bytes:
                 size += len(each)  # type: ignore[arg-type]
-            elif kind in _HOLDERS:
-                encode = self._encode_bounded
+            elif kind not in _ATOMS:
+                may_nest = True
+                if kind in _HOLDERS:
+                    encode = self._encode_bounded
         if size > self.limit_bytes:
             raise CommandTooLarge(size, self.limit_bytes)
         try:
             payload = encode(value)
         except ENCODE_ERRORS as error:
             raise BadCommand(_reason("cannot be encoded", error)) from error
-        self.check(payload)
+        if may_nest or len(payload) > self.limit_bytes:
+            self.check(payload)
         return payload
 
     def _encode_bounded(self, value: object) -> bytes:
@@ -239,6 +242,7 @@ class Codec:
             raise BadCommand(_reason("the result cannot be decoded", error)) from error
 
 
+_ATOMS: Final = frozenset({int, float, bool, type(None)})
 _HOLDERS: Final = frozenset({list, tuple, dict, bytearray})
 
 
@@ -312,11 +316,12 @@ def _next_value(cursor: Cursor, decode: Callable[[Any], Any]) -> Any:
 
 def _decoder(kind: object, hook: DecodeHook | None) -> Callable[[bytes | memoryview], Value]:
     wanted: Any = Any if kind is None else kind
-    decoder = msgspec.msgpack.Decoder(wanted, dec_hook=hook, ext_hook=_refuse_extension)
+    decoder = msgspec.msgpack.Decoder(wanted, dec_hook=hook, ext_hook=refuse_extension)
     return cast("Callable[[bytes | memoryview], Value]", decoder.decode)
 
 
-def _refuse_extension(code: int, _: object) -> object:
+def refuse_extension(code: int, _: object) -> object:
+    """Raise for an extension of MessagePack; the `ext_hook` of every decoder of plain values."""
     raise msgspec.ValidationError(f"extension type {code} is not a plain value")
 
 

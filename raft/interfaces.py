@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import random
 import uuid
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -154,6 +154,21 @@ class IEncodedStateMachine(IStateMachine):
 
     def encoded_answer(query: Value) -> bytes:
         """Return the answer of `query` as MessagePack. A node calls this in its place."""
+
+
+class IBatchStateMachine(IStateMachine):
+    """A machine with a fast path for runs of its commonest command.
+
+    A codec with a `command_type` does not use it.
+    """
+
+    def apply_leading(payloads: Sequence[bytes | memoryview]) -> int:
+        """Apply the first of these encoded commands in a few milliseconds; return their number.
+
+        It may stop at any command. It must stop before one for which decoding or `apply` would
+        raise, return something else than None, or use the context. The state must be what `apply`
+        would leave. An exception stops the node.
+        """
 
 
 class IQuotaStateMachine(IStateMachine):

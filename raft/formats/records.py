@@ -54,6 +54,8 @@ BODY = struct.Struct("<IQQQB")
 HEADER = struct.Struct("<IIQQQB")
 HEADER_BYTES = HEADER.size
 _unpack_header = HEADER.unpack_from
+_unpack_in_batch = struct.Struct("<IIQ17s").unpack_from
+_SHARED_AT = 16
 RUN_BYTES = 65536
 """Where `summarise` ends a run: how finely a leader can cut what it sends."""
 VIEWED_BYTES = 4096
@@ -192,33 +194,56 @@ def summarise(
     offset, end = 0, len(records)
     runs: list[Run] = []
     configurations: list[tuple[int, Configuration]] = []
-    expected = run_term = run_bytes = 0
+    expected = run_term = run_at = 0
     while offset < end:
         stop, index, term, _, kind = _verified(records, offset, end)
         if not expected:
             start, run_term = index, term
         elif index != expected:
             raise BadRecord(offset, f"index {index} where {expected} must follow")
-        if kind != 1:
-            if kind == 2:
-                configurations.append(
-                    (index, decode_configuration(records[offset + HEADER_BYTES : stop]))
-                )
-            elif kind not in _TRAVELLING:
-                raise BadRecord(offset, f"kind {kind} does not travel")
-            elif kind == 10 and skips is not None:
-                note_skip(skips, index, records[offset + HEADER_BYTES : stop])
-        if term != run_term or run_bytes >= RUN_BYTES:
+        if kind == 2:
+            configurations.append(
+                (index, decode_configuration(records[offset + HEADER_BYTES : stop]))
+            )
+        elif kind not in _TRAVELLING:
+            raise BadRecord(offset, f"kind {kind} does not travel")
+        elif kind == 10 and skips is not None:
+            note_skip(skips, index, records[offset + HEADER_BYTES : stop])
+        if term != run_term or offset - run_at >= RUN_BYTES:
             if term < run_term:
                 raise BadRecord(offset, f"term {term} after {run_term}")
-            runs.append(Run(index, run_term, run_bytes))
-            run_term, run_bytes = term, 0
-        run_bytes += stop - offset
-        expected = index + 1
-        offset = stop
+            runs.append(Run(index, run_term, offset - run_at))
+            run_term, run_at = term, offset
+        if stop < end and kind in (1, 4):
+            shared = records[offset + _SHARED_AT : offset + HEADER_BYTES]
+            offset, expected = _pass_batch(records, stop, run_at + RUN_BYTES, index + 1, shared)
+        else:
+            offset, expected = stop, index + 1
     if expected:
-        runs.append(Run(expected, run_term, run_bytes))
+        runs.append(Run(expected, run_term, end - run_at))
     return Entries(start, tuple(runs), tuple(configurations), arrival)
+
+
+def _pass_batch(
+    records: bytes, offset: int, limit: int, expected: int, shared: bytes
+) -> tuple[int, int]:
+    """Verify the short records that begin below `limit` and have the term, time and kind `shared`.
+
+    Returns the offset and the index that follow them. The hot path of a follower: it stops at
+    anything else, and leaves the error to its caller.
+    """
+    end = len(records)
+    limit = min(limit, end - HEADER_BYTES + 1)
+    while offset < limit:
+        checksum, length, index, head = _unpack_in_batch(records, offset)
+        stop = offset + HEADER_BYTES + length
+        if head != shared or index != expected or length >= VIEWED_BYTES or stop > end:
+            break
+        if crc32(records[offset + 4 : stop]) != checksum:
+            break
+        offset = stop
+        expected += 1
+    return offset, expected
 
 
 def session_id(index: int, nonce: bytes) -> bytes:

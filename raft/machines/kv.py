@@ -33,7 +33,8 @@ A refused command changes nothing. The `reason` of its `CommandError` is:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
@@ -42,7 +43,7 @@ from msgspec import Raw
 from zope.interface import alsoProvides, implementer
 
 from raft import interfaces
-from raft.codec import PLAIN, outline
+from raft.codec import PLAIN, UNREADABLE, outline, refuse_extension
 from raft.errors import CommandError
 from raft.interfaces import Context, Value
 from raft.machines.encoded import NONE, appended, comparing, normalizing
@@ -59,6 +60,9 @@ SCAN_BYTES: Final = 1024 * 1024
 LIST_BYTES: Final = 16 << 20
 """From version 2 on, `append` lets no list grow past it. One that is already longer may grow."""
 
+RUN_BYTES: Final = 128 << 10
+"""The largest run of commands that is applied in one call."""
+
 DROPPED_PAGES: Final = 8
 """The pages of a former state that are freed in one step."""
 
@@ -72,6 +76,14 @@ _DIFFERS: Final[Any] = object()
 _encode: Final = PLAIN.encode_result
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
 _decode_raw: Final = msgspec.msgpack.Decoder(list[Raw]).decode
+
+
+class _Set(msgspec.Struct, array_like=True, tag="set", forbid_unknown_fields=True, gc=False):
+    key: str
+    value: Any
+
+
+_decode_set: Final = msgspec.msgpack.Decoder(_Set, ext_hook=refuse_extension).decode
 
 
 @implementer(interfaces.IGradualStateMachine, interfaces.IPreparingStateMachine)
@@ -94,6 +106,7 @@ class KeyValueStore:
         if type(self) is KeyValueStore:
             alsoProvides(
                 self,
+                interfaces.IBatchStateMachine,
                 interfaces.IEncodedStateMachine,
                 interfaces.IQuotaStateMachine,
                 interfaces.IVersionedStateMachine,
@@ -115,8 +128,9 @@ class KeyValueStore:
             key = command[1]
             name = key.encode() if type(key) is str else _name(key)
             # The result of `encode` would keep up to a third of unused memory.
-            _encode_into(command[2], self._buffer)
-            if self._pages.put(name, bytes(self._buffer), self.quota_bytes):
+            _encode_into(command[2], buffer := self._buffer)
+            # Adding copies it in half the time that `bytes` takes.
+            if self._pages.put(name, b"" + buffer, self.quota_bytes):
                 return None
             raise self._full()
         match command:
@@ -129,6 +143,19 @@ class KeyValueStore:
         raise CommandError(
             "bad-command", 'expected ["set", key, value], ["delete", key], cas or append'
         )
+
+    def apply_leading(self, payloads: Sequence[bytes | memoryview]) -> int:
+        """Apply the leading `set` commands with a str key; see `IBatchStateMachine`."""
+        if sum(map(len, payloads)) > RUN_BYTES:
+            return 0
+        pairs: list[tuple[bytes, bytes]] = []
+        buffer = self._buffer
+        # `apply` says what is wrong with the command at which this ends.
+        with suppress(*UNREADABLE):
+            for command in map(_decode_set, payloads):
+                _encode_into(command.value, buffer)
+                pairs.append((command.key.encode(), b"" + buffer))
+        return self._pages.put_leading(pairs, self.quota_bytes)
 
     def _compare_and_set(self, name: bytes, expected: Value, value: Value) -> bool:
         if expected is not _MATCHES and (

@@ -64,6 +64,24 @@ class Pages:
                 self._split(at)
         return True
 
+    def put_leading(self, pairs: list[tuple[bytes, bytes]], most_bytes: int) -> int:
+        """Do as `put` does with each pair, until one is refused; return the number stored."""
+        firsts, pages, is_shared = self._firsts, self._pages, self._is_shared
+        for count, (key, value) in enumerate(pairs):
+            at = bisect_right(firsts, key)
+            page = pages[at]
+            old = page.get(key)
+            if old is None or is_shared[at]:
+                if not self.put(key, value, most_bytes):
+                    return count
+                continue
+            if growth := len(value) - len(old):
+                if growth > 0 and 0 < most_bytes < self.size_bytes + growth:
+                    return count
+                self.size_bytes += growth
+            page[key] = value
+        return len(pairs)
+
     def delete(self, key: bytes) -> bool:
         """Remove `key`; tell whether it was there."""
         at = bisect_right(self._firsts, key)

@@ -175,10 +175,11 @@ class Serving:
         check_thread(self.turns.reactor, "A node")
         if not (self.is_begun and self.turns.is_open):
             raise self.refusal()
-        seconds = self.timeout_seconds if timeout is None else timeout
-        if not isinstance(seconds, int | float) or not seconds >= 0:
+        if timeout is None:
+            return self.timeout_seconds
+        if not isinstance(timeout, int | float) or not timeout >= 0:
             raise BadCommand(f"timeout is {timeout!r}; give seconds, 0 or more")
-        return seconds
+        return timeout
 
     def call(self, timeout: float | None, begin: Callable[[float], Deferred[T]]) -> Deferred[T]:
         """Let `begin` do what may take `timeout`; fails as `seconds_of` raises."""

@@ -1,8 +1,8 @@
 """Applying: the loop from the records of committed entries to the machine and to results.
 
 This is one of the two loops that run for every single write on every server, so it is
-written for speed: one pass over the bytes, one context that is used again for each command, no
-object for an entry but the command itself, and no result encoded that no caller waits for.
+written for speed: bookkeeping once for each run of commands (`raft.replica.runs`), one context that
+is used again for each command, and no result encoded that no caller waits for.
 Checksums were verified when the bytes came in.
 """
 
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Callable
 from typing import Any, Final
 
 from raft.codec import WIDE_BYTES, collector_paused, is_wide
@@ -32,6 +31,7 @@ from raft.replica import schemas
 from raft.replica.backups import RestorableReplica
 from raft.replica.digest import BLOCK_ENTRIES
 from raft.replica.outcomes import NOTHING, Result, repeated
+from raft.replica.runs import SESSION_COMMAND_AT, Records, run_at, session_run_at
 from raft.replica.sessions import Session
 
 _CHECK_EVERY: Final = 64
@@ -40,7 +40,6 @@ _KIND_AT: Final = HEADER_BYTES - 1
 _unpack_header = struct.Struct("<4xIQQQB").unpack_from
 # A record's header and a session command's in one; the first two fields of that are a session's id.
 _unpack_session_record = struct.Struct("<4xIQQQB16sQQ").unpack_from
-_SESSION_COMMAND_AT: Final = HEADER_BYTES + SESSION_HEADER_BYTES
 _NOBODY: Final = (b"", 0, 0)
 _COMMAND_KINDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
 _FACT_KINDS: Final = frozenset(
@@ -48,11 +47,8 @@ _FACT_KINDS: Final = frozenset(
 )
 _SESSION_KINDS: Final = frozenset({Kind.REGISTER, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION})
 
-_Records = bytes | memoryview
-_Execute = Callable[[int, int, int, int, bytes | memoryview], Result]
 
-
-def _unpack_last(records: _Records, offset: int) -> tuple[Any, ...]:
+def _unpack_last(records: Records, offset: int) -> tuple[Any, ...]:
     """Unpack as `_unpack_session_record` does, if the rest is too short for a session's head."""
     return *_unpack_header(records, offset), *_NOBODY
 
@@ -191,7 +187,7 @@ class ApplyingReplica(RestorableReplica):
             raise InvariantViolated(f"truncated record where {following} must follow") from error
         return offset
 
-    def _payload(self, records: _Records, offset: int) -> memoryview:
+    def _payload(self, records: Records, offset: int) -> memoryview:
         """Return the payload of the record at `offset`, which must be the next one, and whole."""
         length, index, _, _, _ = _unpack_header(records, offset)
         start, following = offset + HEADER_BYTES, self.last_applied + 1
@@ -199,7 +195,7 @@ class ApplyingReplica(RestorableReplica):
             raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
         return memoryview(records)[start : start + length]
 
-    def _apply_long(self, records: _Records, offset: int, results: list[Result] | None) -> int:
+    def _apply_long(self, records: Records, offset: int, results: list[Result] | None) -> int:
         """Apply one long command. If it is wide, this may pause before the command is applied."""
         payload, apply = self._payload(records, offset), self._apply_commands
         if records[offset + _KIND_AT] == Kind.SESSION_COMMAND:
@@ -239,135 +235,119 @@ class ApplyingReplica(RestorableReplica):
             self._work.drop()
 
     def _apply_commands(
-        self, records: _Records, offset: int, stop: int, results: list[Result] | None
+        self, records: Records, offset: int, stop: int, results: list[Result] | None
     ) -> int:
-        """Apply commands below index `stop` until an entry of another kind, or a long one.
-
-        The hot path: a cost that can be paid once for a call is not paid here.
-        """
-        unpack, decode, apply, first = _unpack_header, self._decode, self.machine.apply, offset
-        context, last_time_us, end = self._context, self.last_time_us, len(records)
-        outcomes = self._outcomes
-        tell = outcomes.digest.told.append
-        following, applied_term = self.last_applied + 1, self.last_applied_term
+        """Apply the run of commands at `offset`, below index `stop`."""
+        length, index, term, time_us, _ = _unpack_header(records, offset)
+        start = offset + HEADER_BYTES
+        after: int = start + length
+        if index != (following := self.last_applied + 1) or after > len(records):
+            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+        now_us = time_us if time_us > self.last_time_us else self.last_time_us
+        context = self._context
+        context.term, context.time_us, context.appended_us = term, now_us, time_us
+        commands = run_at(records, offset, stop) if after < len(records) else [records[start:]]
+        found: list[Result] = []
         try:
-            while offset < end and following < stop:
-                length, index, term, time_us, kind = unpack(records, offset)
-                if kind != 1 or (length > WIDE_BYTES and offset > first):
-                    break
-                payload_at = offset + HEADER_BYTES
-                after = payload_at + length
-                if index != following or after > end:
-                    raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
-                if time_us > last_time_us:
-                    last_time_us = time_us
-                context.index = index
-                context.term = term
-                context.time_us = last_time_us
-                context.appended_us = time_us
-                try:
-                    result = apply(decode(records[payload_at:after]), context)
-                except BaseException as error:
-                    outcome = outcomes.failed(error, index, bytes(records[payload_at:after]))
-                    if results is not None:
-                        results.append(outcome)
-                else:
-                    if result is None:
-                        if results is not None:
-                            results.append(NOTHING)
-                    elif type(result) is int or type(result) is bool:
-                        tell(index)
-                        tell(result)
-                        if results is not None:
-                            results.append(outcomes.encoded(result))
-                    else:
-                        outcome = outcomes.answered(result, index, results is not None)
-                        if results is not None:
-                            results.append(outcome)
-                offset, following, applied_term = after, index + 1, term
-                if self._slice_ends:
-                    break
+            self._execute(index, commands, found, results is not None)
         finally:
-            self._advance(following, applied_term, last_time_us)
-        return offset
+            if results is not None:
+                results += found
+            self._advance(index + len(found), term, now_us)
+        if (count := len(found)) > 1:
+            after = offset + count * HEADER_BYTES + sum(map(len, commands[:count]))
+        return after
 
     def _apply_session_commands(
-        self, records: _Records, offset: int, stop: int, results: list[Result] | None
+        self, records: Records, offset: int, stop: int, results: list[Result] | None
     ) -> int:
-        """Do as `_apply_commands` does, with commands of sessions.
-
-        A hot path too, made for many commands of one session, with one time, after each other.
-        """
-        outcomes, limits = self._outcomes, self.sessions.limits
-        last_time_us, end = self.last_time_us, len(records)
-        following, applied_term = self.last_applied + 1, self.last_applied_term
-        execute: _Execute = self._refuse_skipped if following == self.skips.next else self._execute
-        session, session_id, touched_us, first = None, b"", -1, offset
+        """Apply the command of a session at `offset`, and if it is new the rest of its run."""
+        start = offset + SESSION_COMMAND_AT
+        unpack = _unpack_session_record if start <= len(records) else _unpack_last
+        length, index, term, time_us, _, named, sequence, low_mark = unpack(records, offset)
+        after: int = offset + HEADER_BYTES + length
+        if index != (following := self.last_applied + 1) or after > len(records):
+            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+        now_us = time_us if time_us > self.last_time_us else self.last_time_us
+        session = self._touch(named if start <= after else b"", now_us, index)
+        if session is not None and low_mark > session.low_mark:
+            session.raise_low_mark(low_mark)
+        found: list[Result] = []
         try:
-            while offset < end and following < stop:
-                start = offset + _SESSION_COMMAND_AT
-                unpack = _unpack_session_record if start <= end else _unpack_last
-                length, index, term, time_us, kind, named, sequence, low_mark = unpack(
-                    records, offset
-                )
-                if kind != 4 or (length > WIDE_BYTES and offset > first):
-                    break
-                after = offset + HEADER_BYTES + length
-                if index != following or after > end:
-                    raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
-                if time_us > last_time_us:
-                    last_time_us = time_us
-                if start > after:
-                    named, sequence, low_mark = _NOBODY
-                if named != session_id or last_time_us != touched_us:
-                    session_id, touched_us = named, last_time_us
-                    session = self._touch(named, last_time_us, index)
-                    kept = session.results if session is not None else {}
-                if session is None:
-                    outcome = outcomes.refused(SessionExpired(), index)
+            if session is None:
+                found.append(self._outcomes.refused(SessionExpired(), index))
+            elif sequence in session.results:
+                found.append(repeated(session.results[sequence]))
+            elif sequence < session.kept_from:
+                found.append(self._outcomes.refused(session.refusal(sequence), index))
+            else:
+                if index == self.skips.next:
+                    found.append(self.skips.refused(self._outcomes, index))
                 else:
-                    if low_mark > session.low_mark:
-                        session.raise_low_mark(low_mark)
-                    if sequence in kept:
-                        outcome = repeated(kept[sequence])
-                    elif sequence < session.kept_from:
-                        outcome = outcomes.refused(session.refusal(sequence), index)
-                    else:
-                        outcome = execute(index, term, last_time_us, time_us, records[start:after])
-                        kept[sequence] = outcome
-                        size_bytes = session.size_bytes = session.size_bytes + len(outcome[1])
-                        if size_bytes > limits.results_bytes or len(kept) > limits.results:
-                            session.keep_within(limits)
-                if results is not None:
-                    results.append(outcome)
-                offset, following, applied_term = after, index + 1, term
-                stop = following if self._slice_ends else stop
+                    commands = [records[start:after]]
+                    if after < len(records) and session.is_above_all(sequence):
+                        commands = session_run_at(records, offset, stop)
+                    context = self._context
+                    context.term, context.time_us, context.appended_us = term, now_us, time_us
+                    self._execute(index, commands, found)
+                    if (count := len(found)) > 1:
+                        after = (
+                            offset + count * SESSION_COMMAND_AT + sum(map(len, commands[:count]))
+                        )
+                session.keep(sequence, found, self.sessions.limits)
         finally:
-            self._advance(following, applied_term, last_time_us)
-        return offset
+            if results is not None:
+                results += found
+            self._advance(index + len(found), term, now_us)
+        return after
 
     def _execute(
-        self, index: int, term: int, time_us: int, appended_us: int, payload: bytes | memoryview
-    ) -> Result:
-        """Let the machine apply a session's command; return the outcome, which is kept."""
-        context, outcomes = self._context, self._outcomes
-        context.index = index
-        context.term = term
-        context.time_us = time_us
-        context.appended_us = appended_us
+        self, index: int, commands: list[Records], found: list[Result], is_wanted: bool = True
+    ) -> None:
+        """Let the machine apply commands from entry `index` on, until the slice ends.
+
+        It adds an outcome to `found` for each; only if it `is_wanted` is it the true one. The hot
+        path: a cost that can be paid once for a run is not paid here.
+        """
+        context, outcomes, add = self._context, self._outcomes, found.append
+        decode, apply = self._decode, self.machine.apply
+        if len(commands) > 1 and (count := self._execute_leading(index, commands)):
+            found += [NOTHING] * count
+            index, commands = index + count, commands[count:]
+        for payload in commands:
+            context.index = index
+            try:
+                result = apply(decode(payload), context)
+            except BaseException as error:
+                add(outcomes.failed(error, index, bytes(payload)))
+            else:
+                if result is None:
+                    add(NOTHING)
+                elif type(result) is not int and type(result) is not bool:
+                    add(outcomes.answered(result, index, is_wanted))
+                else:
+                    outcomes.digest.told += (index, result)
+                    if not is_wanted:
+                        add(NOTHING)
+                    elif 0 <= result <= HIGHEST_INDEX:
+                        # Revisions and counts can always be encoded, and need none of the checks.
+                        add(("", self.codec.encode_result(result)))
+                    else:
+                        add(outcomes.encoded(result))
+            if self._slice_ends:
+                break
+            index += 1
+
+    def _execute_leading(self, index: int, commands: list[Records]) -> int:
+        """Return how many of `commands` an `IBatchStateMachine` has applied in one call."""
+        if self.batching is None:
+            return 0
+        self._context.index = index
         try:
-            result = self.machine.apply(self._decode(payload), context)
+            return self.batching.apply_leading(commands)
         except BaseException as error:
-            return outcomes.failed(error, index, bytes(payload))
-        if result is None:
-            return NOTHING
-        if type(result) is int or type(result) is bool:
-            outcomes.digest.told += (index, result)
-            if 0 <= result <= HIGHEST_INDEX:
-                # Revisions and counts can always be encoded, and need none of the checks.
-                return "", self.codec.encode_result(result)
-            return outcomes.encoded(result)
-        return outcomes.answered(result, index)
+            self._outcomes.failed(error, index, bytes(commands[0]))
+            raise InvariantViolated(f"an unknown part of the run at {index} is applied") from error
 
     def _touch(self, session: bytes, now_us: int, index: int) -> Session | None:
         """Use a session at an entry; return it, or None if it has ended."""
@@ -398,9 +378,6 @@ class ApplyingReplica(RestorableReplica):
             self.skips.pass_by(index)
         return offset
 
-    def _refuse_skipped(self, index: int, *_: object) -> Result:
-        return self.skips.refused(self._outcomes, index)
-
     def _advance(self, following: int, term: int, time_us: int) -> None:
         """Note that entries below `following` are applied, the last one of `term` at `time_us`."""
         if following > self.last_applied + 1:
@@ -416,7 +393,7 @@ class ApplyingReplica(RestorableReplica):
         outcome = NOTHING
         if kind == Kind.COMMAND:
             # A skipped one; others are applied in the hot path.
-            outcome = self._refuse_skipped(index)
+            outcome = self.skips.refused(self._outcomes, index)
         elif kind == Kind.NO_OP:
             # A leader begins its term with a number that nobody could guess: the source of random
             # values, the same on every server. The date comes with it.

@@ -21,6 +21,7 @@ from zope.interface.verify import verifyObject
 from raft.errors import BadConfiguration
 from raft.formats.records import NO_OP_PAYLOAD
 from raft.interfaces import (
+    IBatchStateMachine,
     IEncodedStateMachine,
     IGradualStateMachine,
     ILongQueryStateMachine,
@@ -36,6 +37,7 @@ from raft.interfaces import (
 )
 
 _KINDS: Final = (
+    IBatchStateMachine,
     IEncodedStateMachine,
     IQuotaStateMachine,
     IGradualStateMachine,

@@ -38,6 +38,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
+from itertools import repeat
+from operator import itemgetter
 from typing import Final
 
 import msgspec
@@ -65,6 +67,8 @@ SLICE_BYTES: Final = 256 * 1024
 """A slice of a snapshot ends after this number of bytes of results."""
 
 _NEVER: Final = 1 << 63
+_ABSENT: Final[Result] = ("", b"")
+_content: Final = itemgetter(1)
 
 _log = Logger()
 
@@ -94,6 +98,31 @@ class Session:
     size_bytes: int = 0
     view: int = 0
     order: int = 0
+    _end: int | None = field(default=None, init=False)
+    """Above every number among the results; None until `is_above_all` needs it."""
+
+    def is_above_all(self, sequence: int) -> bool:
+        """Tell whether no result of this or a higher number is kept.
+
+        Then the results from it on may be kept at once: the limits drop the same ones as they would
+        one by one, and no number that is still to come.
+        """
+        if self._end is None:
+            self._end = max(self.results, default=0) + 1
+        return sequence >= self._end
+
+    def keep(self, sequence: int, outcomes: list[Result], limits: SessionLimits) -> None:
+        """Keep the outcomes of the numbers from `sequence` on, within `limits`."""
+        results, size_bytes = self.results, self.size_bytes
+        for outcome in outcomes:
+            results[sequence] = outcome
+            size_bytes += len(outcome[1])
+            sequence += 1
+        self.size_bytes = size_bytes
+        if self._end is not None and sequence > self._end:
+            self._end = sequence
+        if size_bytes > limits.results_bytes or len(results) > limits.results:
+            self.keep_within(limits)
 
     def raise_low_mark(self, low_mark: int) -> None:
         """Forget the results below `low_mark`, which is above the present one."""
@@ -116,10 +145,8 @@ class Session:
         else:
             # A mark may leap by any number; the results are bounded.
             dropped = [sequence for sequence in results if sequence < kept_from]
-        for sequence in dropped:
-            result = results.pop(sequence, None)
-            if result is not None:
-                self.size_bytes -= len(result[1])
+        gone = map(results.pop, dropped, repeat(_ABSENT))
+        self.size_bytes -= sum(map(len, map(_content, gone)))
         self.kept_from = kept_from
 
     def refusal(self, sequence: int) -> StaleSequence | ResultDropped:

@@ -11,6 +11,7 @@ from raft.core.configuration import Configuration
 from raft.errors import NodeFailed
 from raft.formats.records import RecoveryNote
 from raft.interfaces import (
+    IBatchStateMachine,
     IEncodedStateMachine,
     IOnDiskStateMachine,
     IQuotaStateMachine,
@@ -45,6 +46,7 @@ class ReplicaState:
         last_time_us: the cluster's time as of that entry, in microseconds.
         schemas: the machine again, if it has a schema; else None.
         quota: the machine again, if it has a quota; else None.
+        batching: the machine again, if it has a fast path for runs of commands; else None.
         encoded: the machine again, if it keeps values encoded; else None.
         is_restoring: whether `apply` has paused within a backup, so that the machine is between
             two states and must not be called.
@@ -82,6 +84,9 @@ class ReplicaState:
         self.machine = machine = verified_machine(adapted(machine))
         self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
         self.quota: IQuotaStateMachine | None = IQuotaStateMachine(machine, None)
+        self.batching: IBatchStateMachine | None = (
+            IBatchStateMachine(machine, None) if codec.keeps_nothing else None
+        )
         self.encoded: IEncodedStateMachine | None = IEncodedStateMachine(machine, None)
         self._work = Work(clock)
         self.is_restoring = False

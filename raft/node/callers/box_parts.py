@@ -41,6 +41,9 @@ def _sorted_out(
 
 def parts_of(payloads: list[bytes]) -> Iterator[list[bytes]]:
     """Cut `payloads` into parts of at most `PART_BYTES`, at least one payload each."""
+    if sum(map(len, payloads)) <= PART_BYTES:
+        yield payloads
+        return
     begin = size_bytes = 0
     for at, payload in enumerate(payloads):
         size_bytes += len(payload)

@@ -65,6 +65,8 @@ class JoinedCommands(Batch):
 
     tell: Teller = answer_each
     waiting: list[Any] = Factory(list)
+    cancel: Callable[[Any], None] | None = None
+    """The one canceller of all its Deferreds: one for each would cost garbage collections."""
 
     def cut(self, index: int) -> Batch:
         """Keep the entries below `index`; return the others, with their own callers."""
@@ -78,7 +80,7 @@ class JoinedCommands(Batch):
     def close(self) -> Answered:
         """Count as answered, keep nothing more, and return what takes the answer."""
         super().close()
-        waiting, self.waiting = self.waiting, []
+        waiting, self.waiting, self.cancel = self.waiting, [], None
         return partial(self.tell, waiting, self.start)
 
 

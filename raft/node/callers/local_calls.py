@@ -109,9 +109,10 @@ class LocalWrites:
             return fail(error)
         # What a session writes next comes after this command, not into the batch before it.
         self._open = None
-        waiting = batch.waiting
-        deferred: Deferred[Any] = Deferred(partial(self._cancel, batch, waiting))
-        waiting.append(deferred)
+        if batch.cancel is None:
+            batch.cancel = partial(self._cancel, batch, batch.waiting)
+        deferred: Deferred[Any] = Deferred(batch.cancel)
+        batch.waiting.append(deferred)
         return deferred
 
     def _write_in_session(

@@ -103,9 +103,11 @@ class PendingRequests:
         Raises:
             Overloaded: there is no room for it.
         """
-        if (overloaded := self._overload(size_bytes, 1)) is not None:
+        writes = self.writes
+        is_tight = writes.queued_bytes + size_bytes > self.context.settings.bounds.queued_bytes
+        if is_tight and (overloaded := self._overload(size_bytes, 1)) is not None:
             raise overloaded
-        self.writes.queued_bytes += size_bytes
+        writes.queued_bytes += size_bytes
 
     def _overload(self, size_bytes: int, count: int) -> Overloaded | None:
         queued, most = self.writes.queued_bytes, self.context.settings.bounds.queued_bytes
