@@ -156,8 +156,8 @@ def _write(client: BlockingClient, checked: IO[bytes], shown: str, keys: int) ->
         )
 
     line = written = 0
-    with progress("Importing", keys, unit="keys") as done:
-        try:
+    try:
+        with progress("Importing", keys, unit="keys") as done:
             for outcome in client.write_many(commands()):
                 previous, line = line, lines.popleft()
                 if isinstance(outcome, RaftError):
@@ -167,10 +167,10 @@ def _write(client: BlockingClient, checked: IO[bytes], shown: str, keys: int) ->
                 written += line != previous
                 if not written % PAGE:
                     done(written)
-        except (click.Abort, KeyboardInterrupt):
-            if lines:
-                click.echo(f"raft: {rest(lines[0])}", err=True)
-            raise
+    except (click.Abort, KeyboardInterrupt):
+        if lines:
+            click.echo(f"raft: {rest(lines[0])}", err=True)
+        raise
 
 
 @click.command()

@@ -20,9 +20,11 @@ from raft.cli import main
 from raft.cli.kv_lines import line_of, pair_of
 from raft.codec import PLAIN
 from raft.testing.processes import ProcessCluster
+from tests.contract.callers import until
 from tests.contract.conftest import address  # noqa: F401
 
 LIMIT_BYTES = 1 << 20
+QUOTA_BYTES = 4 << 20
 GOOD = '{"key": "good", "value": "é"}'
 
 scalars = (
@@ -52,7 +54,7 @@ def test_a_line_gives_back_its_key_and_value(key: str | bytes, value: Any) -> No
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    settings = {"command_bytes": LIMIT_BYTES}
+    settings = {"command_bytes": LIMIT_BYTES, "quota_bytes": QUOTA_BYTES}
     cluster = ProcessCluster(tmp_path_factory.mktemp("kv"), 1, settings=settings)
     try:
         cluster.start_processes()
@@ -145,6 +147,16 @@ def test_a_bad_line_is_named_before_anything_is_written(
     assert (code, client.read(["count"])) == (1, 0)
     assert text.startswith("raft: standard input, line 3: ")
     assert said in text
+
+
+@pytest.mark.integration
+def test_a_full_store_stops_an_import_at_a_named_line(client: BlockingClient, kv: Any) -> None:
+    assert until(lambda: client.status()["quota_bytes"] == QUOTA_BYTES)
+    lines = b"".join(line_of(f"{at:02}", "v" * (QUOTA_BYTES // 10)) for at in range(1, 15))
+    code, text = kv("import", "-", given=lines)
+    assert (code, client.read(["count"])) == (1, 9)
+    assert "line 10: " in text
+    assert "The lines before 10 are written" in text
 
 
 @pytest.mark.integration

@@ -20,6 +20,7 @@ from raft import RaftClient
 from raft.codec import PLAIN
 from raft.errors import (
     BadCommand,
+    BulkWriteStopped,
     CommandError,
     ElectionInProgress,
     NodeStopped,
@@ -112,6 +113,30 @@ async def test_while_the_leadership_changes_each_takes_effect_once_and_in_order(
     told.append(appending(nodes.all["a"], range(30, 40), 20.0))
     assert [each for part in told for each in await part] == list(range(1, 41))
     assert await (await nodes.leader()).read(["get", "n"]) == list(range(40))
+
+
+@pytest.mark.integration
+@pytest_twisted.ensureDeferred
+async def test_write_many_goes_on_after_a_lost_leader_and_stops_with_its_node(nodes: Nodes) -> None:
+    await nodes.found()
+    leader = await nodes.leader()
+    follower, _ = nodes.others(leader)
+    many, outcomes = follower.write_many((["append", "n", n] for n in count()), 30.0), []
+    async for each in many:
+        outcomes.append(each)
+        if len(outcomes) == 500:
+            nodes.isolate(leader.id)
+        if len(outcomes) == 2000:
+            break
+    assert outcomes == list(range(1, 2001))
+    assert (await follower.read(["get", "n"], 30.0, retry=True))[:2000] == list(range(2000))
+    await follower.stopService()
+    with pytest.raises(BulkWriteStopped) as caught:
+        await many
+    assert len(caught.value.outcomes) == many.taken - 2000
+    assert caught.value.not_applied[-1] == many.taken - 1
+    with pytest.raises(NodeStopped):
+        follower.write_many([])
 
 
 @pytest.mark.integration
