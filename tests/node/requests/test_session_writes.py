@@ -162,7 +162,7 @@ def test_what_comes_early_for_nothing_is_refused_in_time_to_be_sent_again() -> N
     node.world.run(session_order.EARLY_SECONDS)
     (error,) = told.answers
     assert isinstance(error, NotAppended)
-    assert "number 2" in str(error)
+    assert "Number 2" in str(error)
     assert not node.pending.order.lines
 
 
