@@ -40,9 +40,11 @@ def status(cluster: Cluster, as_json: bool) -> int:
 
 def _remark(rows: Sequence[Row]) -> None:
     """Print what the table has no column for."""
-    for row in rows:
-        if row.leads and (said := _switch_text(row.status or {})):
+    # Only an upgraded node knows what is to come, and the leader may be upgraded last.
+    for row in sorted(rows, key=lambda row: not row.leads):
+        if said := _switch_text(row.status or {}):
             say(said)
+            break
     for said in _divergence_texts(rows):
         say(said, "red", bold=True)
     if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
@@ -133,10 +135,10 @@ def _switch_text(status: dict[str, Any]) -> str:
     active = status.get("machine_version")
     if not isinstance(spans, list) or not isinstance(waited, list) or not waited:
         return ""
-    return (
-        f"The machine behaves as version {active}; version {spans[-1]} waits for "
-        f"{', '.join(map(str, waited))}."
-    )
+    members = ", ".join(map(str, waited))
+    if spans[-1:] == [active]:
+        return f"The class behaves by its stored schema; the new one waits for {members}."
+    return f"The machine behaves as version {active}; version {spans[-1]} waits for {members}."
 
 
 def _divergence_texts(rows: Sequence[Row]) -> list[str]:

@@ -11,9 +11,7 @@ For applications, and imported when they are first used:
 Beside them:
 
 - `raft.testing.linearizability`: judges a history of operations; `raft check` is its command;
-- `raft.testing.processes`: a cluster of real processes on loopback;
-- `cores`, `whole`, `small`: our own simulators, of cores, of whole nodes, and of all that can
-  happen to a cluster that is very small. Their insides may change.
+- `raft.testing.processes`: a cluster of real processes on loopback.
 """
 
 from __future__ import annotations

@@ -363,6 +363,10 @@ async def test_a_switch_that_waits_is_told_below_the_table(raft: Any, node: Node
     node.said |= waits | {"switch_waits_for": ["b", "[c]"]}
     _, out, _ = await raft("status", "-e", node.address)
     assert out.splitlines()[-1] == ("The machine behaves as version 1; version 2 waits for b, [c].")
+    say(node, "follower", members(node))
+    node.said |= {"machine_version": 1, "machine_versions": [1, 1], "switch_waits_for": ["b"]}
+    _, out, _ = await raft("status", "-e", node.address)
+    assert "The class behaves by its stored schema; the new one waits for b." in out.splitlines()
     for nothing in ([], None, "?"):
         node.said |= waits | {"switch_waits_for": nothing}
         assert "machine" not in (await raft("status", "-e", node.address))[1]
