@@ -65,11 +65,11 @@ def queues(queued_bytes: int = 0, clients: int = 0, peers: int = 0) -> Any:
     """Return what looks like a service with such queues, and room for 5 of each."""
     limits = Anything(queue_bytes=5, connections=5)
     outgoing = [Anything(queued_bytes=queued_bytes)]
-    return Anything(
-        id="n1",
+    components = Anything(
         network=Anything(_outgoing=outgoing, _incoming=[None] * peers, limits=limits),
         listener=Anything(connection_count=clients, limits=limits),
     )
+    return Anything(id="n1", components=components)
 
 
 @pytest.mark.parametrize(
