@@ -24,6 +24,7 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Any, Final, cast
 
 import msgspec
@@ -273,18 +274,25 @@ def _word(content: memoryview) -> Any:
     return PLAIN.decode_trusted(content)
 
 
+_decoded_runs: Final[ContextVar[list[Any] | None]] = ContextVar("raft decoded runs", default=None)
+
+
 @contextmanager
 def collector_paused() -> Iterator[None]:
-    """Collect no garbage while a wide value lives.
+    """Collect no garbage while a wide value lives, and then free it a run at a time.
 
     Its lists would start one full collection after the other, and each holds the GIL. They have no
-    cycles, so reference counts free them.
+    cycles, so reference counts free them. That holds the GIL too, unless the runs go one by one.
     """
-    was_enabled = gc.isenabled()
+    was_enabled, runs = gc.isenabled(), list[Any]()
+    token = _decoded_runs.set(runs)
     gc.disable()
     try:
         yield
     finally:
+        _decoded_runs.reset(token)
+        while runs:
+            runs.pop()
         if was_enabled:
             gc.enable()
 
@@ -304,7 +312,10 @@ def _next_value(cursor: Cursor, decode: Callable[[Any], Any]) -> Any:
     while left:
         count, run = cursor.run(left, is_dict)
         if count:
-            (found.update if is_dict else found.extend)(decode(run))
+            values = decode(run)
+            (found.update if is_dict else found.extend)(values)
+            if (runs := _decoded_runs.get()) is not None:
+                runs.append(values)
         elif is_dict:
             (key,) = decode(cursor.key())
             found[key] = _next_value(cursor, decode)

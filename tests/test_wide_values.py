@@ -150,3 +150,11 @@ def test_a_wide_command_has_a_slice_of_its_own_and_starts_no_collection(was_enab
     finally:
         gc.enable()
     assert seen == [*4 * [(1, was_enabled)], (100_000, False), (1, was_enabled)]
+
+
+def test_a_wide_value_is_not_freed_in_one_step() -> None:
+    payload, before = PLAIN.encode([{1: [1]}] * 100_000), sys.getallocatedblocks()
+    with codec.collector_paused():
+        PLAIN.decode_long(payload)
+        assert sys.getallocatedblocks() - before > 200_000
+    assert sys.getallocatedblocks() - before < 20_000
