@@ -73,7 +73,7 @@ def test_ports_in_use_are_not_chosen() -> None:
 @pytest_twisted.ensureDeferred
 async def test_waiting_for_a_leader_among_too_few_ends_at_once(tmp_path: Path) -> None:
     cluster = ProcessCluster(tmp_path)
-    with pytest.raises(Timeout, match="only 0 of 3 nodes run"):
+    with pytest.raises(Timeout, match="Only 0 of 3 nodes run"):
         await cluster.wait_for_leader()
 
 
