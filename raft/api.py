@@ -27,6 +27,7 @@ from typing import Any
 
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults, maybeDeferred
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from raft.clock import elapsed_seconds
@@ -355,6 +356,9 @@ async def _start_cluster(machine: Callable[[], object], size: int) -> tuple[str,
         ]
         await set_configuration(names[0], members, timeout=10.0)
         await gatherResults([node.when_leader() for node in nodes])
+        deadline = elapsed_seconds() + TIMEOUT_SECONDS
+        while not all(map(_is_settled, nodes)) and elapsed_seconds() < deadline:
+            await deferLater(nodes[0].reactor, 0.002)
     except BaseException:
         await gatherResults([node.stopService() for node in nodes])
         remove_scratch(directory)
@@ -362,6 +366,15 @@ async def _start_cluster(machine: Callable[[], object], size: int) -> tuple[str,
     ended = gatherResults([_ended(node) for node in nodes])
     ended.addCallback(lambda _: remove_scratch(directory))
     return names
+
+
+def _is_settled(node: RaftService) -> bool:
+    """Tell whether the entries that a first leader appends by itself are applied.
+
+    A test expects its own write to be the last entry.
+    """
+    versions, quota = node.replica.versions, node.replica.quota
+    return versions.active == versions.newest and (quota is None or bool(quota.quota_bytes))
 
 
 def _ended(node: RaftService) -> Deferred[None]:

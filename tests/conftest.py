@@ -199,9 +199,10 @@ def clean_reactor() -> Iterator[None]:
     yield
     left = selectables(reactor) - selectables_before
     for _ in range(CLOSING_TURNS):
-        if not left:
+        calls = set(reactor.getDelayedCalls()) - calls_before
+        if not left and all(call.getTime() > reactor.seconds() for call in calls):
             break
-        # A connection that was closed is gone some turns later.
+        # A connection that was closed is gone some turns later, and so is a call that is due.
         pytest_twisted.blockon(deferLater(reactor, 0.002, lambda: None))
         left = selectables(reactor) - selectables_before
     calls = [call for call in reactor.getDelayedCalls() if call not in calls_before]

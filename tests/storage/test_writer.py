@@ -351,7 +351,7 @@ def test_how_the_writing_ended_is_told_by_file_and_kind(writer):
         assert type(told) is StorageFailed
         assert told.args == failure(writer.segment.path, error, "writing the log").args
     writer.ledger.segments.clear()
-    assert f"({DIRECTORY}: " in str(writer.failed(OSError(5, "x")))
+    assert f"failed: {DIRECTORY}: " in str(writer.failed(OSError(5, "x")))
 
 
 @pytest.mark.parametrize(

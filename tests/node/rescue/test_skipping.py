@@ -116,7 +116,7 @@ async def test_what_concerns_one_computer_stops_its_server_alone(nodes: Nodes) -
     leader = await nodes.leader(well)
     await leader.write(["set", "after", 1], SOON)
     assert ill.replica.last_applied < leader.replica.last_applied
-    assert "see to this computer" in str(ill.failure)
+    assert "the process is out of memory: give it more" in str(ill.failure)
     assert ill.status()["role"] == "stopped"
     await fleet.stop()
 
