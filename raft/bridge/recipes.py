@@ -11,7 +11,7 @@ from attrs import frozen
 from twisted.internet.defer import Deferred
 
 from raft.bridge.remote import Bound, PerProcess, RemoteClient
-from raft.bridge.thread import Call, ReactorThread
+from raft.bridge.thread import Call, ReactorThread, current_thread
 from raft.coordination import Coordination, Elected, Hold, Item, Lease, Lock
 from raft.coordination.blocks import Claim, Conflict, ErrorType, LockUsers, Owner
 from raft.coordination.elections import Succession
@@ -39,8 +39,9 @@ class RemoteCoordination(PerProcess[Coordination]):
 
     def thread(self) -> ReactorThread:
         """See `Remote`; the client counts as used too."""
-        self.client.thread()
-        return super().thread()
+        thread = current_thread()
+        self.user_pid = self.client.user_pid = thread.pid
+        return thread
 
     def lock(self, name: str, lease: LeaseOf) -> RemoteLock:
         """Return an exclusive lock."""

@@ -50,15 +50,15 @@ class Remote(Generic[T]):
         """Return the thread in which the object is."""
         raise NotImplementedError
 
-    def get(self) -> T:
-        """Return the object; in that thread."""
+    def get(self, thread: ReactorThread | None = None) -> T:
+        """Return the object; in that thread, which a caller that knows it may give."""
         raise NotImplementedError
 
     def call(
         self, method: Callable[[T], Awaitable[R]], undo: Callable[[R], object] | None = None
     ) -> Call[R]:
         """Return a call of `method` with the object; see `Call` for `undo`."""
-        return Call(self.thread(), lambda: method(self.get()), undo)
+        return Call(self.thread(), method, undo, False, self)
 
     def fetch(self, method: Callable[[T], R]) -> R:
         """Return what `method` returns at once. It blocks, but only briefly."""
@@ -92,7 +92,7 @@ class Bound(Remote[T]):
             raise BadConfiguration("this object belongs to the parent process; make a new one")
         return self._thread
 
-    def get(self) -> T:
+    def get(self, thread: ReactorThread | None = None) -> T:
         """See `Remote`."""
         return self.value
 
@@ -117,6 +117,7 @@ class PerProcess(Remote[T]):
 
     Attributes:
         is_closed: whether `close` was called.
+        user_pid: the process that has used it last.
     """
 
     def __init__(self, make: Callable[[Any], T], close: Callable[[T], object]) -> None:
@@ -124,16 +125,17 @@ class PerProcess(Remote[T]):
         self.is_closed = False
         self._make, self._close = make, close
         self._made: dict[ReactorThread, T] = {}
-        self._user_pid = 0
+        self.user_pid = 0
 
     def thread(self) -> ReactorThread:
         """See `Remote`."""
-        self._user_pid = os.getpid()
-        return current_thread()
-
-    def get(self) -> T:
-        """See `Remote`."""
         thread = current_thread()
+        self.user_pid = thread.pid
+        return thread
+
+    def get(self, thread: ReactorThread | None = None) -> T:
+        """See `Remote`."""
+        thread = thread or current_thread()
         made = self._made.get(thread)
         if made is None:
             made = self._made[thread] = self._make(thread.reactor)
@@ -144,7 +146,7 @@ class PerProcess(Remote[T]):
     def close(self, method: Callable[[T], Any]) -> Call[None] | None:
         """Return the call that closes the object; None if this process has not used it."""
         self.is_closed = True
-        if self._user_pid != os.getpid():
+        if self.user_pid != os.getpid():
             return None
         return Call(current_thread(), lambda: method(self.get()), is_release=True)
 

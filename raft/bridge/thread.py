@@ -45,6 +45,7 @@ class ReactorThread:
 
     def __init__(self) -> None:
         self.reactor = SelectorReactor()
+        self.pid = os.getpid()
         self.is_inherited = False
         self.releases = 0
         self.finished: list[Call[Any]] = []
@@ -184,6 +185,7 @@ class Call(Generic[T]):
         "_has_result",
         "_is_done",
         "_is_release",
+        "_remote",
         "_result",
         "_thread",
         "_undo",
@@ -194,9 +196,10 @@ class Call(Generic[T]):
     def __init__(
         self,
         thread: ReactorThread,
-        function: Callable[[], Any],
+        function: Callable[..., Any],
         undo: Callable[[Any], object] | None = None,
         is_release: bool = False,
+        remote: Any = None,
     ) -> None:
         """Begin nothing yet.
 
@@ -205,9 +208,10 @@ class Call(Generic[T]):
             function: returns the result, a Deferred or a coroutine.
             undo: gives back a result that its caller does not take.
             is_release: it goes on without its caller, and the end of the process waits for it.
+            remote: a `Remote` whose object `function` gets as its argument.
         """
         self._thread, self._function, self._undo = thread, function, undo
-        self._is_release = is_release
+        self._is_release, self._remote = is_release, remote
         self._is_done = self._has_result = False
         self._deferred: Deferred[Any] | None = None
         self._result: Any = None
@@ -278,10 +282,13 @@ class Call(Generic[T]):
             return
         self._thread.releases += self._is_release
         try:
-            result = self._function()
+            remote = self._remote
+            result = (
+                self._function() if remote is None else self._function(remote.get(self._thread))
+            )
         except Exception:
             result = Failure()
-        if isinstance(result, CoroutineType):
+        if type(result) is CoroutineType:
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred):
             self._deferred = result

@@ -33,6 +33,7 @@ _log = Logger()
 
 T = TypeVar("T")
 Work = Coroutine[Deferred[Any], Any, T]
+Request = Callable[[object, float | None], Deferred[Any]]
 
 PAUSE_SECONDS: Final = 0.1
 """The pause before a request is repeated."""
@@ -82,23 +83,35 @@ class Access:
 
     def write(self, *command: object, timeout: float | None = None) -> Deferred[Any]:
         """Apply a command once."""
-        return self.ask(lambda: self.client.write(list(command), timeout))
+        return self._ask(self.client.write, list(command), timeout, READY_TRIES)
 
     def read(self, *query: object) -> Deferred[Any]:
         """Answer a query from the present state."""
-        return self.ask(lambda: self.client.read(list(query)))
+        return self._ask(self.client.read, list(query), None, READY_TRIES)
 
-    def ask(self, request: Callable[[], Deferred[T]], tries: int = READY_TRIES) -> Deferred[T]:
-        """Make a request, and give its refusal a type."""
+    def _ask(
+        self, method: Request, words: list[object], timeout: float | None, tries: int
+    ) -> Deferred[Any]:
+        """Make a request, and give its refusal a type. Closures would slow this hot path."""
+        if self.express.is_closed:
+            return fail(closed_error())
+        asked = method(words, timeout)
+        return asked.addErrback(self._refused, method, words, timeout, tries)
 
-        def refused(failure: Failure) -> Deferred[T]:
-            failure.trap(CommandError)
-            error: Any = failure.value
-            if error.reason != "not-ready" or not tries:
-                raise typed(error)
-            return self.sleep(PAUSE_SECONDS).addCallback(lambda _: self.ask(request, tries - 1))
-
-        return fail(closed_error()) if self.is_closed else request().addErrback(refused)
+    def _refused(
+        self,
+        failure: Failure,
+        method: Request,
+        words: list[object],
+        timeout: float | None,
+        tries: int,
+    ) -> Deferred[Any]:
+        failure.trap(CommandError)
+        error: Any = failure.value
+        if error.reason != "not-ready" or not tries:
+            raise typed(error)
+        paused = self.sleep(PAUSE_SECONDS)
+        return paused.addCallback(lambda _: self._ask(method, words, timeout, tries - 1))
 
     async def insist(
         self, request: Callable[[], Deferred[T]], is_wanted: Callable[[], bool] = lambda: True

@@ -27,6 +27,10 @@ from raft.runtime.monotonic_reactor import monotonic_reactor
 Clauses = Sequence[Any]
 
 
+def _entry(found: list[Any] | None) -> KeyEntry | None:
+    return KeyEntry(*found) if found else None
+
+
 class Coordination:
     """Locks, keys, watches, queues and timers of one cluster. `async with` closes it.
 
@@ -129,18 +133,24 @@ class Coordination:
 
     def get(self, key: str) -> Deferred[KeyEntry | None]:
         """Fire with a key's `value`, `revision`, `created` and `lease`, or with None."""
-        return self._access.read("get", key).addCallback(lambda found: found and KeyEntry(*found))
+        return self._access.read("get", key).addCallback(_entry)
 
     def set(
         self, key: str, value: object, *, lease: Lease | None = None, ttl: float | None = None
     ) -> Deferred[int]:
         """Store a value that ends with `lease`, or after `ttl` seconds; fire with the revision."""
+        if lease is None and ttl is None:
+            # Without a dict, nobody has to measure the command's depth.
+            return self._access.write("set", key, value)
         options = {} if ttl is None else {"ttl": ttl}
         if lease is None:
             return self._access.write("set", key, value, options)
-        return lease.open().addCallback(
-            lambda _: self._access.write("set", key, value, {**options, "lease": lease.id})
-        )
+        return lease.open().addCallback(self._set_with, lease, key, value, options)
+
+    def _set_with(
+        self, _: object, lease: Lease, key: str, value: object, options: dict[str, float]
+    ) -> Deferred[int]:
+        return self._access.write("set", key, value, {**options, "lease": lease.id})
 
     def delete(self, key: str) -> Deferred[bool]:
         """Remove a key; fire with whether it was there."""

@@ -246,7 +246,8 @@ class Lock:
         )
         place = PlaceInLine(self._access, self._lease(), AT_LOCK, self.name)
         is_limited = waits and claim.kind != "barrier"
-        token = await place.take(self._share, self._size, options, is_limited=is_limited)
+        words = (self._share, self._size, options) if options else (self._share, self._size)
+        token = await place.take(*words, is_limited=is_limited)
         return Hold(self.name, token, place.lease, place, claim=claim) if token else None
 
 

@@ -276,6 +276,8 @@ class KeyValueStore:
             yield from self._dropping()
         piece: list[Any]
         for piece in chain([first[2:]], slices):
+            if len(piece) % 2:
+                raise ValueError("the snapshot holds a key without a value")
             keys: Any = PLAIN.decode_trusted(header(len(piece) // 2) + b"".join(piece[::2]))
             if not {str, bytes}.issuperset(map(type, keys)):
                 raise ValueError("the snapshot holds a key that is neither str nor bytes")
