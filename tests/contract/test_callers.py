@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import pytest_twisted
 from attrs import evolve
+from twisted.internet.task import deferLater
 
 from raft.coordination import blocks, locks
 from tests.contract import callers
@@ -20,7 +21,11 @@ PLAIN = Caller("block", "mutex", True, "return", 0, 0.0, 1)
 @pytest.mark.parametrize("seed", range(1, 6))
 @pytest_twisted.ensureDeferred
 async def test_the_contract_holds_whatever_callers_do(api: str, address: str, seed: int) -> None:
+    from twisted.internet import reactor
+
     assert await faults_of(api, address, Plan.drawn(seed)) == {}
+    # A caller that was closed can leave its last short sleep behind.
+    await deferLater(reactor, 0.05)
 
 
 @pytest.mark.slow
