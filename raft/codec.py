@@ -81,7 +81,7 @@ WIDE_BYTES: Final = 32 << 10
 """A longer payload is wide if it has more than `FEW_VALUES`."""
 
 OUTLINED_BYTES: Final = 256
-"""`outline` decodes no longer list or dict."""
+"""`outline` leaves a list or dict encoded if it has more bytes than this."""
 
 _FIRST_BUFFER_BYTES: Final = 2 << 10
 
