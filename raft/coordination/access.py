@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 from raft.client import RaftClient
 from raft.client.checks import checked_timeout
 from raft.coordination.blocks import GRACE_SECONDS, ErrorType
-from raft.coordination.deferreds import Slots, Turnstile, shielded, unheard
+from raft.coordination.deferreds import Linger, Slots, Turnstile, shielded, unheard
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -41,6 +41,9 @@ PAUSE_SECONDS: Final = 0.1
 WATCH_PACE: Final = (100, 0.01)
 """Questions of watches, and seconds for them. A change reaches all before most ask again."""
 
+LINGER_SECONDS: Final = 0.001
+"""How long a lock request that has to wait anyway is held back, to share a release's commit."""
+
 READY_TRIES: Final = 50
 """How often a request is repeated that a cluster refuses because it was just restored."""
 
@@ -64,6 +67,8 @@ class Access:
         opens_leases: false once closing has begun.
         turnstile: for the questions of watches.
         lines: limit the requests that wait in the cluster, by verb and name.
+        queued: the requests that wait for another holder, by the name of their lock.
+        linger: holds back the requests behind those until the next release.
     """
 
     def __init__(self, client: RaftClient, clock: Any) -> None:
@@ -73,6 +78,8 @@ class Access:
         self.opens_leases = True
         self.turnstile = Turnstile(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}
+        self.queued: dict[str, set[bytes]] = {}
+        self.linger = Linger(clock, LINGER_SECONDS)
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)
 
@@ -183,6 +190,7 @@ class Access:
             if task in self._tasks:
                 task.cancel()
         self.turnstile.stop()
+        self.linger.flush()
         return closed
 
 

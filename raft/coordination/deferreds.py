@@ -84,6 +84,29 @@ class Slots:
             self._is_waking = False
 
 
+class Linger:
+    """Holds callers back until `flush`, or for `seconds` at most; they go on in order."""
+
+    def __init__(self, clock: Any, seconds: float) -> None:
+        self._clock, self._seconds = clock, seconds
+        self._signal = Signal()
+        self._call: Any = None
+
+    def wait(self) -> Deferred[None]:
+        """Fire at the next flush."""
+        if self._call is None:
+            self._call = self._clock.callLater(self._seconds, self.flush)
+        return self._signal.wait()
+
+    def flush(self) -> None:
+        """Let all go on that wait."""
+        call, self._call = self._call, None
+        if call is not None:
+            if call.active():
+                call.cancel()
+            self._signal.fire()
+
+
 class Turnstile:
     """Lets a number of callers pass in each interval; the others wait, in order."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Callable
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -55,16 +56,30 @@ class PlaceInLine:
         lines, key = self.access.lines, (self.verbs[0], self.name)
         slots = lines[key] = lines.get(key) or Slots(MOST_WAITING)
         await slots.take()
+        queued = self.access.queued
         try:
+            if self.verbs is AT_LOCK and self.name in queued:
+                # A commit of its own would delay the release that it waits for.
+                self._note_queued()
+                await self.access.linger.wait()
             if self.lease.is_lost:
                 raise LeaseLost(f"lease {self.lease.id} has ended")
-            return await self._granted(words)
+            return await self._granted(words, self._note_queued if self.verbs is AT_LOCK else None)
         finally:
+            if self.id in queued.get(self.name, ()):
+                queued[self.name].remove(self.id)
+                if not queued[self.name]:
+                    del queued[self.name]
             slots.give_back()
             if slots.is_idle and lines.get(key) is slots:
                 del lines[key]
 
-    async def _granted(self, words: tuple[object, ...]) -> Any:
+    def _note_queued(self) -> None:
+        self.access.queued.setdefault(self.name, set()).add(self.id)
+
+    async def _granted(
+        self, words: tuple[object, ...], on_queued: Callable[[], None] | None = None
+    ) -> Any:
         access = self.access
         command = [self.verbs[0], self.lease.id, self.name, self.id, *words]
         self.is_sent = True
@@ -72,6 +87,8 @@ class PlaceInLine:
         # Shielded, for a cancelled write fails as a lost one does, and would be repeated.
         written = await access.insist(lambda: shielded(access.client.write_indexed(command)))
         answer, query = written.value, [self.verbs[1], self.name, self.id]
+        if answer == 0 and on_queued is not None:
+            on_queued()
         while answer == 0:
             # The index keeps a node that is behind from calling the place unknown.
             answer = await access.insist(
@@ -97,4 +114,6 @@ class PlaceInLine:
                 unheard(access.run(access.insist(write, lambda: not lease.is_lost)))
             return failure
 
-        return shielded(write().addErrback(go_on))
+        leaving = write().addErrback(go_on)
+        access.linger.flush()
+        return shielded(leaving)

@@ -35,6 +35,25 @@ def test_a_lock_and_its_release_are_two_entries_and_the_token_is_an_index(cluste
         cluster.run(first.tell("late"))
 
 
+def test_a_request_behind_a_waiting_one_goes_with_the_next_release(cluster: Any) -> None:
+    c = cluster.coordination()
+    first = cluster.run(c.lock("l").acquire())
+    second = Outcome(c.lock("l").acquire())
+    cluster.advance(0.1)
+    third, fourth = Outcome(c.lock("l").acquire()), Outcome(c.lock("l").acquire())
+    cluster.run(first.release())
+    log = cluster.nodes[cluster.leader]
+    cluster.until(lambda: second.fired, 0.1)
+    entries = [cluster.run(log.get_entry(second.value.token + n)) for n in range(3)]
+    assert [each["command"][0] for each in entries] == ["release", "acquire", "acquire"]
+    cluster.run(second.value.release())
+    cluster.until(lambda: third.fired, 0.1)
+    assert not fourth.fired
+    Outcome(c.lock("l").acquire())
+    cluster.advance(0.1)
+    assert used(cluster)["places"] == 3
+
+
 def test_readers_share_and_do_not_overtake_a_writer(cluster: Any) -> None:
     c = cluster.coordination()
     asked = [
