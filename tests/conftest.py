@@ -206,7 +206,9 @@ def clean_reactor() -> Iterator[None]:
         pytest_twisted.blockon(deferLater(reactor, 0.002, lambda: None))
         left = selectables(reactor) - selectables_before
     calls = [call for call in reactor.getDelayedCalls() if call not in calls_before]
+    # A cancelled call no longer says what it would have called.
+    described = repr(calls)
     for call in calls:
         call.cancel()
-    assert not calls, f"delayed calls are left: {calls}"
+    assert not calls, f"delayed calls are left: {described}"
     assert not left, f"sockets are left open: {left}"
