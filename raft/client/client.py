@@ -65,6 +65,8 @@ T = TypeVar("T")
 LIMIT_BYTES: Final = 16 << 20
 """The most bytes without an answer, of writes and of reads each, before `Overloaded`."""
 
+_INDEXED: Final = AnswerOptions(indexed=True)
+
 
 class RaftClient:
     """A cluster's client: finds the leader, follows it, and repeats what has no answer.
@@ -235,7 +237,7 @@ class RaftClient:
         It is that of the command's entry, or of a later one that was written with it. A read
         with that as `min_index`, on any server, sees the write.
         """
-        return self._write(command, timeout, AnswerOptions(indexed=True))
+        return self._write(command, timeout, _INDEXED)
 
     def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
         """Apply each of `commands` exactly once, in their order; not atomically.

@@ -26,6 +26,7 @@ from raft.errors import (
     SessionExpired,
     Timeout,
 )
+from raft.interfaces import Indexed
 from raft.runtime.monotonic_reactor import MonotonicReactor
 from raft.runtime.rate_limited_log import RateLimitedLog
 
@@ -67,8 +68,7 @@ class Access:
         opens_leases: false once closing has begun.
         turnstile: for the questions of watches.
         lines: limit the requests that wait in the cluster, by verb and name.
-        queued: the requests that wait for another holder, by the name of their lock.
-        linger: holds back the requests behind those until the next release.
+        linger: holds a lock request back until the next release, if an earlier one is blocked.
     """
 
     def __init__(self, client: RaftClient, clock: Any) -> None:
@@ -78,7 +78,6 @@ class Access:
         self.opens_leases = True
         self.turnstile = Turnstile(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}
-        self.queued: dict[str, set[bytes]] = {}
         self.linger = Linger(clock, LINGER_SECONDS)
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)
@@ -91,6 +90,10 @@ class Access:
     def write(self, *command: object, timeout: float | None = None) -> Deferred[Any]:
         """Apply a command once."""
         return self._ask(self.client.write, list(command), timeout, READY_TRIES)
+
+    def write_indexed(self, command: list[object], timeout: float) -> Deferred[Indexed]:
+        """Do as `write` does; see `RaftClient.write_indexed`."""
+        return self._ask(self.client.write_indexed, command, timeout, READY_TRIES)
 
     def read(self, *query: object) -> Deferred[Any]:
         """Answer a query from the present state."""

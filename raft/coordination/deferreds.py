@@ -48,9 +48,14 @@ class Signal:
 
 
 class Slots:
-    """A semaphore, first come first served. `DeferredSemaphore` wakes its waiters by recursion."""
+    """A semaphore, first come first served. `DeferredSemaphore` wakes its waiters by recursion.
+
+    Attributes:
+        blocked: the owners of slots that are known to wait for somebody else.
+    """
 
     def __init__(self, count: int) -> None:
+        self.blocked: set[object] = set()
         self._count = self._free = count
         self._waiting: OrderedDict[Deferred[None], None] = OrderedDict()
         self._is_waking = False
@@ -60,11 +65,13 @@ class Slots:
         """Whether no slot is taken, and nobody waits."""
         return self._free == self._count and not self._waiting
 
-    def take(self) -> Deferred[None]:
-        """Fire when the caller has a slot."""
+    def take(self) -> Deferred[None] | None:
+        """Return None if the caller has a slot at once; else a Deferred for that."""
+        if self._free and not self._waiting:
+            self._free -= 1
+            return None
         waiting: Deferred[None] = Deferred(self._waiting.pop)
         self._waiting[waiting] = None
-        self._wake()
         return waiting
 
     def give_back(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from operator import attrgetter
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -21,6 +21,8 @@ AT_QUEUE: Final = ("take", "given", "leave")
 
 MOST_WAITING: Final = 1000
 """The requests of one process that wait in the cluster for one name. A lease may own 4,000."""
+
+_value: Final = attrgetter("value")
 
 
 @define(eq=False)
@@ -54,41 +56,35 @@ class PlaceInLine:
 
     async def _in_turn(self, words: tuple[object, ...]) -> Any:
         lines, key = self.access.lines, (self.verbs[0], self.name)
-        slots = lines[key] = lines.get(key) or Slots(MOST_WAITING)
-        await slots.take()
-        queued = self.access.queued
+        line = lines[key] = lines.get(key) or Slots(MOST_WAITING)
+        if (slot := line.take()) is not None:
+            await slot
         try:
-            if self.verbs is AT_LOCK and self.name in queued:
+            if self.verbs is AT_LOCK and line.blocked:
                 # A commit of its own would delay the release that it waits for.
-                self._note_queued()
+                line.blocked.add(self)
                 await self.access.linger.wait()
             if self.lease.is_lost:
                 raise LeaseLost(f"lease {self.lease.id} has ended")
-            return await self._granted(words, self._note_queued if self.verbs is AT_LOCK else None)
+            return await self._granted(words, line)
         finally:
-            if self.id in queued.get(self.name, ()):
-                queued[self.name].remove(self.id)
-                if not queued[self.name]:
-                    del queued[self.name]
-            slots.give_back()
-            if slots.is_idle and lines.get(key) is slots:
+            line.blocked.discard(self)
+            line.give_back()
+            if line.is_idle and lines.get(key) is line:
                 del lines[key]
 
-    def _note_queued(self) -> None:
-        self.access.queued.setdefault(self.name, set()).add(self.id)
-
-    async def _granted(
-        self, words: tuple[object, ...], on_queued: Callable[[], None] | None = None
-    ) -> Any:
-        access = self.access
+    async def _granted(self, words: tuple[object, ...], line: Slots | None = None) -> Any:
+        access, seconds = self.access, self.lease.seconds
         command = [self.verbs[0], self.lease.id, self.name, self.id, *words]
         self.is_sent = True
         # In the session, so that it cannot arrive after the command that removes the place.
         # Shielded, for a cancelled write fails as a lost one does, and would be repeated.
-        written = await access.insist(lambda: shielded(access.client.write_indexed(command)))
+        written = await access.insist(
+            lambda: shielded(access.client.write_indexed(command, seconds))
+        )
         answer, query = written.value, [self.verbs[1], self.name, self.id]
-        if answer == 0 and on_queued is not None:
-            on_queued()
+        if answer == 0 and line is not None:
+            line.blocked.add(self)
         while answer == 0:
             # The index keeps a node that is behind from calling the place unknown.
             answer = await access.insist(
@@ -107,13 +103,16 @@ class PlaceInLine:
         access, lease = self.access, self.lease
 
         def write() -> Deferred[Any]:
-            return access.write(self.verbs[2], lease.id, self.name, self.id, timeout=lease.seconds)
+            # With the options and the timeout of a request, so that both can share a batch.
+            return access.write_indexed(
+                [self.verbs[2], lease.id, self.name, self.id], lease.seconds
+            )
 
         def go_on(failure: Any) -> Any:
             if not lease.is_lost:
                 unheard(access.run(access.insist(write, lambda: not lease.is_lost)))
             return failure
 
-        leaving = write().addErrback(go_on)
+        leaving = write().addCallbacks(_value, go_on)
         access.linger.flush()
         return shielded(leaving)

@@ -54,6 +54,19 @@ def test_a_request_behind_a_waiting_one_goes_with_the_next_release(cluster: Any)
     assert used(cluster)["places"] == 3
 
 
+def test_requests_and_releases_of_one_turn_share_a_batch(cluster: Any) -> None:
+    c = cluster.coordination()
+    holds = [cluster.run(c.lock(f"held {n}").acquire()) for n in range(3)]
+    calls = [
+        Outcome(call)
+        for n, hold in enumerate(holds)
+        for call in (hold.release(), c.lock(f"next {n}").acquire())
+    ]
+    assert [len(batch.requests) for batch in c._access.client._writes.waiting] == [6]
+    cluster.until(lambda: all(call.fired for call in calls), 1)
+    assert [call.value for call in calls[::2]] == [True] * 3
+
+
 def test_readers_share_and_do_not_overtake_a_writer(cluster: Any) -> None:
     c = cluster.coordination()
     asked = [
