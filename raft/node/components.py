@@ -163,6 +163,8 @@ class Components:
                 self.parked.follow()
         if self.waiters.waiting:
             self.waiters.look()
+        if self.listener.unflushed:
+            self.listener.flush()
 
     def hand_over(
         self, target: str | None, seconds: float, heirs: Sequence[str] = ()

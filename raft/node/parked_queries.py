@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Callable, Collection
-from functools import cache
+from collections.abc import Collection
 from itertools import count
 from typing import Any, Final
 
@@ -101,7 +100,8 @@ class ParkedQueries:
             for topic in (_ANY_ENTRY, *changed):
                 if topic in self._by_topic:
                     self._wake(list(self._by_topic[topic]))
-        self._plan()
+        if self._woken and self._serving is None:
+            self._serve()
 
     def stop(self) -> None:
         """Refuse all queries."""
@@ -150,7 +150,7 @@ class ParkedQueries:
         is_whole = not self.turn.snapshots.installing.is_active
         # Many callers ask the same, and the machine answers it once.
         known: dict[bytes, Outcome] = {}
-        awaited = cache(self._awaited)
+        awaited: dict[bytes, Topics] = {}
         for _ in range(len(self._woken)):
             # A caller that gets its answer may write, or stop the node.
             if not self._woken or context.replica.last_applied != applied:
@@ -174,12 +174,14 @@ class ParkedQueries:
         batch: ReadBatch,
         is_due: bool,
         known: dict[bytes, Outcome],
-        awaited: Callable[[bytes], Topics],
+        awaited: dict[bytes, Topics],
     ) -> None:
         (payload,) = batch.queries
+        if not is_due and payload not in awaited:
+            awaited[payload] = self._awaited(payload)
         if payload in known:
             self._finish(batch, [known[payload]])
-        elif not is_due and (topics := awaited(payload)):
+        elif not is_due and (topics := awaited[payload]):
             self._park(batch, topics)
         elif (outcomes := self._answers(payload)) is None:
             self._woken.append(batch)

@@ -50,6 +50,25 @@ def test_a_tick_comes_once_and_wakes_those_that_wait(nodes: int) -> None:
         assert [each.value for each in told] == [[1]] * (nodes + 1)
 
 
+def test_a_woken_query_is_answered_and_flushed_in_the_turn_of_the_write() -> None:
+    with InProcessCluster(Bell, nodes=1) as cluster:
+        client, (node,) = cluster.client(), cluster.nodes.values()
+        told = Outcome(client.wait(["get", "key"]))
+        cluster.advance(0.1)
+        parts, turned, left = node.components, node.components.turn.turned, set()
+        assert parts.parked.waiting_count == 1
+
+        def noted() -> None:
+            turned()
+            if parts.replica.machine.query(["get", "key"]):
+                left.add((parts.parked.waiting_count, len(parts.listener.unflushed)))
+
+        parts.turn.turned = noted
+        cluster.run(client.write(["set", "key", 1]))
+        cluster.advance(0.1)
+        assert (told.value, left) == (1, {(0, 0)})
+
+
 def test_a_simulated_cluster_ticks_too() -> None:
     with SimCluster(Bell) as cluster:
         cluster.write(["set", "at", 2])

@@ -271,7 +271,6 @@ class Turn:
             pending.answers.give(pending.writes.is_worth_a_turn)
         for change in changes:
             self.changed(change)
-        turns.is_taking = False
         self.turned()
 
     def _may_go(self) -> bool:

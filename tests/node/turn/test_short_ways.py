@@ -67,14 +67,14 @@ def test_an_idle_node_takes_a_general_turn_once_in_a_while_and_if_it_is_told() -
     assert kinds == [False]
 
 
-@pytest.mark.parametrize("stops", [False, True])
-def test_an_answer_after_the_flush_of_a_turn_asks_for_its_own(stops: bool) -> None:
+def test_an_answer_after_a_turn_has_stopped_the_node_asks_for_its_own_flush() -> None:
     world, _, leader = quick_cluster(3)
     seen = []
     leader.turn.turned = lambda: seen.append(leader.context.turns.is_taking)
-    leader.write(["add", 1]).deferred.addCallback(lambda _: stops and leader.stop())
+    leader.write(["add", 1]).deferred.addCallback(lambda _: leader.stop())
     world.run(0.05)
-    assert set(seen) == {False}
+    assert seen[0]
+    assert not seen[-1]
 
 
 def test_a_deadline_before_the_next_heartbeat_is_kept() -> None:
