@@ -247,7 +247,8 @@ def test_a_restore_lets_go_of_the_old_state_in_steps() -> None:
         leader.apply("put", str(number), 1)
     old = leader.machine._state
     sizes = [
-        len(old.queues) + len([*old.ready_items]) for _ in leader.machine.restoring(iter(empty))
+        sum(map(len, old._queues)) + len([*old.ready_items])
+        for _ in leader.machine.restoring(iter(empty))
     ]
     assert max(map(operator.sub, sizes, sizes[1:])) < 1100
     assert sizes[-1] < 64

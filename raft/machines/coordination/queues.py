@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from raft.machines.coordination import checks, values
 from raft.machines.coordination.rows import ItemRow, TakerRow
-from raft.machines.coordination.state import NO_QUEUE, Owned, Queued, Tables
+from raft.machines.coordination.state import Owned, Queued, Tables
 
 ATTEMPTS: Final = 5
 
@@ -85,7 +85,7 @@ def take(
         seconds = checks.seconds("seconds", seconds, 1)
         state.takers.put(key, TakerRow(queue, lease, seconds, state.revision, 0, confirms is True))
         deliver(state, queue)
-        state.bound("waiting", state.queues[queue].waiting)
+        state.bound("waiting", state.counts_of(queue).waiting)
     taker = state.takers[key]
     if taker.confirms and taker.item:
         state.takers.put(key, replace(taker, confirms=False, asked=state.revision))
@@ -99,7 +99,7 @@ def _in_result(value: bytes) -> Any:
 
 def may_deliver(state: Tables, queue: str) -> bool:
     """Tell whether an item is ready and a taker waits."""
-    counts = state.queues.get(queue, NO_QUEUE)
+    counts = state.counts_of(queue)
     return bool(counts.ready and counts.waiting)
 
 
@@ -216,7 +216,7 @@ def awaited(state: Tables, queue: str, place: bytes) -> list[str]:
 
 def counted(state: Tables, queue: str) -> dict[str, int]:
     """Count the items that are `ready`, `delayed`, `given` and `failed`, and places `waiting`."""
-    return asdict(state.queues.get(checks.name(queue), NO_QUEUE))
+    return asdict(state.counts_of(checks.name(queue)))
 
 
 def failed(state: Tables, queue: str, limit: int, after: int = 0) -> list[list[Any]]:

@@ -46,6 +46,9 @@ LIMITS: Final = {
 MOST_CHANGES: Final = 2000
 """An entry that has changed as many rows leaves further grants and deliveries to the next tick."""
 
+QUEUE_SHARDS: Final = 64
+"""The dicts with the counts of queues. A single one would grow in the same step as the items."""
+
 
 class IndexEntry(Struct, frozen=True, order=True, gc=False):
     """An entry of an index. It compares as a tuple of its fields."""
@@ -169,7 +172,7 @@ class Tables:
         self.owned: dict[int, dict[Owned, None]] = {}
         self.locks: dict[str, LockLine] = {}
         self.lock_names: Blocks[str] = Blocks()
-        self.queues: dict[str, QueueCounts] = {}
+        self._queues: list[dict[str, QueueCounts]] = [{} for _ in range(QUEUE_SHARDS)]
         self.queue_names: Blocks[str] = Blocks()
         self.ready_items: Blocks[Queued] = Blocks()
         self.failed_items: Blocks[Queued] = Blocks()
@@ -207,7 +210,8 @@ class Tables:
             while part.drain(POUR_KEYS):
                 yield
         index: dict[Any, Any]
-        for index, count in ((self.queues, POUR_KEYS), (self.locks, POUR_KEYS), (self.owned, 10)):
+        for index in (*self._queues, self.locks, self.owned):
+            count = 10 if index is self.owned else POUR_KEYS
             while index:
                 for _ in range(min(count, len(index))):
                     index.popitem()
@@ -235,6 +239,10 @@ class Tables:
         """Refuse the command if `count` is beyond a limit."""
         if count > self.head.limits[limit]:
             raise CommandError("full", limit)
+
+    def counts_of(self, queue: str) -> QueueCounts:
+        """Return the counts of a queue, also of one that has nothing."""
+        return self._queues[hash(queue) % QUEUE_SHARDS].get(queue, NO_QUEUE)
 
     def admit_first(self, line: LockLine) -> None:
         """Let the first in line hold. A barrier needs it faster than `places.put` would do it."""
@@ -309,15 +317,16 @@ class Tables:
         self._count(row.queue, row.stage, sign)
 
     def _count(self, queue: str, what: str, sign: int) -> None:
-        counts = self.queues.get(queue)
+        shard = self._queues[hash(queue) % QUEUE_SHARDS]
+        counts = shard.get(queue)
         if counts is None:
-            counts = self.queues[queue] = QueueCounts()
+            counts = shard[queue] = QueueCounts()
             self.queue_names.add(queue)
         setattr(counts, what, getattr(counts, what) + sign)
         if counts.waiting:
             self.stirred_queues.add(queue)
         elif counts == NO_QUEUE:
-            del self.queues[queue]
+            del shard[queue]
             self.queue_names.discard(queue)
 
     def _index_timer(self, name: str, row: rows.TimerRow, sign: int) -> None:
