@@ -171,6 +171,26 @@ def test_a_child_of_an_asyncio_program_has_a_session_of_its_own(address: str) ->
     assert said(address, program) == "1\n2\n"
 
 
+@pytest.mark.parametrize("kind", ["BlockingClient", "AsyncClient"])
+def test_a_parent_and_its_child_write_many_at_once_and_each_once(address: str, kind: str) -> None:
+    program = f"""
+        client = {kind}(ADDRESS, timeout_seconds=30)
+        async def taken(outcomes):
+            return [each async for each in outcomes]
+        def added(count):
+            outcomes = client.write_many([["add", f"many/{kind}/{{os.getpid()}}", 1]] * count)
+            return list(outcomes) if "Blocking" in "{kind}" else asyncio.run(taken(outcomes))
+        added(1)
+        child = os.fork()
+        first = 2 if child else 1
+        is_right = added(3000) == list(range(first, first + 3000))
+        if child:
+            os.waitpid(child, 0)
+        print(is_right)
+    """
+    assert said(address, program) == "True\nTrue\n"
+
+
 @pytest.mark.slow
 def test_under_gevent_a_child_does_not_renew_its_parent_s_lease(address: str) -> None:
     program = """
