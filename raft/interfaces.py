@@ -222,6 +222,16 @@ class ILongQueryStateMachine(IStateMachine):
         """
 
 
+class IProgressingStateMachine(IStateMachine):
+    """A machine that shows that a slow call advances, so that its node does not count as stuck.
+
+    `timings.busy_timeout` then counts from the last progress, and not from the start of the call.
+    Report only work that is certain to end: a leader keeps its office for as long as it reports.
+    """
+
+    progress = Attribute("An int that changes as a call advances. Another thread reads it.")
+
+
 class ITimedStateMachine(IStateMachine):
     """A machine in which things fall due: the leader appends commands for it, called ticks.
 

@@ -56,7 +56,7 @@ storage             codec core defaults errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security
 node.settings       defaults
-node.watchdog       replica
+node.watchdog       interfaces replica
 node.context        core errors interfaces node.settings node.watchdog replica transport runtime
 node.requests       codec core errors formats interfaces node.bounds node.context replica
 node.requests       transport

@@ -238,7 +238,8 @@ class TimingsTable:
     )
     busy_timeout: float = config_key(
         as_seconds(0, 3600),
-        "During one call into its state machine, a node sends keepalives for at most this long. "
+        "During one call into its state machine, a node sends keepalives for at most this long, "
+        "counted from the start or from the last progress that the machine reports. "
         "They prevent elections, so a leader that is stuck in a call is replaced only after "
         "this time. 0 turns keepalives off.",
         sets=(Options, "busy_timeout_seconds"),

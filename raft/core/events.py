@@ -159,6 +159,8 @@ class Resumed:
     """A slow call into a state machine has returned; it began at `began_at` [RULES E11]."""
 
     began_at: float
+    progress_seconds: float = 0.0
+    """The part of the call up to the last progress that the machine has reported."""
 
 
 @value

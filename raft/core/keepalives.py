@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 def due(server: Server, busy_seconds: float) -> list[Send]:
-    """Return the keepalives of a server whose call has lasted `busy_seconds`; change nothing.
+    """Return the keepalives of a server whose call has made no progress for `busy_seconds`.
 
-    There are none after `busy_timeout_seconds`, so that a stuck leader is replaced, and none that
-    would show a term before it is saved [RULES E1].
+    It changes nothing. There are none after `busy_timeout_seconds`, so that a stuck leader is
+    replaced, and none that would show a term before it is saved [RULES E1].
     """
     if busy_seconds >= server.options.busy_timeout_seconds:
         return []
@@ -67,14 +67,14 @@ def receive(server: Server, sender: str, keepalive: KeepAlive) -> None:
         state.progress[sender].keepalive_at = server.now
 
 
-def resume(server: Server, began_at: float) -> None:
+def resume(server: Server, began_at: float, progress_seconds: float = 0.0) -> None:
     """Give a server time to read what has arrived during its slow call [RULES E11].
 
     A large message, or a connection that must be made again, takes several turns. Only contact
     before the call counts, so a series of calls cannot postpone a timeout for ever.
     """
     options, state = server.options, server.state
-    if server.now - began_at >= options.busy_timeout_seconds:
+    if server.now - began_at - progress_seconds >= options.busy_timeout_seconds:
         return
     if isinstance(state, Leader):
         if began_at - _quorum_alive_at(server, state) < options.election_timeout_seconds:

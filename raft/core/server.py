@@ -382,7 +382,7 @@ class Server:
             case ev.Unreachable():
                 replication.unreachable(self, event.peer)
             case ev.Resumed():
-                keepalives.resume(self, event.began_at)
+                keepalives.resume(self, event.began_at, event.progress_seconds)
             case ev.SnapshotSaved():
                 snapshots.saved(self, event)
             case ev.SnapshotSent():

@@ -27,6 +27,7 @@ from raft.interfaces import (
     ILongQueryStateMachine,
     IOnDiskStateMachine,
     IPreparingStateMachine,
+    IProgressingStateMachine,
     IQuotaStateMachine,
     IRevivedStateMachine,
     ISchemaStateMachine,
@@ -42,6 +43,7 @@ _KINDS: Final = (
     IQuotaStateMachine,
     IGradualStateMachine,
     IPreparingStateMachine,
+    IProgressingStateMachine,
     ILongQueryStateMachine,
     IOnDiskStateMachine,
     IVersionedStateMachine,
@@ -167,7 +169,7 @@ def _fault(error: Exception) -> str:
         name = _name_of(error.name)
         if name in _ATTRIBUTES:
             return f"lacks the attribute {name}; write {name} = 1 in the class"
-        if name in IQuotaStateMachine.names():
+        if name in (*IQuotaStateMachine.names(), *IProgressingStateMachine.names()):
             return f"lacks the attribute {name}"
         return f"lacks the method {_method(name)}"
     if isinstance(error, BrokenMethodImplementation):

@@ -136,3 +136,12 @@ def test_the_time_to_read_is_short_and_ends_with_the_bound(make, call_seconds, t
     stepped(server, [Resumed(server.now)], server.now + call_seconds + 1e-6)
     elapse(server, then_seconds)
     assert server.role is not role
+
+
+@pytest.mark.parametrize("make", [follower, serving])
+def test_a_call_that_made_progress_has_time_to_read_however_long_it_was(make):
+    server = make()
+    role = server.role
+    stepped(server, [Resumed(server.now, progress_seconds=55.0)], server.now + 60.0)
+    elapse(server, TIMEOUT / 4)
+    assert server.role is role

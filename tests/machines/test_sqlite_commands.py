@@ -136,6 +136,16 @@ ENDLESS = f"INSERT INTO plain {COUNT} SELECT n FROM c"
 DRAW = "INSERT INTO plain VALUES (raft_uuid()) RETURNING a, raft_random()"
 
 
+def test_a_long_command_reports_progress(
+    servers: list[Server], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sqlite_machine, "COMMAND_STEPS", 500_000)
+    live, _ = servers
+    before = live.machine.progress
+    live.apply(["execute", ENDLESS])
+    assert live.machine.progress - before >= 50
+
+
 def test_a_command_that_does_not_end_is_refused_and_those_of_its_batch_stand(
     servers: list[Server], monkeypatch: pytest.MonkeyPatch
 ) -> None:

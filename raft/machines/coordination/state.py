@@ -209,8 +209,8 @@ class Tables:
         for part in (*(table.rows for table in self.all), self.history, *ordered):
             while part.drain(POUR_KEYS):
                 yield
-        index: dict[Any, Any]
-        for index in (*self._queues, self.locks, self.owned):
+        indexes: list[dict[Any, Any]] = [*self._queues, self.locks, self.owned]
+        for index in indexes:
             count = 10 if index is self.owned else POUR_KEYS
             while index:
                 for _ in range(min(count, len(index))):

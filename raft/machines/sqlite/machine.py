@@ -47,6 +47,7 @@ from raft.interfaces import (
     IGradualStateMachine,
     ILongQueryStateMachine,
     IOnDiskStateMachine,
+    IProgressingStateMachine,
     IReadView,
     IVersionedStateMachine,
     LongQuery,
@@ -120,7 +121,11 @@ class _Done:
 
 
 @implementer(
-    IOnDiskStateMachine, IGradualStateMachine, IVersionedStateMachine, ILongQueryStateMachine
+    IOnDiskStateMachine,
+    IGradualStateMachine,
+    IVersionedStateMachine,
+    ILongQueryStateMachine,
+    IProgressingStateMachine,
 )
 class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
@@ -129,6 +134,8 @@ class SQLiteDatabase:
     version = 3
     active_version = 3
     """A replica sets it to 1 before a log begins; without a replica no server must agree."""
+    progress = 0
+    """It grows while a command uses up its steps."""
 
     def __init__(self, directory: str | Path, query_steps: int | None = None) -> None:
         """Name the directory, which is made when it is opened and belongs to this machine.
@@ -207,6 +214,8 @@ class SQLiteDatabase:
     def _is_too_long(self) -> bool:
         if not self._is_own:
             self._steps -= STEPS_BETWEEN
+            # A command of version 1 has no limit, and may never end.
+            self.progress += self._steps < math.inf
         return self._steps < 0
 
     def _own(self, sql: str, parameters: Iterable[Scalar] = ()) -> sqlite3.Cursor:

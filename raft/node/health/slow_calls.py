@@ -83,7 +83,7 @@ class SlowCalls:
         # The timer is not exact, and a look that comes a little early must not skip a keepalive.
         if now - max(context.server.now, self._sent_at) >= 0.8 * self.interval_seconds:
             self._sent_at = now
-            for send in keepalives.due(context.server, call.seconds):
+            for send in keepalives.due(context.server, call.stuck_seconds):
                 self.network.stalled.send(send.receiver, send.message)
             if call.replica is context.replica:
                 self._tell_running(call)
@@ -91,7 +91,7 @@ class SlowCalls:
 
     def _tell_running(self, call: Call) -> None:
         limit_seconds = self.context.settings.options.busy_timeout_seconds
-        if call.seconds < limit_seconds:
+        if call.stuck_seconds < limit_seconds:
             if call.seconds >= self._report_after and (report := self.own_report()) is not None:
                 self._report_after = call.seconds + BUSY_REPORT_SECONDS
                 running = SlowCall(call.method, call.index, round(call.seconds, 3), True)
@@ -120,7 +120,7 @@ class SlowCalls:
         self._report_after, self._is_overdue = BUSY_REPORT_SECONDS, False
         if call.seconds <= SLOW * context.settings.options.election_timeout_seconds:
             return
-        context.turns.post(Resumed(context.clock() - call.seconds))
+        context.turns.post(Resumed(context.clock() - call.seconds, call.progress_seconds))
         self.slowness.call_stalled(call.seconds, is_replicated=call.method == "apply")
         if call.replica is context.replica:
             self._record(call)

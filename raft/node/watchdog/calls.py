@@ -20,6 +20,7 @@ from typing import Final, Protocol, TypeVar, TypeVarTuple
 from attrs import Factory, define, frozen
 from twisted.logger import Logger
 
+from raft.interfaces import IProgressingStateMachine
 from raft.node.watchdog.timers import Timer, new_timer
 from raft.replica import Replica
 
@@ -42,12 +43,19 @@ class Call:
             (`begin`, `commit`, `switch`, `revived`), and `query` for `prepare`.
         index: the entry that is applied, or else the last one that the state has applied.
         seconds: the duration.
+        progress_seconds: the part of it up to the last progress that the machine has reported.
     """
 
     replica: Replica
     method: str
     index: int
     seconds: float
+    progress_seconds: float = 0.0
+
+    @property
+    def stuck_seconds(self) -> float:
+        """The time without progress."""
+        return self.seconds - self.progress_seconds
 
 
 class Watcher(Protocol):
@@ -74,6 +82,7 @@ class Watchdog:
         lock: held by the watchdog's thread while it acts, and to remove the mark.
         is_armed: whether the thread will look within the interval, or need not.
         has_seen: whether the thread has seen the marked call.
+        progress_seconds: see `Call`; of the marked one.
         interval_seconds: the shortest interval of the watchers.
     """
 
@@ -83,7 +92,9 @@ class Watchdog:
         self.lock = threading.RLock()
         self.is_armed = True
         self.has_seen = False
+        self.progress_seconds = 0.0
         self.interval_seconds = math.inf
+        self._progress = 0
         self._has_thread = has_thread
         self._watchers: list[Watcher] = []
         self._timer: Timer | None = None
@@ -123,7 +134,7 @@ class Watchdog:
 
     def ended(self, call: Call) -> None:
         """Report the end of a call to the watchers."""
-        self.has_seen = False
+        self.has_seen, self.progress_seconds = False, 0.0
         for watcher in self._watchers:
             watcher.call_ended(call)
 
@@ -144,11 +155,16 @@ class Watchdog:
 
     def _look(self, caller: MachineCalls, method: str, began_at: float) -> bool:
         """Let the watchers act; return whether bytes of theirs still wait."""
-        self.has_seen, replica = True, caller.replica
+        replica, seconds = caller.replica, caller.clock() - began_at
+        if IProgressingStateMachine.providedBy(replica.machine):
+            before, self._progress = self._progress, replica.machine.progress
+            if self.has_seen and before != self._progress:
+                self.progress_seconds = seconds
+        self.has_seen = True
         # More slow commands may follow in the same slice, and the node needs a turn between them.
         replica.end_slice()
         index = replica.applying_index if method == "apply" else replica.last_applied
-        call, is_waiting = Call(replica, method, index, caller.clock() - began_at), False
+        call, is_waiting = Call(replica, method, index, seconds, self.progress_seconds), False
         for watcher in self._watchers:
             try:
                 is_waiting |= watcher.call_lasts(call)
@@ -182,7 +198,10 @@ class MachineCalls:
                 watchdog.mark = None
             seconds = self.clock() - began_at
             if watchdog.has_seen or seconds >= watchdog.interval_seconds:
-                watchdog.ended(Call(self.replica, method, self.replica.last_applied, seconds))
+                index = self.replica.last_applied
+                watchdog.ended(
+                    Call(self.replica, method, index, seconds, watchdog.progress_seconds)
+                )
 
     def poll(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Do as `run`, for a call that an idle node makes too: a quick one wakes no thread."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import pytest_twisted
-from zope.interface import implementer
+from zope.interface import alsoProvides, implementer
 
 import raft
 from raft.core.messages import KeepAlive
@@ -185,6 +185,31 @@ async def test_a_call_past_the_bound_is_logged_before_it_returns(
     await node.read(["get", "a"])
     (line,) = logged
     assert "z: query() of the state machine has run for" in line
+
+
+async def test_the_bound_counts_from_the_last_progress(
+    nodes: SecuredNodes, logged_texts: list[str], logged_errors: Any
+) -> None:
+    node = await alone(nodes, options=Options(0.01, 0.05, busy_timeout_seconds=5))
+    machine, seen = node.replica.machine, spy_on_looks(node)
+    alsoProvides(machine, raft.IProgressingStateMachine)
+    machine.progress, lines = 0, []
+    ahead, clock, lock = [0.0], node.machine_calls.clock, node.machine_calls.watchdog.lock
+    node.machine_calls.clock = lambda: clock() + ahead[0]
+
+    def work() -> None:
+        for steps in (0, 1, 1, 1, 0):
+            with lock:
+                ahead[0] += 6 * bool(seen)
+                machine.progress += steps
+                node.slow_calls._sent_at, count = 0.0, len(seen)
+            block_until(lambda count=count: len(seen) > count + 5)
+            lines.append(sum("timings.busy_timeout" in text for text in logged_texts))
+
+    machine.hooks["query"] = work
+    await node.read(["get", "a"])
+    assert lines == [0, 0, 0, 0, 1]
+    assert node.machine_calls.watchdog.progress_seconds == 0
 
 
 async def test_all_nodes_of_a_reactor_send_keepalives_during_the_call_of_one(
