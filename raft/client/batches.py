@@ -24,7 +24,7 @@ BOX_BYTES: Final = 256 << 10
 """A batch is closed above this; a single larger command still makes a batch of its own."""
 
 FULL_BYTES: Final = 16 << 10
-FULL_REQUESTS: Final = 100
+FULL_REQUESTS: Final = 350
 """A box with this number of bytes, in `FULL_REQUESTS` requests, leaves before the turn ends.
 
 The node works on it while the next one is filled, and both cores of a small machine are busy.
