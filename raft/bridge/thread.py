@@ -282,17 +282,17 @@ class Call(Generic[T]):
             return
         self._thread.releases += self._is_release
         try:
-            remote = self._remote
-            result = (
-                self._function() if remote is None else self._function(remote.get(self._thread))
-            )
+            # A closure that lived until the answer would cost garbage collections.
+            remote, function, self._function = self._remote, self._function, _no_function
+            result = function() if remote is None else function(remote.get(self._thread))
         except Exception:
             result = Failure()
         if type(result) is CoroutineType:
             result = Deferred.fromCoroutine(result)
         if isinstance(result, Deferred):
             self._deferred = result
-            result.addBoth(self._finish)
+            finish = self._finish
+            result.addCallbacks(finish, finish)
         else:
             self._finish(result)
 
@@ -312,6 +312,10 @@ class Call(Generic[T]):
         elif self._undo is not None and self._has_result:
             undo, self._undo, result = self._undo, None, self._result
             Call(self._thread, lambda: undo(result), is_release=True).start()
+
+
+def _no_function(*_: object) -> None:
+    """Stand for a function that was called."""
 
 
 def _wake_tasks(calls: list[Call[Any]]) -> None:

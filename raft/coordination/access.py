@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred, fail
+from twisted.internet.defer import CancelledError, Deferred, fail, passthru
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -26,7 +27,6 @@ from raft.errors import (
     SessionExpired,
     Timeout,
 )
-from raft.interfaces import Indexed
 from raft.runtime.monotonic_reactor import MonotonicReactor
 from raft.runtime.rate_limited_log import RateLimitedLog
 
@@ -35,6 +35,7 @@ _log = Logger()
 T = TypeVar("T")
 Work = Coroutine[Deferred[Any], Any, T]
 Request = Callable[[object, float | None], Deferred[Any]]
+Convert = Callable[[Any], Any]
 
 PAUSE_SECONDS: Final = 0.1
 """The pause before a request is repeated."""
@@ -47,6 +48,8 @@ LINGER_SECONDS: Final = 0.001
 
 READY_TRIES: Final = 50
 """How often a request is repeated that a cluster refuses because it was just restored."""
+
+_value: Final = attrgetter("value")
 
 
 def typed(error: CommandError) -> RaftError:
@@ -79,6 +82,7 @@ class Access:
         self.turnstile = Turnstile(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}
         self.linger = Linger(clock, LINGER_SECONDS)
+        self._write, self._read, self._on_refusal = client.write, client.read, self._refused
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)
 
@@ -89,39 +93,36 @@ class Access:
 
     def write(self, *command: object, timeout: float | None = None) -> Deferred[Any]:
         """Apply a command once."""
-        return self._ask(self.client.write, list(command), timeout, READY_TRIES)
+        return self._ask(self._write, list(command), timeout, passthru, READY_TRIES)
 
-    def write_indexed(self, command: list[object], timeout: float) -> Deferred[Indexed]:
-        """Do as `write` does; see `RaftClient.write_indexed`."""
-        return self._ask(self.client.write_indexed, command, timeout, READY_TRIES)
+    def write_in_line(self, command: list[object], timeout: float) -> Deferred[Any]:
+        """Do as `write` does, but in a batch that the requests for places can share."""
+        return self._ask(self.client.write_indexed, command, timeout, _value, READY_TRIES)
 
-    def read(self, *query: object) -> Deferred[Any]:
-        """Answer a query from the present state."""
-        return self._ask(self.client.read, list(query), None, READY_TRIES)
+    def read(self, *query: object, then: Convert = passthru) -> Deferred[Any]:
+        """Answer a query from the present state; `then` converts the answer."""
+        return self._ask(self._read, list(query), None, then, READY_TRIES)
 
     def _ask(
-        self, method: Request, words: list[object], timeout: float | None, tries: int
+        self, method: Request, words: list[object], timeout: float | None, then: Convert, tries: int
     ) -> Deferred[Any]:
-        """Make a request, and give its refusal a type. Closures would slow this hot path."""
+        """Make a request, and give its refusal a type.
+
+        On this hot path each object that lives until the answer costs garbage collections.
+        """
         if self.express.is_closed:
             return fail(closed_error())
-        asked = method(words, timeout)
-        return asked.addErrback(self._refused, method, words, timeout, tries)
+        again = (method, words, timeout, then, tries)
+        return method(words, timeout).addCallbacks(then, self._on_refusal, errbackArgs=again)
 
-    def _refused(
-        self,
-        failure: Failure,
-        method: Request,
-        words: list[object],
-        timeout: float | None,
-        tries: int,
-    ) -> Deferred[Any]:
+    def _refused(self, failure: Failure, *asked: Any) -> Deferred[Any]:
         failure.trap(CommandError)
         error: Any = failure.value
+        method, words, timeout, then, tries = asked
         if error.reason != "not-ready" or not tries:
             raise typed(error)
         paused = self.sleep(PAUSE_SECONDS)
-        return paused.addCallback(lambda _: self._ask(method, words, timeout, tries - 1))
+        return paused.addCallback(lambda _: self._ask(method, words, timeout, then, tries - 1))
 
     async def insist(
         self, request: Callable[[], Deferred[T]], is_wanted: Callable[[], bool] = lambda: True

@@ -133,7 +133,7 @@ class Coordination:
 
     def get(self, key: str) -> Deferred[KeyEntry | None]:
         """Fire with a key's `value`, `revision`, `created` and `lease`, or with None."""
-        return self._access.read("get", key).addCallback(_entry)
+        return self._access.read("get", key, then=_entry)
 
     def set(
         self, key: str, value: object, *, lease: Lease | None = None, ttl: float | None = None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-from operator import attrgetter
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -21,8 +20,6 @@ AT_QUEUE: Final = ("take", "given", "leave")
 
 MOST_WAITING: Final = 1000
 """The requests of one process that wait in the cluster for one name. A lease may own 4,000."""
-
-_value: Final = attrgetter("value")
 
 
 @define(eq=False)
@@ -103,8 +100,8 @@ class PlaceInLine:
         access, lease = self.access, self.lease
 
         def write() -> Deferred[Any]:
-            # With the options and the timeout of a request, so that both can share a batch.
-            return access.write_indexed(
+            # With the timeout of a request, so that both can share a batch.
+            return access.write_in_line(
                 [self.verbs[2], lease.id, self.name, self.id], lease.seconds
             )
 
@@ -113,6 +110,6 @@ class PlaceInLine:
                 unheard(access.run(access.insist(write, lambda: not lease.is_lost)))
             return failure
 
-        leaving = write().addCallbacks(_value, go_on)
+        leaving = write().addErrback(go_on)
         access.linger.flush()
         return shielded(leaving)
