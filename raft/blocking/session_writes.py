@@ -49,7 +49,7 @@ class _Write:
     """One caller's command.
 
     Attributes:
-        outcome: its result or its error, once it has one.
+        outcome: its result with an index, or its error, once it has one.
         in_doubt: whether a copy may be in the log.
         is_open: whether its caller still waits.
     """
@@ -58,13 +58,14 @@ class _Write:
 
     def __init__(self, payload: bytes, indexed: bool, wake: threading.Lock) -> None:
         self.payload, self.indexed, self.wake = payload, indexed, wake
-        self.outcome: Indexed | BaseException | None = None
+        self.outcome: tuple[Any, int] | BaseException | None = None
         self.in_doubt, self.is_open = False, True
 
-    def end(self, outcome: Indexed | BaseException) -> None:
+    def end(self, outcome: tuple[Any, int] | BaseException) -> None:
         if self.is_open:
             self.outcome, self.is_open = outcome, False
-            self.notify()
+            if self.wake.locked():
+                self.wake.release()
 
     def notify(self) -> None:
         if self.wake.locked():
@@ -113,8 +114,8 @@ class SessionWrites:
         except BaseException:
             self._leave(write)
             raise
-        if isinstance(write.outcome, Indexed):
-            return write.outcome
+        if isinstance(write.outcome, tuple):
+            return Indexed(*write.outcome)
         raise write.outcome or _unanswered(trouble, write.in_doubt)
 
     def write_all(self, payloads: list[bytes], indexed: bool, remaining: Remaining) -> list[Any]:
@@ -138,8 +139,8 @@ class SessionWrites:
             self._leave_all(writes)
             raise
         return [
-            each.outcome.value
-            if isinstance(each.outcome, Indexed)
+            each.outcome[0]
+            if isinstance(each.outcome, tuple)
             else each.outcome or _unanswered(trouble, each.in_doubt)
             for each in writes
         ]
@@ -264,7 +265,7 @@ class SessionWrites:
         again, has_ended = None, False
         for write, doubt, result in zip(batch.writes, doubts, results, strict=True):
             if not isinstance(result, RaftError):
-                write.end(Indexed(result, index))
+                write.end((result, index))
                 continue
             has_ended = has_ended or isinstance(result, SessionExpired)
             outcome = final_error(result, doubt)
