@@ -31,8 +31,8 @@ from raft.errors import (
     cause_of,
 )
 
-FLIGHT_COMMANDS: Final = 1000
-"""The most commands in flight: a session keeps that many results by default."""
+FLIGHT_COMMANDS: Final = 3000
+"""The most commands in flight. A session keeps 4,096 results by default, for other writes too."""
 
 FLIGHT_BYTES: Final = 1 << 20
 """The chunks in flight share these bytes; each may exceed its part by its last command."""
