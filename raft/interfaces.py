@@ -274,6 +274,17 @@ class IWaitingStateMachine(IStateMachine):
         """
 
 
+class IQueueingStateMachine(IWaitingStateMachine):
+    """A machine with commands that only join a queue, such as a request for a contended lock.
+
+    While queries wait, the leader holds such a command back for up to 10 ms, so that it shares the
+    commit of the next one. The order of commands stays as it is.
+    """
+
+    def only_queues(command: Value) -> bool:
+        """Tell whether `command` can have no effect before another one; change nothing."""
+
+
 class IRevivedStateMachine(IStateMachine):
     """A machine that must know when history was lost, for example because indexes repeat then."""
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Coroutine
 from operator import attrgetter
+from random import Random
 from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, fail, passthru
@@ -71,6 +73,7 @@ class Access:
         opens_leases: false once closing has begun.
         turnstile: for the questions of watches.
         lines: limit the requests that wait in the cluster, by verb and name.
+        chance: for the ids of requests. Asking the system for each would hand the GIL on.
         linger: holds a lock request back until the next release, if an earlier one is blocked.
     """
 
@@ -82,6 +85,7 @@ class Access:
         self.turnstile = Turnstile(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}
         self.linger = Linger(clock, LINGER_SECONDS)
+        self.chance = Random(secrets.token_bytes(32))
         self._write, self._read, self._on_refusal = client.write, client.read, self._refused
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)

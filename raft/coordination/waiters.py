@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -30,7 +29,7 @@ class PlaceInLine:
     lease: Lease
     verbs: tuple[str, str, str]
     name: str
-    id: bytes = Factory(lambda: secrets.token_bytes(PLACE_BYTES))
+    id: bytes = Factory(lambda self: self.access.chance.randbytes(PLACE_BYTES), takes_self=True)
     is_sent: bool = False
 
     async def take(self, *words: object, is_limited: bool = True) -> Any:

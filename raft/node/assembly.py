@@ -223,6 +223,7 @@ def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) ->
     requests = ClientRequests(
         context, serving, pending, node.forwarder, node.replica.codec, node.read_batch
     )
+    requests.only_queues = None if node.parked is None else node.parked.only_queues
     node.client_service = ClientService(
         requests,
         api,

@@ -15,7 +15,7 @@ from typing import Any, Final
 from attrs import Factory, define
 
 from raft.errors import ElectionInProgress, MachineHeld, NodeStopped, Overloaded, RaftError, Timeout
-from raft.interfaces import LONGEST_WAIT_SECONDS, IWaitingStateMachine
+from raft.interfaces import LONGEST_WAIT_SECONDS, IQueueingStateMachine, IWaitingStateMachine
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
 from raft.node.requests.reads import ReadBatch
@@ -29,6 +29,9 @@ LOOK_SECONDS: Final = 0.25
 
 STALE_TIMEOUTS: Final = 3
 """After this number of election timeouts without news, a node sends its queries elsewhere."""
+
+QUEUEING_BYTES: Final = 1024
+"""A longer command is not decoded to ask whether it only joins a queue."""
 
 _ANY_ENTRY: Final = None
 """The topic of queries that wait for their `min_index`."""
@@ -83,6 +86,23 @@ class ParkedQueries:
             heapq.heappush(self._deadlines, (batch.deadline, next(self._numbers), batch))
             self._woken.append(batch)
             self._plan()
+
+    def only_queues(self, payload: bytes) -> bool:
+        """Tell whether the machine lets an encoded command wait for the next one."""
+        if not self._topics or len(payload) > QUEUEING_BYTES:
+            return False
+        machine, replica = self.machine, self.context.replica
+        if (
+            not IQueueingStateMachine.providedBy(machine)
+            or self.turn.snapshots.installing.is_active
+        ):
+            return False
+        try:
+            command = replica.codec.decode(payload)
+            return bool(self.context.calls.run("only_queues", machine.only_queues, command))
+        except Exception:
+            # The command itself will report the error.
+            return False
 
     def follow(self) -> None:
         """Answer the queries whose topics have changed. Call it after each apply."""

@@ -28,6 +28,7 @@ from raft.interfaces import (
     IOnDiskStateMachine,
     IPreparingStateMachine,
     IProgressingStateMachine,
+    IQueueingStateMachine,
     IQuotaStateMachine,
     IRevivedStateMachine,
     ISchemaStateMachine,
@@ -51,6 +52,7 @@ _KINDS: Final = (
     ISchemaStateMachine,
     ITimedStateMachine,
     IWaitingStateMachine,
+    IQueueingStateMachine,
 )
 _ATTRIBUTES: Final = frozenset({"version", "active_version"})
 

@@ -54,6 +54,57 @@ def test_a_request_behind_a_waiting_one_goes_with_the_next_release(cluster: Any)
     assert used(cluster)["places"] == 3
 
 
+def test_a_request_behind_another_client_s_is_committed_with_the_next_release(cluster: Any) -> None:
+    owners = [cluster.coordination() for _ in range(4)]
+    for c in owners:
+        cluster.run(cluster.run(c.lock("l").acquire()).release())
+    first = cluster.run(owners[0].lock("l").acquire())
+    second = Outcome(owners[1].lock("l").acquire())
+    cluster.advance(0.1)
+    leader = cluster.nodes[cluster.leader]
+    writes = leader.components.pending.writes
+    third = Outcome(owners[2].lock("l").acquire())
+    cluster.until(lambda: writes.queued or third.fired, 0.02)
+    assert [batch.lingers for batch in writes.queued] == [True]
+    assert cluster.run(first.release())
+    assert not writes.queued
+    cluster.until(lambda: second.fired, 0.1)
+    before = cluster.run(leader.get_entry(second.value.token - 1))
+    assert before["command"][0] == "acquire"
+    # Without a release it is committed a little later, and nobody has overtaken.
+    fourth = Outcome(owners[3].lock("l").acquire())
+    cluster.advance(0.02)
+    assert not writes.queued
+    cluster.run(second.value.release())
+    cluster.until(lambda: third.fired, 0.1)
+    assert not fourth.fired
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["acquire", 1, "busy", b"12345678", 1, 1], True),
+        (["acquire", 1, "busy", b"12345678", 1, 1, {"value": 1}], True),
+        (["acquire", 1, "busy", b"12345678", 1, 1, {"wait": False}], False),
+        (["acquire", 1, "held", b"12345678", 1, 1], False),
+        (["acquire", 1, "free", b"12345678", 1, 1], False),
+        (["acquire", 1, "barrier", b"12345678", 1, 2, {"together": True}], False),
+        (["release", 1, "busy", b"12345678"], False),
+        (["acquire", 1, ["busy"]], False),
+        (["acquire"], False),
+        (None, False),
+    ],
+)
+def test_only_a_request_that_must_wait_for_another_release_lingers(
+    cluster: Any, words: Any, expected: bool
+) -> None:
+    c = cluster.coordination()
+    for lock in (c.lock("busy"), c.lock("busy"), c.lock("held"), c.barrier("barrier", 2)):
+        Outcome(lock.acquire())
+    cluster.advance(0.1)
+    assert cluster.nodes[cluster.leader].replica.machine.only_queues(words) is expected
+
+
 def test_requests_and_releases_of_one_turn_share_a_batch(cluster: Any) -> None:
     c = cluster.coordination()
     holds = [cluster.run(c.lock(f"held {n}").acquire()) for n in range(3)]

@@ -51,6 +51,14 @@ def _stand_in_line(state: Tables, name: str, key: str, may_wait: bool) -> int | 
     return 0
 
 
+def is_behind_others(state: Tables, name: Any = None, *words: Any) -> bool:
+    """Tell whether the words of an `acquire`, after its lease, would wait behind another one."""
+    line = state.locks.get(name) if type(name) is str else None
+    options = words[3] if len(words) > 3 else None
+    may_wait = type(options) is not dict or options.get("wait", True)
+    return bool(line is not None and line.waiting and not line.together and may_wait)
+
+
 def _first_fits(state: Tables, line: LockLine) -> bool:
     return bool(line.waiting) and line.shares + state.places[line.waiting[0][1]].share <= line.size
 

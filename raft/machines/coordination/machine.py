@@ -123,10 +123,10 @@ def _not_ready() -> CommandError:
 @implementer(
     interfaces.IGradualStateMachine,
     interfaces.IPreparingStateMachine,
+    interfaces.IQueueingStateMachine,
     interfaces.IRevivedStateMachine,
     interfaces.ITimedStateMachine,
     interfaces.IVersionedStateMachine,
-    interfaces.IWaitingStateMachine,
 )
 class CoordinationMachine:
     """The state machine that `raft.coordination` needs: `machine = "coordination"`."""
@@ -247,6 +247,10 @@ class CoordinationMachine:
     def changed(self) -> Collection[str] | None:
         """See `IWaitingStateMachine`."""
         return self._current.topics.taken()
+
+    def only_queues(self, command: Any) -> bool:
+        """See `IQueueingStateMachine`."""
+        return _verb(command) == "acquire" and locks.is_behind_others(self._state, *command[2:])
 
     def wants_tick(self, time: float, date: float) -> bool:
         """See `ITimedStateMachine`."""

@@ -83,6 +83,7 @@ class ClientRequests:
 
     Attributes:
         take: takes queries, or refuses them if this node may not answer.
+        only_queues: tells whether a command may wait for the next one; None if none may.
     """
 
     context: NodeContext
@@ -91,6 +92,7 @@ class ClientRequests:
     forwarder: Forwarder
     codec: Codec
     take: Callable[[ReadBatch], None]
+    only_queues: Callable[[bytes], bool] | None = None
     _writes: JoinedWrites = field(init=False)
     _reads: JoinedReads = field(init=False)
 
@@ -146,6 +148,8 @@ class ClientRequests:
                 for batch in batches:
                     self.pending.write(batch)
             else:
+                if self.only_queues is not None and len(commands) == 1:
+                    batches[0].lingers = self.only_queues(commands[0])
                 places = places_of(parts, len(commands), refused, session)
                 self._write_in_session(batches, places)
 

@@ -89,6 +89,8 @@ class Batch:
     """Its numbers, if its commands are those of a session."""
     frees_log: bool = False
     """The log can be compacted only behind it: it is appended on a full disk too [RULES D4]."""
+    lingers: bool = False
+    """It is in a session, and may wait for the turn of a later batch."""
     taken: bool = False
     """Its commands are fixed: the step that appends them has begun."""
     start: int = 0

@@ -6,6 +6,7 @@ What is too much is refused here, before it costs anything: see `raft.node.bound
 from __future__ import annotations
 
 import math
+from typing import Any
 
 from attrs import Factory, define, field
 
@@ -37,6 +38,9 @@ from raft.transport.overload import is_too_much
 
 _COMMAND_KINDS = (Kind.COMMAND, Kind.SESSION_COMMAND)
 
+LINGER_SECONDS = 0.01
+"""The longest wait of a command that only joins a queue; see `IQueueingStateMachine`."""
+
 
 @define(eq=False)
 class PendingRequests:
@@ -52,6 +56,7 @@ class PendingRequests:
     backlog: Backlog = field(init=False)
     _schema_term: int = field(default=0, init=False)
     """The term in which a first schema is in flight, or 0."""
+    _lingering: Any = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         """Let nothing be on its way."""
@@ -84,7 +89,14 @@ class PendingRequests:
             batch.finish(refusal(server, out.Refusal.NOT_LEADER))
         else:
             self.order.write(batch.place, batch)
-            self.context.turns.schedule()
+            if not batch.lingers:
+                self.context.turns.schedule()
+            elif self._lingering is None:
+                self._lingering = self.context.reactor.callLater(LINGER_SECONDS, self._end_linger)
+
+    def _end_linger(self) -> None:
+        self._lingering = None
+        self.context.turns.schedule()
 
     def correct_date(self) -> None:
         """Put a no-op, which carries the date, before the commands that are queued.
@@ -262,6 +274,9 @@ class PendingRequests:
 
     def stop(self) -> None:
         """Answer everybody, as the node takes no more turns."""
+        if self._lingering is not None:
+            self._lingering.cancel()
+            self._lingering = None
         self.order.forget(NodeStopped())
         self.writes.fail_all(NodeStopped(), OutcomeUnknown("the node stopped"))
         self.long_queries.stop()
