@@ -33,7 +33,7 @@ from raft.objects.shapes import (
     strict_type,
     to_plain,
 )
-from raft.objects.state import FORMAT, Converter, State
+from raft.objects.state import FORMAT, NO_ROW, Converter, State
 
 _log = Logger()
 
@@ -189,12 +189,16 @@ class ObjectMachine:
         return result
 
     def _run(self, method: _Callable, given: Any) -> Value:
-        outer = decimal.getcontext()
+        outer, state = decimal.getcontext(), self._state
         decimal.setcontext(DECIMALS.copy())
+        state.last_row = NO_ROW
         try:
             result = method.operation.function(self._instance, **method.typed(given))
-            plain: Value = method.result.checked(result)[0]
-            return plain
+            # Many commands return the row that they have stored, and that is checked already.
+            row, rules, plain = state.last_row
+            if row is not result or rules != method.result.rules:
+                plain = method.result.checked(result)[0]
+            return plain  # type: ignore[no-any-return]
         except Refusal as refusal:
             raise self._as_error(refusal) from None
         finally:

@@ -28,7 +28,9 @@ from raft.objects.table import LEAF_ROWS, MISSING, SortedRows, Storage, Table
 FORMAT: Final = "objects 1"
 END: Final = "$end"
 SLICE_BYTES: Final = 256 << 10
+NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
+_assign: Final = object.__setattr__
 _to_builtins: Final = msgspec.to_builtins
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw]).decode
@@ -36,9 +38,14 @@ _decode_rows: Final = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
 
 
 class Converter:
-    """Checks and encodes the values of one annotation, under the schema in force."""
+    """Checks and encodes the values of one annotation, under the schema in force.
+
+    Attributes:
+        rules: equal for two converters that treat each value alike.
+    """
 
     def __init__(self, annotation: Any, own: Shape, active: Shape | None = None) -> None:
+        self.rules = annotation, None if active == own else active
         self.decode = msgspec.msgpack.Decoder(annotation).decode
         self._older = None if active is None or active == own else (active, strict_type(active))
 
@@ -97,8 +104,10 @@ class TableStorage(Storage):
             given, key = key, self._keys.checked(key)[2]
             if key != given or (self._has_times and _is_naive(key)):
                 raise ValueError(f"{self.field.name}: the key {given!r} has no place in the order")
+        plain, content, _ = self._values.checked(value)
+        self._state.last_row = value, self._values.rules, plain
         # The encoder's own bytes have room to spare.
-        return key, memoryview(self._values.checked(value)[1]).tobytes()
+        return key, memoryview(content).tobytes()
 
     def reset(self) -> None:
         """Hold the rows of the default."""
@@ -118,11 +127,13 @@ class State:
 
     Attributes:
         undo: while a command runs, the table, key and former row of each change; else None.
+        last_row: the value, the converter's rules and the plain form of the row stored last.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
         """Take over the fields of `instance`; raise `BadConfiguration` unless they are defaults."""
         self.undo: list[tuple[TableStorage, Any, Any]] | None = None
+        self.last_row = NO_ROW
         self._instance = instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
@@ -168,7 +179,7 @@ class State:
         self._values = self._read(self._instance)
 
     def _set(self, name: str, value: object) -> None:
-        object.__setattr__(self._instance, name, value)
+        _assign(self._instance, name, value)
 
     def put_back_fields(self) -> list[str]:
         """Undo assignments to fields since the last command; return the names of those fields."""
@@ -194,21 +205,25 @@ class State:
 
     def commit(self) -> list[Key]:
         """Keep the changes of the running command; return their keys. It raises for a bad value."""
-        values, fields = self._values, []
-        for at, found in enumerate(self._read(self._instance)):
-            if found is not values[at]:
-                stored, is_changed = self._checked_field(at, found)
-                object.__setattr__(self._instance, self._names[at], stored)
-                values = (*values[:at], stored, *values[at + 1 :])
-                if is_changed:
-                    fields.append((self._names[at], None))
-        self._values, keys = values, []
-        for storage, key, row in reversed(self.undo or ()):
+        instance, keys, has_inactive = self._instance, [], False
+        for storage, key, _ in self.undo or ():
             if storage.is_active:
                 keys.append((storage.field.name, key))
             else:
+                has_inactive = True
+        values = self._values
+        for at, found in enumerate(self._read(instance)):
+            if found is not values[at]:
+                name = self._names[at]
+                stored, is_changed = self._checked_field(at, found)
+                _assign(instance, name, stored)
+                if is_changed:
+                    keys.append((name, None))
+        self._values = self._read(instance)
+        for storage, key, row in reversed(self.undo or ()) if has_inactive else ():
+            if not storage.is_active:
                 storage.rows.exchange(key, row)
-        return keys[::-1] + fields
+        return keys
 
     def _checked_field(self, at: int, found: object) -> tuple[Any, bool]:
         """Return what a field holds after an assignment, and whether that is a change."""

@@ -10,11 +10,13 @@ from decimal import Decimal
 from typing import Any
 from uuid import uuid4
 
+import msgspec
 import pytest
+from attrs import Factory, define, frozen
 from twisted.internet.task import Clock
 
 from raft.errors import BadCommand, CommandError, CommandFailed
-from raft.objects import Change, changes, table
+from raft.objects import BlockingProxy, Change, Replicated, Table, changes, command, table
 from raft.testing import SimCluster, check_determinism
 from tests.objects.shop import BlockingShop, Closed, Direct, Line, Order, OutOfStock, Shop, Tier
 
@@ -195,3 +197,43 @@ def test_it_passes_the_check_of_determinism() -> None:
     at = datetime(2030, 1, 1, tzinfo=UTC).isoformat()
     commands = [["add", {"item": f"{at}{n % 7}"}] for n in range(30)] + [["take", {"items": ["x"]}]]
     check_determinism(Shop, commands, processes=False)
+
+
+@frozen
+class Wide:
+    number: float
+
+
+@frozen
+class Narrow:
+    number: int
+
+
+@define
+class Rows(Replicated):
+    rows: Table[str, Wide] = Factory(Table)
+
+    @command
+    def same(self, number: float) -> Wide:
+        row = self.rows["a"] = Wide(number)
+        return row
+
+    @command
+    def other(self, number: float) -> Wide:
+        self.rows["a"] = Wide(number)
+        return Wide(number + 1)
+
+    @command
+    def narrowed(self, number: float) -> Narrow:
+        row = self.rows["a"] = Wide(number)
+        return row
+
+
+class BlockingRows(BlockingProxy, Rows): ...
+
+
+def test_a_stored_row_that_is_returned_is_checked_by_the_type_of_the_result() -> None:
+    rows = BlockingRows(Direct(Rows()))
+    assert (rows.same(1.5), rows.other(1.5)) == (Wide(1.5), Wide(2.5))
+    with pytest.raises(msgspec.ValidationError, match="Expected `int`"):
+        rows.narrowed(1.5)
