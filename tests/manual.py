@@ -426,16 +426,29 @@ def headline() -> str:
     return columns(heads, [each for each in compared() if each["beside"] == "etcd"])
 
 
-def side_by_side() -> str:
-    heads = {
-        "what": "workload",
-        "beside": "beside",
-        "rate": "throughput",
-        "time": "latency",
-        "optimised": "throughput, optimised",
-    }
-    return columns(heads, compared())
+COMPARED = {
+    "beside": "beside",
+    "what": "workload",
+    "ours": "txraft, a second",
+    "theirs": "the other, a second",
+    "rate": "throughput",
+}
 
+
+def side_by_side() -> str:
+    return columns({**COMPARED, "time": "latency"}, compared())
+
+
+def python_clients() -> str:
+    return columns(COMPARED, measured()["clients"])
+
+
+def comparison_plot() -> str:
+    plot = runpy.run_path(str(ROOT / "tests/manual_plot.py"))["plot"]
+    return plot([*compared(), *measured()["clients"]])
+
+
+PLOT = ROOT / "docs/images/comparison.svg"
 
 PARTS: Mapping[str, Callable[[], str]] = {
     "node": lambda: keys_of(config.NodeTable),
@@ -477,6 +490,7 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "figures": figures,
     "headline": headline,
     "side-by-side": side_by_side,
+    "python-clients": python_clients,
 }
 
 
@@ -486,6 +500,7 @@ def written(text: str) -> str:
 
 
 if __name__ == "__main__":
+    PLOT.write_text(comparison_plot(), encoding="utf-8")
     for page in PAGES:
         before = page.read_text(encoding="utf-8")
         if (after := written(before)) != before:

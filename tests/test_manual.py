@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import raft
-from tests.manual import PAGES, PART, PARTS, ROOT, written
+from tests.manual import PAGES, PART, PARTS, PLOT, ROOT, comparison_plot, written
 
 REMEDY = "run `python tests/manual.py` and commit the pages"
 
@@ -21,6 +21,10 @@ def names(page: Path) -> str:
 def test_what_is_generated_is_what_the_code_says(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     assert text == written(text), REMEDY
+
+
+def test_the_plot_shows_the_measured_figures() -> None:
+    assert PLOT.read_text("utf-8") == comparison_plot(), REMEDY
 
 
 def test_every_part_stands_somewhere() -> None:
