@@ -140,6 +140,7 @@ def test_the_time_to_read_is_short_and_ends_with_the_bound(make, call_seconds, t
 
 @pytest.mark.parametrize("make", [follower, serving])
 def test_a_call_that_made_progress_has_time_to_read_however_long_it_was(make):
+    """E11: the bound counts from the last progress."""
     server = make()
     role = server.role
     stepped(server, [Resumed(server.now, progress_seconds=55.0)], server.now + 60.0)
