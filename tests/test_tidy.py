@@ -49,7 +49,7 @@ formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
 transport           clock codec core defaults errors formats interfaces numbering security runtime
 ordered             transport runtime
-machines            codec errors interfaces scanning
+machines            codec errors interfaces replica scanning
 objects             errors interfaces machines
 ops                 codec core errors interfaces numbering objects release transport security
 storage             codec core defaults errors formats interfaces security

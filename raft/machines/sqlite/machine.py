@@ -53,6 +53,7 @@ from raft.interfaces import (
     LongQuery,
     Value,
 )
+from raft.machines.sqlite.checksums import ChecksumView
 from raft.machines.sqlite.commands import (
     COMMAND_STEPS,
     RESULT_BYTES,
@@ -81,6 +82,7 @@ from raft.machines.sqlite.queries import Queries
 from raft.machines.sqlite.rules import Scalar, may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
 from raft.machines.sqlite.statements import Parameters, Room, Statement, parameters_of, run
+from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
 
 QUERY_STEPS: Final = 1_000_000
 QUERY_SECONDS: Final = 1.0
@@ -126,6 +128,7 @@ class _Done:
     IVersionedStateMachine,
     ILongQueryStateMachine,
     IProgressingStateMachine,
+    IChecksummedStateMachine,
 )
 class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
@@ -136,6 +139,8 @@ class SQLiteDatabase:
     """A replica sets it to 1 before a log begins; without a replica no server must agree."""
     progress = 0
     """It grows while a command uses up its steps."""
+    engine = f"SQLite {sqlite3.sqlite_version}"
+    """The library that runs the commands, with its version."""
 
     def __init__(self, directory: str | Path, query_steps: int | None = None) -> None:
         """Name the directory, which is made when it is opened and belongs to this machine.
@@ -415,6 +420,15 @@ class SQLiteDatabase:
             if done < frame_count and queries.view_count:
                 return None
         return queries.view(self._query_steps)
+
+    def checksum_view(self) -> IChecksumView | None:
+        """Return the committed rows of this moment, for the node to compare with other nodes.
+
+        Returns None while the database is closed or is being restored.
+        """
+        if self._database is None or self._database.in_transaction:
+            return None
+        return ChecksumView(self.path, WAL_BYTES)
 
     def _checkpoint(self) -> tuple[int, int]:
         ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)").fetchall()

@@ -1,0 +1,113 @@
+"""The checksum of a database: of its schema and its rows, and not of its pages.
+
+It is the sum, modulo 2**64, of a hash of each row, so the order of a scan does not matter. Values
+are hashed as Python gets them: SQLite's own conversions to text differ between its versions. Nodes
+of different releases compare these checksums, so the definition must not change.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import partial
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from zope.interface import implementer
+
+from raft.machines.sqlite.files import connection, wal_of
+from raft.machines.sqlite.tables import columns_of, quoted, row_id_of
+from raft.replica.checksums import ChecksumAbandoned, IChecksumView
+
+_ROWS_BETWEEN_CHECKS: Final = 1000
+_COLUMNS_AT_ONCE: Final = 1000
+"""A table may have as many columns as a result, which then has no place for the row id."""
+
+_USERS: Final = r"name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name != '_raft_notes'"
+_SCHEMA: Final = f"SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE {_USERS}"  # noqa: S608
+_TABLES: Final = f"""SELECT name FROM sqlite_schema
+WHERE type = 'table' AND ({_USERS} OR name = 'sqlite_sequence')"""  # noqa: S608
+
+_encode: Final = msgspec.msgpack.encode
+
+
+@implementer(IChecksumView)
+class ChecksumView:
+    """A read transaction on a connection of its own."""
+
+    def __init__(self, path: Path, wal_bytes: int) -> None:
+        """Begin the transaction.
+
+        The `-wal` file grows while it lasts. The checksum is abandoned once that file has grown
+        by both `wal_bytes` and the size of the database.
+        """
+        self._wal = wal_of(path)
+        self._most_wal_bytes = self._wal.stat().st_size + max(wal_bytes, path.stat().st_size)
+        self._is_interrupted = False
+        self._in_use = threading.Lock()
+        self._reader = connection(path, any_thread=True)
+        try:
+            self._reader.execute("BEGIN")
+            # A transaction's moment is that of its first read. This one does not parse the schema.
+            self._reader.execute("PRAGMA user_version").fetchall()
+        except BaseException:
+            self._reader.close()
+            raise
+
+    def checksum(self) -> int:
+        """Return the checksum; raise `ChecksumAbandoned` or `sqlite3.Error`."""
+        with self._in_use:
+            self._check()
+            scans = list(self._scans())
+            # A text need not be UTF-8, and must differ from a blob of the same bytes.
+            self._reader.text_factory = partial(msgspec.msgpack.Ext, 0)
+            return sum(self._sum_of(label, sql) for label, sql in scans) % 2**64
+
+    def _scans(self) -> Iterator[tuple[object, str]]:
+        """Yield statements that together read everything, each with a label for its rows."""
+        yield "user_version", "PRAGMA user_version"
+        yield "application_id", "PRAGMA application_id"
+        yield "schema", _SCHEMA
+        execute = self._reader.execute
+        for (table,) in execute(_TABLES).fetchall():
+            self._check()
+            # Virtual columns are not stored: reading them would run this SQLite's functions.
+            columns = [quoted(each) for each in columns_of(execute, table, kinds=(0, 3))]
+            row_id = None if table == "sqlite_sequence" else row_id_of(execute, table)
+            step = _COLUMNS_AT_ONCE if row_id else len(columns)
+            for start in range(0, len(columns), step):
+                names = ", ".join(filter(None, [row_id, *columns[start : start + step]]))
+                yield (table, start), f"SELECT {names} FROM {quoted(table)} NOT INDEXED"  # noqa: S608
+
+    def _sum_of(self, label: object, sql: str) -> int:
+        total, labelled = 0, blake2b(_encode(label), digest_size=8)
+        # Python releases the GIL for each row.
+        with closing(self._reader.execute(sql)) as rows:
+            for count, row in enumerate(rows, 1):
+                if self._is_interrupted or not count % _ROWS_BETWEEN_CHECKS:
+                    self._check()
+                hashed = labelled.copy()
+                hashed.update(_encode(row))
+                total += int.from_bytes(hashed.digest())
+        return total
+
+    def _check(self) -> None:
+        if self._is_interrupted:
+            raise ChecksumAbandoned("it was interrupted")
+        # The file is gone after a restore, and grows no more.
+        with suppress(FileNotFoundError):
+            if self._wal.stat().st_size > self._most_wal_bytes:
+                raise ChecksumAbandoned(f"too much was written to {self._wal} meanwhile")
+
+    def interrupt(self) -> None:
+        """End `checksum` after its present row."""
+        self._is_interrupted = True
+
+    def close(self) -> None:
+        """End the transaction."""
+        self.interrupt()
+        with self._in_use:
+            self._reader.close()

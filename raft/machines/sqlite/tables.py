@@ -1,0 +1,65 @@
+"""The description of a table, for statements that the machine or a tool writes about it."""
+
+from __future__ import annotations
+
+import sqlite3
+import string
+from collections.abc import Container
+from typing import Final, Protocol
+
+from raft.machines.sqlite.rules import Scalar
+
+_ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+
+
+class Execute(Protocol):
+    """Runs a statement that no authorizer restricts."""
+
+    def __call__(self, sql: str, parameters: tuple[Scalar, ...] = (), /) -> sqlite3.Cursor:
+        """Return the cursor of `sql`."""
+
+
+def quoted(name: str) -> str:
+    """Return a name as it stands in a statement."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def folded(name: str) -> str:
+    """Return a name as SQLite compares it: only ASCII letters have a case."""
+    return name.translate(_ASCII_LOWER)
+
+
+def _pragma(execute: Execute, name: str, table: str) -> list[tuple[Scalar, ...]]:
+    # A table of the user may have the name of a function such as `pragma_table_xinfo`.
+    return execute(f"PRAGMA main.{name}({quoted(table)})").fetchall()
+
+
+def columns_of(execute: Execute, table: str, kinds: Container[int] = (0, 2, 3)) -> list[str]:
+    """Return the names of columns: of kind 0 if ordinary, 2 if virtual, and 3 if stored."""
+    return [str(each[1]) for each in _pragma(execute, "table_xinfo", table) if each[6] in kinds]
+
+
+def has_row_ids(execute: Execute, table: str) -> bool:
+    """Tell whether `table` has row ids: SQLite describes a table without them as an index."""
+    found = execute(
+        "SELECT 1 FROM main.sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE",
+        (table,),
+    )
+    return bool(found.fetchall()) and not _pragma(execute, "index_info", table)
+
+
+def key_column(execute: Execute, table: str) -> str | None:
+    """Return the INTEGER PRIMARY KEY of a table with row ids: any other key has an index."""
+    if any(each[3] == "pk" for each in _pragma(execute, "index_list", table)):
+        return None
+    return next((str(each[1]) for each in _pragma(execute, "table_xinfo", table) if each[5]), None)
+
+
+def row_id_of(execute: Execute, table: str) -> str | None:
+    """Return an expression for the row id, unless there is none or columns hide all its names."""
+    if not has_row_ids(execute, table):
+        return None
+    if (key := key_column(execute, table)) is not None:
+        return quoted(key)
+    taken = set(map(folded, columns_of(execute, table)))
+    return next((each for each in ("rowid", "_rowid_", "oid") if each not in taken), None)
