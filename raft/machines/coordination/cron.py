@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import time
+from bisect import bisect_left
 from collections.abc import Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -19,10 +20,24 @@ from raft.machines.coordination.state import Tables
 PLAN_SECONDS: Final = 0.01
 """A tick gets no further plans after this much processor time."""
 
+HORIZON_SECONDS: Final = 50 * 366 * 86_400
+"""A search gives up at this distance. An expression may match only local times that are skipped."""
+
+NEAR_SECONDS: Final = 2 * 86_400
+"""No zone changes its offset twice within this time, or by more than this."""
+
+_EPOCH: Final = datetime.fromisoformat("1970-01-01")
+_SECOND: Final = timedelta(seconds=1)
+
 
 @frozen
 class CronDates:
-    """The dates of an expression in a zone, in seconds since 1970."""
+    """The dates of an expression in a zone, in seconds since 1970.
+
+    cronsim only gets local times without a zone, for which each of its steps makes progress. With a
+    zone it loops for ever if the last hour of a day is skipped, and misses dates after a change of
+    half an hour. A local time is an integer here: the date plus the zone's offset.
+    """
 
     expression: str
     zone: ZoneInfo
@@ -32,33 +47,81 @@ class CronDates:
         """Raise ValueError, with the remedy, for a bad expression or a zone that is unknown."""
         try:
             dates = cls(expression, ZoneInfo(zone))
-        except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        except (ZoneInfoNotFoundError, ValueError, OSError, TypeError, RecursionError) as error:
             text = f"zone is {zone!r}; give an IANA name that is known here, such as Europe/Berlin"
             raise ValueError(text) from error
-        dates._walk(0)
+        dates._matches(0, 1)
         return dates
 
-    def _walk(self, date: float, reverse: bool = False) -> Iterator[datetime]:
+    def after(self, date: float) -> float | None:
+        """Return the first date after `date`, or None if there is none."""
+        found = self._nearest(math.floor(date) + 1, 1)
+        return None if found is None or found > checks.LAST_DATE else float(found)
+
+    def until(self, date: float) -> float:
+        """Return the last date up to `date`, or minus infinity if there is none."""
+        found = self._nearest(math.floor(date), -1)
+        return -math.inf if found is None else float(found)
+
+    def _nearest(self, start: int, direction: int) -> int | None:
+        """Return the first date from `start` on, forwards (1) or backwards (-1)."""
+        minute, hour, *others = self.expression.split()
+        if len(others) == 3 and not minute.startswith("*") and not hour.startswith("*"):
+            return self._nearest_fixed(start, direction)
+        return self._nearest_matching(start, direction)
+
+    def _nearest_fixed(self, start: int, direction: int) -> int | None:
+        """Search by Debian's rule for a fixed time: it runs once, when the clock reaches it."""
+        offsets = self._offset(start), self._offset(start - NEAR_SECONDS)
+        local = start + (min(offsets) if direction > 0 else max(offsets))
+        dates = map(self._reached_at, self._matches(local, direction))
+        return next((date for date in dates if (date - start) * direction >= 0), None)
+
+    def _nearest_matching(self, start: int, direction: int) -> int | None:
+        """Search for a date whose local time matches, in one period of equal offset at a time."""
+        end = start + direction * HORIZON_SECONDS
+        while (end - start) * direction > 0:
+            offset = self._offset(start)
+            local = next(self._matches(start + offset, direction), None)
+            distance = HORIZON_SECONDS if local is None else abs(local - offset - start)
+            near = start + direction * min(distance, NEAR_SECONDS)
+            if self._offset(near) != offset:
+                start = self._change(start, near)
+            elif distance <= NEAR_SECONDS:
+                return near
+            else:
+                # Changes that are far from both the start and the match have no effect on it.
+                start += direction * max(distance - NEAR_SECONDS, NEAR_SECONDS)
+        return None
+
+    def _matches(self, local: int, direction: int) -> Iterator[int]:
+        """Return the local times that match, from `local` on."""
         # Every client imports this module, and few have cron timers.
         from cronsim import CronSim, CronSimError
 
         try:
-            return CronSim(self.expression, datetime.fromtimestamp(date, self.zone), reverse)
+            times = CronSim(self.expression, _EPOCH + (local - direction) * _SECOND, direction < 0)
         except (CronSimError, ValueError) as error:
             fields = "minute, hour, day of the month, month and day of the week"
             raise ValueError(f"cron is {self.expression!r} ({error}); give {fields}") from error
+        return ((each - _EPOCH) // _SECOND for each in times)
 
-    def after(self, date: float) -> float | None:
-        """Return the first date after `date`, or None if there is none."""
-        # In the hour that is repeated when summer time ends, the walk begins in the past.
-        dates = (each.timestamp() for each in self._walk(math.floor(date)))
-        found = next((each for each in dates if each > date), math.inf)
-        return found if found <= checks.LAST_DATE else None
+    def _reached_at(self, local: int) -> int:
+        """Return the first date at which the zone's clock shows `local` or a later time."""
+        shown = (_EPOCH + local * _SECOND).replace(tzinfo=self.zone)
+        first, second = (int(shown.replace(fold=fold).timestamp()) for fold in (0, 1))
+        # The two are in reverse order if the time is skipped (PEP 495).
+        return first if first <= second else self._change(second, first)
 
-    def until(self, date: float) -> float:
-        """Return the last date up to `date`, or minus infinity if there is none."""
-        dates = (each.timestamp() for each in self._walk(math.floor(date) + 1, reverse=True))
-        return next((each for each in dates if each <= date), -math.inf)
+    def _change(self, start: int, end: int) -> int:
+        """Return the date nearest to `start` that has the offset of `end`."""
+        dates, offset = range(start, end, 1 if start < end else -1), self._offset(end)
+        steps = bisect_left(dates, True, key=lambda date: self._offset(date) == offset)
+        return start + steps * dates.step
+
+    def _offset(self, date: int) -> int:
+        shown = datetime.fromtimestamp(date, self.zone).replace(tzinfo=None)
+        return (shown - _EPOCH) // _SECOND - date
 
 
 def plans(state: Tables, date: float) -> list[Value]:
