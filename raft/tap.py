@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
 
 from twisted.application.service import IService, MultiService
+from twisted.internet.error import ReactorNotRunning
 from twisted.internet.interfaces import IReactorCore, IReactorTime
 from twisted.logger import ILogObserver, LogEvent, Logger, globalLogPublisher
 from twisted.python import usage
@@ -43,6 +44,7 @@ from raft.ops.process_log import ProcessLog, check_open_files
 from raft.ops.process_usage import out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
 from raft.runtime.monotonic_reactor import monotonic_reactor
+from raft.runtime.stop_signals import defer_stop_signals
 from raft.runtime.twisted_internals import drop_log_prefixes
 from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_connections
 
@@ -297,6 +299,7 @@ def makeService(options: Options) -> IService:
 
     use_monotonic_time(reactor)
     drop_log_prefixes()
+    defer_stop_signals(reactor)
     try:
         config = read_config(options["config"])
         # `twist` has no such option and never leaves its terminal.
@@ -385,7 +388,9 @@ def fatal(
     at_exit(_leave)
     core = cast(IReactorCore, reactor)
     if core.running:
-        core.stop()
+        # A signal may have stopped it already.
+        with contextlib.suppress(ReactorNotRunning):
+            core.stop()
     else:
         core.callWhenRunning(core.stop)
 

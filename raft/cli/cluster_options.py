@@ -11,9 +11,10 @@ import math
 import re
 import signal
 import threading
+import weakref
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from attrs import evolve, field, frozen
@@ -205,18 +206,22 @@ class Interrupted(click.Abort):
 
 @contextlib.contextmanager
 def interruptible(but: Collection[int] = ()) -> Iterator[None]:
-    """Raise `Interrupted` at the first Ctrl-C or SIGTERM, and ignore later ones.
+    """Raise `Interrupted` at Ctrl-C or SIGTERM, and ignore further ones during the cleanup.
 
+    Python drops an exception that is raised in a finalizer. The next signal then raises another.
     The signals in `but` stay as they are.
     """
     is_main = threading.current_thread() is threading.main_thread()
     numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if is_main and each not in but]
+    raised: list[weakref.ref[Interrupted]] = []
 
-    def interrupted(received: int, _: object) -> NoReturn:
-        before.clear()
-        for number in numbers:
-            signal.signal(number, signal.SIG_IGN)
-        raise Interrupted(received)
+    def remembered(error: Interrupted) -> Interrupted:
+        raised[:] = [weakref.ref(error)]
+        return error
+
+    def interrupted(received: int, _: object) -> None:
+        if not raised or raised[0]() is None:
+            raise remembered(Interrupted(received))
 
     before = {number: signal.getsignal(number) for number in numbers}
     try:
@@ -224,8 +229,8 @@ def interruptible(but: Collection[int] = ()) -> Iterator[None]:
             signal.signal(number, interrupted)
         yield
     finally:
-        for number, action in list(before.items()):
-            signal.signal(number, action)
+        for number, action in before.items():
+            signal.signal(number, signal.SIG_IGN if raised else action)
 
 
 class Seconds(click.FloatRange):

@@ -26,6 +26,7 @@ from raft.config.node_files import PORT_END
 from raft.errors import RaftError, cause_of
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.scratch import make_scratch, remove_scratch
+from raft.runtime.stop_signals import defer_stop_signals
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.ports import taken_port
 from raft.testing.processes import PORTS_ABOVE, ProcessCluster
@@ -338,6 +339,7 @@ class Performance:
             click.Abort: it was interrupted.
             click.ClickException: it failed.
         """
+        defer_stop_signals(self._reactor)
         self._reactor.callWhenRunning(self._begin)
         self._reactor.addSystemEventTrigger("before", "shutdown", self._stop)
         self._reactor.run()

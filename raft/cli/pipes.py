@@ -23,16 +23,17 @@ def while_output_is_read() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread() or not _is_piped():
         yield
         return
-    is_gone = threading.Event()
+    # It is a list because an `Event` has a lock, which a signal handler must not take.
+    gone: list[None] = []
 
     def interrupt(*_: object) -> None:
         # A write to a closed socket causes this signal too.
-        if is_gone.is_set():
-            is_gone.clear()
+        if gone:
+            gone.clear()
             raise _ReaderGone
 
     ended, ending = os.pipe()
-    watcher = threading.Thread(target=_watch, args=(ended, is_gone), daemon=True)
+    watcher = threading.Thread(target=_watch, args=(ended, gone), daemon=True)
     before = signal.signal(signal.SIGPIPE, interrupt)
     try:
         try:
@@ -54,13 +55,13 @@ def _is_piped() -> bool:
     return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
 
 
-def _watch(ended: int, is_gone: threading.Event) -> None:
+def _watch(ended: int, gone: list[None]) -> None:
     """Signal the main thread if standard output breaks before the pipe `ended` does."""
     poller = select.poll()
     poller.register(ended, select.POLLIN)
     # Errors and hang-ups are reported whatever is asked for, but macOS needs some event.
     poller.register(sys.stdout.fileno(), select.POLLRDBAND)
     if ended not in dict(poller.poll()):
-        is_gone.set()
+        gone.append(None)
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGPIPE)
     os.close(ended)

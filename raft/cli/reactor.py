@@ -30,6 +30,7 @@ def perform(
     from twisted.internet.task import react
 
     from raft.runtime.monotonic_reactor import monotonic_reactor
+    from raft.runtime.stop_signals import defer_stop_signals
 
     results: list[Result] = []
     errors: list[Exception] = []
@@ -42,6 +43,7 @@ def perform(
             errors.append(error)
 
     def begun(given: Any) -> Deferred[None]:
+        defer_stop_signals(given)
         reactor = monotonic_reactor(given)
         working = Deferred.fromCoroutine(main(reactor))
         reactor.addSystemEventTrigger("before", "shutdown", interrupted, reactor, working)
@@ -51,7 +53,7 @@ def perform(
         if working.called:
             return None
         for number in (signal.SIGINT, signal.SIGTERM):
-            # The reactor cannot be stopped twice, and the end is near.
+            # Python restores the default action at its exit, which would change the exit code.
             signal.signal(number, signal.SIG_IGN)
         ended: Deferred[None] = Deferred()
         interruptions.append(ended)

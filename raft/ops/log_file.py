@@ -38,10 +38,13 @@ class LogFile:
         )
 
     def write(self, text: str | bytes) -> None:
-        """Append a line."""
-        with self._lock:
-            self._follow(ROTATE_BYTES)
-            self._append(text)
+        """Append a line. It never waits: a signal handler or a finalizer may log during a call."""
+        if self._lock.acquire(blocking=False):
+            try:
+                self._follow(ROTATE_BYTES)
+            finally:
+                self._lock.release()
+        self._append(text)
 
     def flush(self) -> None:
         """Do nothing: every line is written at once."""
@@ -69,8 +72,10 @@ class LogFile:
                 if own.st_size < most_bytes or os.path.islink(self.path):
                     return
                 self._shift()
-            old, self._fd = self._fd, self._open(stat.S_IMODE(own.st_mode))
-            os.close(old)
+            opened = self._open(stat.S_IMODE(own.st_mode))
+            # The descriptor keeps its number, because other threads append without the lock.
+            os.dup2(opened, self._fd, inheritable=False)
+            os.close(opened)
             self._trouble = ""
         except OSError as error:
             trouble = (

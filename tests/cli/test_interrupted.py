@@ -38,3 +38,55 @@ def test_a_command_that_waits_ends_in_one_line(
         printed, told = running.communicate(timeout=20)
         connection.close()
     assert (running.returncode, printed, told) == (130, b"", b"raft: interrupted\n")
+
+
+IN_THE_REACTOR = """
+import signal, threading, click
+from twisted.internet.task import deferLater
+from twisted.logger import Logger, globalLogPublisher
+from raft.cli.reactor import perform
+
+def observer(event, lock=threading.Lock()):
+    with lock:
+        if event["log_format"] == "working":
+            for number in signal.SIGTERM, signal.SIGINT, signal.SIGTERM:
+                signal.raise_signal(number)
+
+async def work(reactor):
+    await deferLater(reactor, 0, Logger().info, "working")
+    await deferLater(reactor, 60)
+
+globalLogPublisher.addObserver(observer)
+try:
+    perform(work)
+except click.Abort:
+    print("interrupted")
+"""
+
+IN_A_FINALIZER = """
+import signal, sys
+from raft.cli.cluster_options import Interrupted, interruptible
+
+class Garbage:
+    def __del__(self):
+        signal.raise_signal(signal.SIGTERM)
+
+sys.unraisablehook = lambda _: None
+try:
+    with interruptible():
+        Garbage()
+        try:
+            signal.raise_signal(signal.SIGTERM)
+        finally:
+            signal.raise_signal(signal.SIGINT)
+except Interrupted as error:
+    print("interrupted" if error.number == signal.SIGTERM else "the cleanup was cut short")
+"""
+
+
+@pytest.mark.parametrize("program", [IN_THE_REACTOR, IN_A_FINALIZER], ids=["log", "finalizer"])
+def test_signals_at_a_bad_moment_end_a_command_once(program: str) -> None:
+    ran = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, timeout=20, check=False
+    )
+    assert (ran.stdout, ran.stderr) == (b"interrupted\n", b"")

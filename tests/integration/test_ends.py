@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -133,3 +135,44 @@ async def test_signals_that_come_twice_or_during_the_start_lose_nothing(
         assert await client.read(["get", "signals"], 10.0) == "kept"
     finally:
         await client.close()
+
+
+SIGNALLING_LOGGER = """
+import signal, threading
+
+def make(lock=threading.Lock()):
+    def observer(event):
+        with lock:
+            print(event.get("log_format"), event.get("log_failure", ""), file=log, flush=True)
+            if event.get("log_namespace", "").startswith("raft.") and running():
+                signal.raise_signal(signal.SIGTERM)
+                signal.raise_signal(signal.SIGTERM)
+
+    def running():
+        from twisted.internet import reactor
+        return reactor.running
+
+    log = open("log", "w")
+    return observer
+"""
+
+
+def test_a_signal_does_not_enter_the_log_while_a_line_is_written(tmp_path: Path) -> None:
+    (tmp_path / "signalling.py").write_text(SIGNALLING_LOGGER)
+    listen = f'peers = "unix:{tmp_path}/p"\nclients = "unix:{tmp_path}/c"\n'
+    (tmp_path / "a.toml").write_text(
+        '[node]\nid = "a"\ncluster = "c"\ndata_directory = "data"\n'
+        f'[listen]\n{listen}[[members]]\nid = "a"\n{listen}'
+    )
+    path = os.pathsep.join([str(tmp_path), *sys.path])
+    options = ["-n", "--pidfile=", "--logger=signalling.make", "raft", "-c", "a.toml"]
+    ran = subprocess.run(
+        [*twistd(), *options],
+        check=False,
+        timeout=20,
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": path},
+    )
+    log = (tmp_path / "log").read_text()
+    assert (ran.returncode, log.count("Received SIGTERM")) == (-signal.SIGTERM, 1)
+    assert "Traceback" not in log

@@ -45,3 +45,19 @@ def test_a_rotation_that_fails_is_told_once_and_loses_no_line(
         log.write("LINE\n")
     text = (tmp_path / "log").read_text()
     assert (text.count("LINE"), text.count("Permission denied")) == (4, 1)
+
+
+def test_a_handler_that_logs_in_the_middle_of_a_rotation_does_not_wait(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupted(old: str, new: str) -> None:
+        Path(old).rename(new)
+        log.write("handler\n")
+
+    log = LogFile(str(tmp_path / "log"))
+    log.write("first\n")
+    monkeypatch.setattr(log_file, "ROTATE_BYTES", 1)
+    monkeypatch.setattr("os.replace", interrupted)
+    log.write("last\n")
+    assert (tmp_path / "log.1").read_text() == "first\nhandler\nhandler\n"
+    assert (tmp_path / "log").read_text() == "last\n"
