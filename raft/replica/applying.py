@@ -30,6 +30,7 @@ from raft.interfaces import HIGHEST_INDEX
 from raft.replica import schemas
 from raft.replica.backups import RestorableReplica
 from raft.replica.digest import BLOCK_ENTRIES
+from raft.replica.durable import NeedsNewBatch
 from raft.replica.outcomes import NOTHING, Result, repeated
 from raft.replica.runs import SESSION_COMMAND_AT, Records, run_at, session_run_at
 from raft.replica.sessions import Session
@@ -254,7 +255,7 @@ class ApplyingReplica(RestorableReplica):
             if results is not None:
                 results += found
             self._advance(index + len(found), term, now_us)
-        if (count := len(found)) > 1:
+        if (count := len(found)) != 1:
             after = offset + count * HEADER_BYTES + sum(map(len, commands[:count]))
         return after
 
@@ -269,6 +270,10 @@ class ApplyingReplica(RestorableReplica):
         if index != (following := self.last_applied + 1) or after > len(records):
             raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
         now_us = time_us if time_us > self.last_time_us else self.last_time_us
+        if self._notes and index > self._slice_first and self.sessions.may_expire(now_us):
+            # After `NeedsNewBatch`, expiries of this entry would be in the previous one's digest.
+            self._slice_ends = True
+            return offset
         session = self._touch(named if start <= after else b"", now_us, index)
         if session is not None and low_mark > session.low_mark:
             session.raise_low_mark(low_mark)
@@ -290,7 +295,7 @@ class ApplyingReplica(RestorableReplica):
                     context = self._context
                     context.term, context.time_us, context.appended_us = term, now_us, time_us
                     self._execute(index, commands, found)
-                    if (count := len(found)) > 1:
+                    if (count := len(found)) != 1:
                         after = (
                             offset + count * SESSION_COMMAND_AT + sum(map(len, commands[:count]))
                         )
@@ -318,6 +323,8 @@ class ApplyingReplica(RestorableReplica):
             context.index = index
             try:
                 result = apply(decode(payload), context)
+            except NeedsNewBatch:
+                self._slice_ends = True
             except BaseException as error:
                 add(outcomes.failed(error, index, bytes(payload)))
             else:

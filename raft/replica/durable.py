@@ -51,6 +51,13 @@ _RESTORING_VERSION: Final = 3
 _RECOVERED_VERSION: Final = 4
 
 
+class NeedsNewBatch(Exception):
+    """A built-in machine on a disk can apply a command only as the first one of a batch.
+
+    The machine has changed nothing. The replica commits the batch, and applies the command again.
+    """
+
+
 class ReplicaProgress(msgspec.Struct, array_like=True, frozen=True):
     """The progress of a replica, and the state that it keeps besides machine and sessions."""
 

@@ -285,6 +285,10 @@ class Sessions:
         self._ended(b"closed", session)
         return True
 
+    def may_expire(self, now_us: int) -> bool:
+        """Tell whether `expire` may end a session at this time."""
+        return now_us > self._due_us
+
     def expire(self, now_us: int) -> None:
         """End the sessions that were not used for longer than the timeout [RULES S3]."""
         if now_us <= self._due_us:
