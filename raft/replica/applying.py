@@ -270,7 +270,7 @@ class ApplyingReplica(RestorableReplica):
         if index != (following := self.last_applied + 1) or after > len(records):
             raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
         now_us = time_us if time_us > self.last_time_us else self.last_time_us
-        if self._notes and index > self._slice_first and self.sessions.may_expire(now_us):
+        if self._notes and index > self._slice_first and self.sessions.would_expire(now_us):
             # After `NeedsNewBatch`, expiries of this entry would be in the previous one's digest.
             self._slice_ends = True
             return offset

@@ -285,9 +285,11 @@ class Sessions:
         self._ended(b"closed", session)
         return True
 
-    def may_expire(self, now_us: int) -> bool:
-        """Tell whether `expire` may end a session at this time."""
-        return now_us > self._due_us
+    def would_expire(self, now_us: int) -> bool:
+        """Tell whether `expire` would end a session at this time."""
+        if now_us <= self._due_us or not self._by_id:
+            return False
+        return now_us > next(iter(self._by_id.values())).touched_us + self.limits.timeout_us
 
     def expire(self, now_us: int) -> None:
         """End the sessions that were not used for longer than the timeout [RULES S3]."""
