@@ -52,6 +52,7 @@ ordered             transport runtime
 machines            codec errors interfaces replica scanning
 objects             errors interfaces machines
 ops                 codec core errors interfaces numbering objects release transport security
+ops                 scanning
 storage             codec core defaults errors formats interfaces security
 node.bounds
 node.settings       codec core errors formats node.bounds storage transport security

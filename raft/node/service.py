@@ -804,7 +804,7 @@ class RaftService(Service):
     def _api(self) -> Api:
         from raft.ops.api.server import Api
 
-        calls = HttpCalls(self.components.write_once, self.write_anywhere, self.read, self.tls)
+        calls = HttpCalls(self.components.write_once, self.components.read_batch, self.tls)
         return Api(calls, self.replica.machine, self.codec)
 
     def _found_address(self, address: str) -> None:

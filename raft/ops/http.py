@@ -9,7 +9,7 @@ Requests, connections and silence are bounded.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import cache, partial
 from importlib.resources import files
 from io import BytesIO
@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IAddress, IListeningPort
-from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
+from twisted.internet.interfaces import IListeningPort
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request, Site
 
 from raft.errors import Diverged
 from raft.ops.events import MOST_STREAMS, EventStreams
+from raft.ops.http_connections import HttpConnections, in_turns, most_api_connections
 from raft.ops.https import SecuredVisit, needs_https
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
@@ -37,8 +37,9 @@ if TYPE_CHECKING:
     from raft.ops.api.server import Api
 
 MOST_CONNECTIONS = 64
-MOST_API_CONNECTIONS = 320
-"""With the JSON API: its requests in flight, and as many others as without it."""
+"""Without the JSON API. Streams of events count apart."""
+GRACE_SECONDS = 1.0
+"""With the JSON API, a new connection has this time for its request before it must make room."""
 IDLE_SECONDS = 10
 MOST_BODY_BYTES = 4096
 """What a request may send after its headers, all of it unread; more ends the connection."""
@@ -102,7 +103,12 @@ class OpsDoor:
         self._metrics = Metrics(node)
         self._events = EventStreams(node, reactor)
         pages = _Pages(node, self._metrics, self._events, api)
-        self._door = _Limited(_QuietSite(pages, reactor, api), self._events, api)
+        site, grace_seconds = _QuietSite(pages, reactor, api), GRACE_SECONDS if api else 0.0
+        self._door = HttpConnections(site, reactor, self._most_connections, grace_seconds)
+
+    def _most_connections(self) -> int:
+        most = MOST_CONNECTIONS if self._api is None else most_api_connections(self._reactor)
+        return most + len(self._events.streams)
 
     def listen(self, endpoint: str, tls: NodeTls | None = None) -> Deferred[IListeningPort]:
         """Listen on an endpoint string; fails where the port is taken.
@@ -114,7 +120,8 @@ class OpsDoor:
             BadConfiguration: `endpoint` is none.
         """
         if tls is not None and (needs_https(endpoint) or self._api is not None):
-            self._door.secure(tls, has_open_pages=not needs_https(endpoint))
+            self._door.protocol = partial(SecuredVisit, tls, not needs_https(endpoint))
+            tls.reviews.append(lambda: [visit.review() for visit in list(self._door.protocols)])
             self.scheme = "HTTPS"
         self._metrics.start()
         self._events.start()
@@ -127,7 +134,7 @@ class OpsDoor:
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
         pace_accepts(port)
-        self.port = port
+        self.port = self._door.port = port
         return port
 
     def stop(self) -> Deferred[None]:
@@ -277,7 +284,9 @@ def _render_later(request: Request, api: Api) -> int:
             request.finish()
 
     gone = request.notifyFinish().addErrback(lambda _: None)
-    answering = api.answer(request, partial(_caller, request, logs=True))
+    connection: Any = request.transport
+    in_steps = partial(in_turns, connection.factory.turns)
+    answering = api.answer(request, partial(_caller, request, logs=True), in_steps)
     Deferred.fromCoroutine(answering).addCallback(respond)
     return NOT_DONE_YET
 
@@ -319,6 +328,17 @@ class _Request(Request):
         super().__init__(*arguments, **named)  # type: ignore[no-untyped-call]
         self._api = api
 
+    def process(self) -> None:
+        """Answer when the connection allows it."""
+        connection: Any = self.transport
+        connection.serve(super().process)
+
+    def finish(self) -> None:
+        """End the answer. Twisted may go on to the connection's next request within this call."""
+        connection: Any = self.transport
+        connection.is_serving = False
+        super().finish()  # type: ignore[no-untyped-call]
+
     def gotLength(self, length: int | None) -> None:
         """Keep nothing: Twisted would make a file of a large body."""
         self.content = BytesIO()
@@ -353,47 +373,3 @@ class _QuietSite(Site):
 
     def log(self, request: object) -> None:
         """Log nothing."""
-
-
-# Twisted 24.11 takes no type argument here.
-class _Limited(WrappingFactory):
-    """Keeps account of the connections, and limits their number."""
-
-    noisy = False
-
-    def __init__(self, site: Site, events: EventStreams, api: Api | None) -> None:
-        self._events, self._api = events, api
-        super().__init__(site)  # type: ignore[no-untyped-call]
-
-    def logPrefix(self) -> str:
-        """Return the name under which Twisted logs the port."""
-        return "HTTP server"
-
-    def buildProtocol(self, addr: IAddress | None) -> ProtocolWrapper | None:  # type: ignore[override]
-        """Take one more connection; if there are too many the oldest goes.
-
-        An answer takes one turn: the oldest connection has asked nothing, or is done.
-        Streams are counted apart, and a request to the JSON API keeps its connection.
-        """
-        streams = [each.transport for each in self._events.streams]
-        staying: list[Any] = [
-            each for each in self.protocols if not each.disconnecting and each not in streams
-        ]
-        if len(staying) >= (MOST_CONNECTIONS if self._api is None else MOST_API_CONNECTIONS):
-            busy = {each.transport for each in self._api.busy} if self._api else ()
-            oldest = next(each for each in staying if each not in busy)
-            # It is lost in a later turn, and must not be counted, or cut, once more until then.
-            oldest.disconnecting = True
-            oldest.transport.abortConnection()
-        return super().buildProtocol(addr)
-
-    def secure(self, tls: NodeTls, has_open_pages: bool) -> None:
-        """Speak HTTPS, and ask visitors for their names."""
-        self.protocol = partial(SecuredVisit, tls, has_open_pages)
-        tls.reviews.append(lambda: [visit.review() for visit in list(self.protocols)])
-
-    def abort(self) -> None:
-        """Cut all connections."""
-        open_ones: Iterable[Any] = list(self.protocols)
-        for connection in open_ones:
-            connection.transport.abortConnection()

@@ -6,12 +6,12 @@ from typing import Any
 
 from twisted.internet.interfaces import IHandshakeListener, IUNIXTransport
 from twisted.internet.protocol import connectionDone
-from twisted.protocols.policies import ProtocolWrapper
 from twisted.python.failure import Failure
 from twisted.web.server import Request
 from zope.interface import implementer
 
 from raft.errors import Unauthorized
+from raft.ops.http_connections import HttpConnection
 from raft.security.access import hashed
 from raft.security.names import Principal
 from raft.transport.endpoints import parse_listen
@@ -32,10 +32,8 @@ def _token_hash(request: Request) -> str:
 
 
 @implementer(IHandshakeListener)
-class SecuredVisit(ProtocolWrapper):
+class SecuredVisit(HttpConnection):
     """One connection to the door. Its handshake shares the time of all others of the node."""
-
-    transport: Any
 
     def __init__(self, tls: NodeTls, has_open_pages: bool, factory: Any, wrapped: Any) -> None:
         super().__init__(factory, wrapped)
@@ -58,7 +56,7 @@ class SecuredVisit(ProtocolWrapper):
             self._session = self._tls.client_session(for_anybody=True)
             self._session.accept(self.transport, self._tls.turns, data)
         else:
-            super().dataReceived(data)  # type: ignore[no-untyped-call]
+            super().dataReceived(data)
 
     def handshakeCompleted(self) -> None:
         """See `IHandshakeListener`."""
@@ -115,4 +113,4 @@ class SecuredVisit(ProtocolWrapper):
         """Give up the place among the handshakes."""
         if self._session is not None:
             self._session.lost(reason)
-        super().connectionLost(reason)  # type: ignore[no-untyped-call]
+        super().connectionLost(reason)

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import math
 import socket
+from contextlib import ExitStack
 
 import msgspec
 import pytest
 import pytest_twisted
+from attrs import define, frozen
 from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.threads import deferToThread
 
 from raft.codec import COMMAND_LIMIT_BYTES, Codec
 from raft.config import parse_config
 from raft.errors import BadConfiguration
 from raft.machines.echo import Echo
-from raft.ops.api import server
+from raft.objects import Replicated, command, query
+from raft.ops.api import server, transcoding
+from raft.scanning import RUN_BYTES
 from tests.node.running import LOOPBACK, Nodes, until
 from tests.objects.shop import Shop
 from tests.ops.json_api import post
@@ -175,7 +181,8 @@ async def test_a_write_of_unknown_outcome_is_repeated_in_its_session(nodes):
 async def test_requests_and_bytes_in_flight_are_bounded(nodes, monkeypatch):
     monkeypatch.setattr(server, "MOST_REQUESTS", 2)
     monkeypatch.setattr(server, "BUFFERED_COMMANDS", 1)
-    monkeypatch.setattr("raft.ops.http.MOST_API_CONNECTIONS", 4)
+    monkeypatch.setattr("raft.ops.http.GRACE_SECONDS", 0)
+    monkeypatch.setattr("raft.ops.http.most_api_connections", lambda _: 4)
     node = nodes.start("a", Shop(), **API)
     api, port = node.ops._api, node.ops.port.getHost().port
     half = {"item": "a" * (COMMAND_LIMIT_BYTES // 2)}
@@ -199,3 +206,94 @@ async def test_requests_and_bytes_in_flight_are_bounded(nodes, monkeypatch):
     await node.set_configuration([nodes.member(node)], 8.0)
     assert await gatherResults(waiting) == [(200, {"result": 1})] * 2
     await until(lambda: (api._bodies, api._buffered_bytes) == ({}, 0))
+
+
+@frozen
+class Point:
+    at: tuple[float, float] = (0.0, math.inf)
+    default: int = 1
+    items: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        if self.default == 13:
+            raise KeyError("unlucky")
+
+
+@define
+class Plot(Replicated):
+    count: int = 0
+
+    @command
+    def draw(self, lines: dict[str, list[Point | None]]) -> float:
+        self.count += 1
+        return math.nan if "nan" in lines else self.count
+
+    @query
+    def nearest(self, within: float = math.inf) -> tuple[float | None, float]:
+        return None, within
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_value_is_never_replaced_by_a_default_or_by_null(nodes):
+    (node,) = await nodes.found("a", machine=Plot(), **API)
+    draw, nearest = "/v1/methods/draw", "/v1/methods/nearest"
+    for code, said, path, body in [
+        ("BAD_COMMAND", "unknown field `itmes`", draw, {"lines": {"a": [None, {"itmes": True}]}}),
+        ("BAD_COMMAND", "unlucky", draw, {"lines": {"a": [{"default": 13}]}}),
+        ("BAD_COMMAND", "no number inf", nearest, {}),
+        ("BAD_COMMAND", "no number inf", "/v1/read", ["nearest", {}]),
+        ("RESULT_DROPPED", "no number nan", draw, {"lines": {"nan": []}}),
+    ]:
+        _, answer = await post(node, path, body)
+        assert (answer["code"], said in answer["message"]) == (code, True), answer
+    assert await post(node, draw, {"lines": {"a": [{"items": True}]}}) == (200, {"result": 2})
+    assert await post(node, nearest, {"within": 1.5}) == (200, {"result": [None, 1.5]})
+    schemas = (await post(node, "/v1/openapi.json", method="GET"))[1]["components"]["schemas"]
+    assert schemas["nearest"]["properties"] == {"within": {"type": "number"}}
+    point = schemas["Point"]["properties"]
+    assert point["at"].keys() == {"type", "minItems", "maxItems", "prefixItems"}
+    assert (point["default"]["default"], point["items"]["default"]) == (1, False)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_wide_value_passes_without_becoming_objects_at_once(nodes, monkeypatch):
+    def counted(payload):
+        sizes.append(len(payload))
+        return json_of(payload)
+
+    sizes, json_of = [], transcoding._json_of
+    monkeypatch.setattr(transcoding, "_json_of", counted)
+    value = [{"n": [[number]]} for number in range(30_000)]
+    for node in await nodes.found(**API):
+        assert (await post(node, "/v1/write", ["set", node.id, value]))[0] == 200
+        assert await post(node, "/v1/read", ["get", node.id]) == (200, {"result": value})
+    assert max(sizes) < 2 * RUN_BYTES
+
+
+@pytest_twisted.ensureDeferred
+async def test_large_bodies_leave_room_for_small_ones(nodes, monkeypatch):
+    monkeypatch.setattr(server, "BUFFERED_COMMANDS", 0)
+    (node,) = await nodes.found("a", **API)
+    assert (await post(node, "/v1/write", ["set", "a", "x" * 20_000]))[0] == 503
+    assert (await post(node, "/v1/write", ["set", "a", "x" * 10_000]))[0] == 200
+
+
+@pytest.mark.parametrize("most", [20, 1000])
+@pytest_twisted.ensureDeferred
+async def test_each_request_of_a_burst_is_answered(nodes, monkeypatch, most):
+    def burst():
+        address = "127.0.0.1", node.ops.port.getHost().port
+        with ExitStack() as stack:
+            made = [stack.enter_context(socket.create_connection(address, 30)) for _ in range(100)]
+            for each in made:
+                each.sendall(
+                    b"POST /v1/write HTTP/1.0\r\nContent-Type: application/json\r\n"
+                    b'Content-Length: 13\r\n\r\n["set","a",1]'
+                )
+            return {each.recv(12, socket.MSG_WAITALL)[9:] for each in made}
+
+    monkeypatch.setattr(server, "MOST_REQUESTS", 10)
+    monkeypatch.setattr("raft.ops.http.most_api_connections", lambda _: most)
+    monkeypatch.setattr("raft.ops.http.GRACE_SECONDS", 30)
+    (node,) = await nodes.found("a", **API)
+    assert await deferToThread(burst) - {b"503"} == {b"200"}

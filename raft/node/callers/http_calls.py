@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
 from attrs import frozen
 from twisted.internet.defer import Deferred
 
-from raft.errors import Unauthorized
+from raft.codec import WIDE_BYTES, collector_paused
+from raft.errors import RaftError, Unauthorized
 from raft.formats.records import NONCE_BYTES
+from raft.interfaces import ReadTerms
 from raft.node.callers.named_callers import NamedCaller
 from raft.node.callers.write_once import WriteOnce
+from raft.node.requests.answers import Outcome, error_of
+from raft.node.requests.reads import ReadBatch
 from raft.numbering import OpenedSession, SessionCall
 from raft.security.names import RANKS, Principal
 from raft.transport.tls.node_side import NodeTls
@@ -26,9 +31,13 @@ class HttpCalls:
     """See `raft.ops.api.server.Calls`. A call raises at once what the caller may not do."""
 
     once: WriteOnce
-    write_anywhere: Callable[[object, float, SessionCall], Deferred[Any]]
-    read_here: Callable[..., Deferred[Any]]
+    read_batch: Callable[[ReadBatch], None]
     tls: NodeTls | None
+
+    def watched(self, function: Callable[[bytes], T], content: bytes) -> T:
+        """Call `function` as the state machine is called, so that keepalives leave meanwhile."""
+        with collector_paused() if len(content) > WIDE_BYTES else nullcontext():
+            return self.once.context.calls.run("decode", function, content)
 
     def _writer(self, name: Principal | None, command: str) -> NamedCaller | None:
         if name is None or name.role == "peer" or self.tls is None:
@@ -49,23 +58,36 @@ class HttpCalls:
 
     def write(
         self,
-        command: object,
+        payload: bytes,
         timeout: float | None,
         session: SessionCall | None,
         name: Principal | None,
-    ) -> Deferred[Any]:
+    ) -> Deferred[bytes]:
         """Apply a command in the caller's session, or else in that of the node."""
-        seconds = self.once.serving.seconds_of(timeout)
-        if (caller := self._writer(name, "Write")) is not None:
-            caller.check(self.once.codec.encode(command))
+        seconds, caller = self.once.serving.seconds_of(timeout), self._writer(name, "Write")
+        self.once.codec.check(payload)
+        if caller is not None:
+            caller.check(payload)
             caller.require_own("Write", [session.id] if session else [])
         if session is None:
-            return self.once.write(command, seconds)
-        return self._retried(timeout, lambda left: self.write_anywhere(command, left, session))
+            return self.once.write_encoded(payload, seconds)
+        write = partial(self.once.write_batch, [payload], session)
+        return self._retried(timeout, lambda left: write(left).addCallback(_only))
 
-    def read(self, query: object, timeout: float | None, consistency: str) -> Deferred[Any]:
+    def read(self, payload: bytes, timeout: float | None, consistency: str) -> Deferred[bytes]:
         """Answer a query."""
-        return self.read_here(query, timeout, consistency=consistency, retry=True)
+        once = self.once
+        once.codec.check(payload)
+
+        def read(seconds: float) -> Deferred[bytes]:
+            needs_leader = consistency == "lease" and once.forwarder.follows
+            terms = ReadTerms("linearizable" if needs_leader else consistency)
+            deadline = once.context.clock() + once.serving.seconds_of(seconds)
+            answered: Deferred[Any] = Deferred()
+            self.read_batch(ReadBatch([payload], deadline, answered.callback, terms))
+            return answered.addCallback(_only)
+
+        return once.serving.call(timeout, partial(once.retries.retried, read))
 
     def open(self, timeout: float | None, name: Principal | None) -> Deferred[OpenedSession]:
         """Open a session that is the caller's."""
@@ -83,3 +105,13 @@ class HttpCalls:
             timeout, partial(self.once.sessions.close, [id], caller=caller, anywhere=True)
         )
         return closed.addCallback(lambda found: found[0])
+
+
+def _only(outcomes: list[Outcome] | RaftError) -> bytes:
+    """Return the encoded result of a batch of one, or raise its error."""
+    if isinstance(outcomes, RaftError):
+        raise outcomes
+    ((code, content),) = outcomes
+    if code:
+        raise error_of(outcomes[0])
+    return content

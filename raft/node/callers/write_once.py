@@ -65,6 +65,7 @@ class Call:
 
     Attributes:
         order: its position among all calls.
+        decodes: whether its caller gets the result as a value, and not encoded.
         numbering: the session in which it has the number `sequence`, once it was sent.
         in_doubt: whether an earlier copy may be in the log.
         trouble: the error of its last try.
@@ -74,6 +75,7 @@ class Call:
     payload: bytes
     deadline: float
     timeout_seconds: float
+    decodes: bool = True
     numbering: Numbering | None = None
     sequence: int = 0
     is_in_flight: bool = False
@@ -115,7 +117,11 @@ class WriteOnce:
             payload = self.codec.encode(command)
         except RaftError as error:
             return fail(error)
-        call = Call(next(self._orders), payload, self.context.clock() + seconds, seconds)
+        return self.write_encoded(payload, seconds, decodes=True)
+
+    def write_encoded(self, payload: bytes, seconds: float, decodes: bool = False) -> Deferred[Any]:
+        """Write a checked command. The result stays encoded, unless the node `decodes` it."""
+        call = Call(next(self._orders), payload, self.context.clock() + seconds, seconds, decodes)
         answer: Deferred[Any] = Deferred(partial(self._cancel, call))
         self._calls[call] = answer
         self._new.append(call)
@@ -253,8 +259,10 @@ class WriteOnce:
             for call, result in zip(batch, outcomes, strict=True):
                 if result[0]:
                     self._failed(call, error_of(result))
-                elif call in self._calls:
+                elif call in self._calls and call.decodes:
                     tell(self.context, self._end(call), result)
+                elif call in self._calls:
+                    self._end(call).callback(result[1])
         self._flush_soon()
 
     def _failed(self, call: Call, error: RaftError) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 from msgspec import inspect as types
 
 from raft.ops.api.routes import STATUSES, Problem, Route
+from raft.ops.api.transcoding import require_finite
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _INTEGERS: Final = {"minimum": -(1 << 63), "maximum": (1 << 64) - 1}
@@ -44,8 +46,8 @@ def document(routes: Mapping[str, Route], title: str, version: str) -> dict[str,
     return {
         "openapi": "3.1.0",
         "info": {"title": title, "version": version},
-        "paths": _bounded(paths),
-        "components": {"schemas": _bounded(components), "securitySchemes": schemes},
+        "paths": _each_corrected(paths),
+        "components": {"schemas": _each_corrected(components), "securitySchemes": schemes},
         "security": [{}, *({name: []} for name in schemes)],
     }
 
@@ -78,14 +80,27 @@ def _name_formats(info: Any, schema: dict[str, Any], components: dict[str, Any])
             _name_formats(inner, inner_schema, components)
 
 
-def _bounded(part: Any) -> Any:
-    """Say what msgspec leaves out: the range of integers, and the form of decimal numbers."""
+def _corrected(part: Any) -> Any:
+    """Add what msgspec leaves out of schemas, and remove what tools or JSON cannot handle."""
     if isinstance(part, list):
-        return [_bounded(each) for each in part]
+        return [_corrected(each) for each in part]
     if not isinstance(part, dict):
         return part
-    more: dict[str, Any] = _INTEGERS if part.get("type") == "integer" else {}
+    found: dict[str, Any] = dict(_INTEGERS) if part.get("type") == "integer" else {}
+    for key, each in part.items():
+        if key == "properties":
+            found[key] = _each_corrected(each)
+        elif key == "default":
+            with suppress(ValueError):
+                require_finite(each)
+                found[key] = each
+        elif key != "items" or each is not False:
+            # Some generators of clients fail at `"items": false`, and `maxItems` says the same.
+            found[key] = _corrected(each)
     if part.get("format") == "decimal":
-        more = {"type": ["string", "number"], "examples": ["12.50"]}
-        part = {key: each for key, each in part.items() if key != "type"}
-    return more | {key: _bounded(each) for key, each in part.items()}
+        found |= {"type": ["string", "number"], "examples": ["12.50"]}
+    return found
+
+
+def _each_corrected(named: dict[str, Any]) -> dict[str, Any]:
+    return {name: _corrected(each) for name, each in named.items()}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -12,11 +11,11 @@ from attrs import frozen
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from raft import errors
-from raft.codec import UNREADABLE, Codec
+from raft.codec import PLAIN, UNREADABLE
 from raft.numbering import SEQUENCE_END, SessionCall
 from raft.objects.machine import ObjectMachine
 from raft.objects.plan import Operation, Plan
-from raft.objects.shapes import from_plain
+from raft.objects.shapes import strict_type
 from raft.transport.client.retry_rules import Meaning, meaning
 
 _Seconds = Annotated[float, Meta(gt=0, le=60, description="How long the node tries, in seconds.")]
@@ -89,16 +88,15 @@ class Route:
     """One path.
 
     Attributes:
-        request: makes the command or query of the decoded body.
-        result: makes what is encoded as JSON of the machine's result.
+        request: checks a body against `body_type`, and returns the encoded command or query, or
+            the id of a session. If it is None, the body itself is the command or query.
     """
 
     kind: Literal["write", "read", "open", "close"]
     summary: str
     body_type: Any = Any
     result_type: Any = Any
-    request: Callable[[Any], Any] = lambda body: body
-    result: Callable[[Any], Any] = lambda result: result
+    request: Callable[[bytes], bytes] | None = None
 
     @property
     def options(self) -> type[Options]:
@@ -112,19 +110,22 @@ class _Nothing(Struct, forbid_unknown_fields=True):
     """An empty object."""
 
 
-def routes_of(machine: object, codec: Codec) -> dict[str, Route]:
+def _no_arguments(body: bytes) -> bytes:
+    msgspec.json.decode(body, type=_Nothing)
+    return b""
+
+
+def _session_id(body: bytes) -> bytes:
+    return bytes.fromhex(msgspec.json.decode(body, type=SessionName).session)
+
+
+def routes_of(machine: object) -> dict[str, Route]:
     """Return the routes for a state machine, by path."""
-
-    def plain(result: object) -> object:
-        # Only the codec knows how the application's types are written.
-        is_typed = codec.has_result_type
-        return msgspec.msgpack.decode(codec.encode_result(result)) if is_typed else result
-
     routes = {
-        "/v1/write": Route("write", "Apply a command.", result=plain),
-        "/v1/read": Route("read", "Answer a query.", result=plain),
-        "/v1/sessions": Route("open", "Open a session.", _Nothing, OpenedSession),
-        "/v1/sessions/close": Route("close", "Close a session.", SessionName, bool),
+        "/v1/write": Route("write", "Apply a command."),
+        "/v1/read": Route("read", "Answer a query."),
+        "/v1/sessions": Route("open", "Open a session.", _Nothing, OpenedSession, _no_arguments),
+        "/v1/sessions/close": Route("close", "Close a session.", SessionName, bool, _session_id),
     }
     for each in plan.operations.values() if (plan := plan_in(machine)) else ():
         # A method that was renamed keeps its first path too.
@@ -139,13 +140,23 @@ def plan_in(machine: object) -> Plan | None:
 
 
 def _method(operation: Operation) -> Route:
+    shape = operation.arguments.shape
+    # The application's classes ignore unknown fields, so a misspelled one would get its default.
+    has_records = sum(each.kind == "record" for each in shape.walk()) > 1
+    strict = msgspec.json.Decoder(strict_type(shape)) if has_records else None
+
+    def request(body: bytes) -> bytes:
+        if strict is not None:
+            strict.decode(body)
+        arguments = msgspec.json.decode(body, type=operation.arguments.struct)
+        return PLAIN.encode_result(operation.request((), msgspec.structs.asdict(arguments)))
+
     return Route(
         "write" if operation.is_command else "read",
         (operation.function.__doc__ or operation.name).strip().partition("\n")[0],
         operation.arguments.struct,
         operation.result_type,
-        request=lambda body: operation.request((), msgspec.structs.asdict(body)),
-        result=partial(from_plain, type=operation.result_type),
+        request,
     )
 
 

@@ -6,8 +6,9 @@ body that is not `application/json`, which no form can send.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final, Protocol
+from collections.abc import Awaitable, Callable
+from functools import cached_property
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -15,10 +16,12 @@ from twisted.logger import Logger
 from twisted.web.server import Request
 
 from raft import errors, numbering
-from raft.codec import UNREADABLE, Codec
+from raft.codec import PLAIN, UNREADABLE, Codec
 from raft.ops.api.openapi import document
 from raft.ops.api.routes import OpenedSession, Problem, Route, plan_in, problem_of, routes_of
+from raft.ops.api.transcoding import from_json, to_json
 from raft.release import VERSION
+from raft.scanning import Steps
 from raft.security.names import Principal
 
 _log = Logger()
@@ -27,25 +30,35 @@ MOST_REQUESTS: Final = 256
 """Requests in flight; more get 503."""
 BUFFERED_COMMANDS: Final = 16
 """The bodies of all requests together are at most this many times the limit for a command."""
+SMALL_BODY_BYTES: Final = 16 << 10
+"""A body up to this size is taken even then, so that large ones cannot close the API."""
 
 DOCUMENT: Final = "/v1/openapi.json"
 _JSON: Final = b"application/json"
+
+T = TypeVar("T")
+
+InSteps = Callable[[Steps[bytes]], Awaitable[bytes]]
+"""Takes steps whenever the node has time for them."""
 
 
 class Calls(Protocol):
     """A node, for callers with a name or without; each call works on a follower too."""
 
+    def watched(self, function: Callable[[bytes], T], content: bytes) -> T:
+        """Call `function`, which may take long and run the application's code."""
+
     def write(
         self,
-        command: object,
+        payload: bytes,
         timeout: float | None,
         session: numbering.SessionCall | None,
         name: Principal | None,
-    ) -> Deferred[Any]:
-        """Apply a command exactly once."""
+    ) -> Deferred[bytes]:
+        """Apply an encoded command exactly once; fires with its encoded result."""
 
-    def read(self, query: object, timeout: float | None, consistency: str) -> Deferred[Any]:
-        """Answer a query."""
+    def read(self, payload: bytes, timeout: float | None, consistency: str) -> Deferred[bytes]:
+        """Answer an encoded query; fires with its encoded result."""
 
     def open(
         self, timeout: float | None, name: Principal | None
@@ -72,11 +85,15 @@ class Api:
     """
 
     def __init__(self, calls: Calls, machine: object, codec: Codec) -> None:
-        self._calls, self._limit_bytes = calls, codec.limit_bytes
-        self._routes, self._plan = routes_of(machine, codec), plan_in(machine)
+        self._calls, self._codec = calls, codec
+        self._routes, self._plan = routes_of(machine), plan_in(machine)
         self._bodies: dict[Request, bytearray | Rejected] = {}
         self._buffered_bytes = 0
         self.busy: set[Request] = set()
+
+    @cached_property
+    def _document(self) -> bytes:
+        return _json(document(self._routes, self._plan.name if self._plan else "txraft", VERSION))
 
     def begin(self, request: Request, identify: Callable[[], object]) -> None:
         """Decide by its headers whether the body of a request is kept."""
@@ -96,13 +113,14 @@ class Api:
 
     def receive(self, request: Request, chunk: bytes) -> None:
         """Keep a part of a body, if there is room."""
-        body, limit = self._bodies.get(request), self._limit_bytes
+        body, limit = self._bodies.get(request), self._codec.limit_bytes
         if not isinstance(body, bytearray):
             return
+        is_full = self._buffered_bytes + len(chunk) > BUFFERED_COMMANDS * max(limit, 1 << 20)
         if len(body) + len(chunk) > limit:
             text = f"The body has more than {limit} bytes; see limits.command_bytes."
             rejected = Rejected(413, text, errors.CommandTooLarge.code)
-        elif self._buffered_bytes + len(chunk) > BUFFERED_COMMANDS * max(limit, 1 << 20):
+        elif is_full and len(body) + len(chunk) > SMALL_BODY_BYTES:
             rejected = Rejected(503, "Too many bytes are in flight.", errors.Overloaded.code)
         else:
             body += chunk
@@ -118,7 +136,7 @@ class Api:
             self._buffered_bytes -= len(body) if isinstance(body, bytearray) else 0
 
     async def answer(
-        self, request: Request, identify: Callable[[], Principal | None]
+        self, request: Request, identify: Callable[[], Principal | None], in_steps: InSteps
     ) -> tuple[int, bytes]:
         """Return the status and the JSON that answer a request."""
         path = request.path.decode(errors="replace")
@@ -131,9 +149,8 @@ class Api:
                 request.setHeader(b"Allow", b", ".join(allowed))
                 raise Rejected(405, f"Use {allowed[0].decode()}.")
             if route is None:
-                title = self._plan.name if self._plan else "txraft"
-                return 200, _json(document(self._routes, title, VERSION))
-            return 200, await self._carry_out(route, request, name)
+                return 200, self._document
+            return 200, await self._carry_out(route, request, name, in_steps)
         except Rejected as rejected:
             if rejected.status == 401:
                 request.setHeader("WWW-Authenticate", 'Bearer realm="raft"')
@@ -146,40 +163,56 @@ class Api:
             status, problem = problem_of(known, is_write, self._plan is not None)
             return status, _json(problem)
 
-    async def _carry_out(self, route: Route, request: Request, name: Principal | None) -> bytes:
+    async def _carry_out(
+        self, route: Route, request: Request, name: Principal | None, in_steps: InSteps
+    ) -> bytes:
         if isinstance(body := self._bodies[request], Rejected):
             raise body
         if len(self.busy) >= MOST_REQUESTS:
             raise errors.Overloaded(f"{MOST_REQUESTS} HTTP requests are in flight")
         options = _options(request, route)
-        try:
-            decoded = msgspec.json.decode(body, type=route.body_type)
-        except UNREADABLE as error:
-            raise Rejected(400, f"The body is wrong: {error}") from None
         self.busy.add(request)
         try:
-            result = await self._call(route, route.request(decoded), options, name)
+            payload = await in_steps(self._payload(route, bytes(body)))
+            result = await self._call(route, payload, options, name)
+            return b'{"result":%b}\n' % await in_steps(self._result(route, result))
         finally:
             self.busy.discard(request)
             self._forget(request)
+
+    def _payload(self, route: Route, body: bytes) -> Steps[bytes]:
         try:
-            return _json({"result": route.result(result)})
+            if route.request is None:
+                return (yield from from_json(body, self._codec.depth_limit))
+            return self._calls.watched(route.request, body)
+        except errors.BadCommand:
+            raise
+        except Exception as error:
+            # A validator of the application may raise anything.
+            text = str(error) if isinstance(error, UNREADABLE) else repr(error)
+            raise Rejected(400, f"The body is wrong: {text}") from None
+
+    def _result(self, route: Route, result: bytes) -> Steps[bytes]:
+        try:
+            return (yield from to_json(result))
         except UNREADABLE as error:
             kind = errors.ResultDropped if route.kind == "write" else errors.BadCommand
             raise kind(f"the result cannot be written as JSON: {error}") from None
 
-    async def _call(self, route: Route, given: Any, options: Any, name: Principal | None) -> Any:
-        calls, timeout = self._calls, options.timeout or None
+    async def _call(
+        self, route: Route, payload: bytes, options: Any, name: Principal | None
+    ) -> bytes:
+        calls, timeout, encode = self._calls, options.timeout or None, PLAIN.encode_result
         match route.kind:
             case "write":
-                return await calls.write(given, timeout, options.call(), name)
+                return await calls.write(payload, timeout, options.call(), name)
             case "read":
-                return await calls.read(given, timeout, options.consistency)
+                return await calls.read(payload, timeout, options.consistency)
             case "open":
-                opened = await calls.open(timeout, name)
-                return OpenedSession(opened.id.hex(), opened.timeout_seconds, opened.results)
+                new = await calls.open(timeout, name)
+                return encode(OpenedSession(new.id.hex(), new.timeout_seconds, new.results))
             case "close":
-                return await calls.close(bytes.fromhex(given.session), timeout, name)
+                return encode(await calls.close(payload, timeout, name))
 
 
 def _name(identify: Callable[[], Any]) -> Any:

@@ -31,6 +31,13 @@ class NodeTurns(Protocol):
         """Take the turn that has become due, at once or later."""
 
 
+class Waiter(Protocol):
+    """Something that waits for time in a later turn."""
+
+    def catch_up(self) -> None:
+        """Do the work that has waited."""
+
+
 class ReadingTurns:
     """Tells connections whether there is time to parse, and calls the waiting ones, in order."""
 
@@ -40,7 +47,7 @@ class ReadingTurns:
         self._reactor = reactor
         self._seconds = seconds
         self.end: float | None = None
-        self._waiting: deque[PatientConnection] = deque()
+        self._waiting: deque[Waiter] = deque()
         self._call: Any = None
 
     def has_time(self) -> bool:
@@ -50,7 +57,7 @@ class ReadingTurns:
             return True
         return bool(self._reactor.seconds() < self.end)
 
-    def wait(self, connection: PatientConnection) -> None:
+    def wait(self, connection: Waiter) -> None:
         """Let `connection` catch up in a later turn, after those that wait already."""
         self._waiting.append(connection)
         if self._call is None:
@@ -72,7 +79,7 @@ class ReadingTurns:
         self.end = None
         while self._waiting and self.has_time():
             self._waiting.popleft().catch_up()
-        if self._waiting:
+        if self._waiting and self._call is None:
             self._call = self._reactor.callLater(0, self._next)
 
 

@@ -1,0 +1,305 @@
+"""The connections of the HTTP server, with the bounds that the port for clients has.
+
+Reading and answering share a time budget in each turn of the reactor. A request has a deadline
+for its arrival, and it is not served while earlier answers on its connection are unread.
+"""
+
+from __future__ import annotations
+
+import resource
+from collections.abc import Callable
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+from attrs import frozen
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IAddress, IPushProducer
+from twisted.internet.protocol import connectionDone
+from twisted.logger import Logger
+from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from raft.scanning import Steps
+from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_connections
+from raft.transport.server.turns import READ_SECONDS, ReadingTurns
+
+_log = Logger()
+
+T = TypeVar("T")
+
+LIMITS: Final = ClientLimits()
+SLICE_BYTES: Final = 16 << 10
+"""The bytes that are parsed between two checks of the time budget."""
+
+LEAST_API_CONNECTIONS: Final = 320
+"""This number fits into `OTHER_FILES`, and exceeds that of the API's requests in flight."""
+
+RETRY_SECONDS: Final = 0.05
+"""The pause in accepting, while all connections are in use."""
+
+
+def most_api_connections(reactor: Any) -> int:
+    """Return the limit of the port for clients, or less if the process cannot open that many."""
+    wanted = LIMITS.connections
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    spare = most_connections(reactor, 2 * wanted)
+    if files != resource.RLIM_INFINITY:
+        spare = min(spare, files - OTHER_FILES)
+    return max(spare - wanted, LEAST_API_CONNECTIONS)
+
+
+@frozen
+class _Waiter:
+    turn: Deferred[None]
+
+    def catch_up(self) -> None:
+        self.turn.callback(None)
+
+
+async def in_turns(turns: ReadingTurns, steps: Steps[T]) -> T:
+    """Take each of `steps` when `turns` has time, and return their result."""
+    while True:
+        if not turns.has_time():
+            turns.wait(waiter := _Waiter(Deferred()))
+            await waiter.turn
+        try:
+            next(steps)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+
+
+@implementer(IPushProducer)
+@frozen
+class _Backpressure:
+    """Passes a transport's signals on to the HTTP channel, and reports them to its connection."""
+
+    channel: Any
+    report: Callable[[bool], None]
+
+    def pauseProducing(self) -> None:
+        self.report(True)
+        self.channel.pauseProducing()
+
+    def resumeProducing(self) -> None:
+        self.channel.resumeProducing()
+        self.report(False)
+
+    def stopProducing(self) -> None:
+        self.channel.stopProducing()
+
+
+class HttpConnection(ProtocolWrapper):
+    """Stands between a socket and Twisted's HTTP channel, which serves one request at a time.
+
+    Attributes:
+        is_serving: whether a request is being answered.
+        opened_at: when it was accepted, by the reactor's clock.
+    """
+
+    transport: Any
+    factory: HttpConnections
+
+    def __init__(self, factory: Any, wrapped: Any) -> None:
+        super().__init__(factory, wrapped)
+        self.is_serving = False
+        self.opened_at: float = factory.reactor.seconds()
+        self._unparsed = bytearray()
+        self._process: Callable[[], object] | None = None
+        self._deadline: Any = None
+        self._is_reading = True
+        self._is_paused = self._has_unread_answers = self._is_lost = False
+        self._is_scheduled = False
+        """Whether `catch_up` runs, or waits for its turn."""
+
+    def dataReceived(self, data: bytes) -> None:
+        """Parse while this turn has time; keep the rest for a later one."""
+        self._unparsed += data
+        self._proceed()
+
+    def serve(self, process: Callable[[], object]) -> None:
+        """Call `process` for a whole request, when there is time and earlier answers are read."""
+        self._process = process
+        self._proceed()
+
+    def _proceed(self) -> None:
+        if not self._is_scheduled:
+            self.catch_up()
+
+    def catch_up(self) -> None:
+        """Serve and parse for as long as this turn has time."""
+        self._is_scheduled, turns = True, self.factory.turns
+        try:
+            while (step := self._next_step()) is not None and turns.has_time():
+                step()
+        except Exception:
+            # In a later turn the reactor would not close the connection.
+            _log.failure("An HTTP connection has failed")
+            self.abort()
+            return
+        if step is None:
+            self._is_scheduled = False
+        else:
+            turns.wait(self)
+        self._regulate()
+
+    def _next_step(self) -> Callable[[], None] | None:
+        if self._is_lost or self.disconnecting:
+            return None
+        if self._process is not None:
+            return None if self._has_unread_answers else self._begin
+        return self._parse if self._unparsed and not self._is_paused else None
+
+    def _parse(self) -> None:
+        data = bytes(self._unparsed[:SLICE_BYTES])
+        del self._unparsed[:SLICE_BYTES]
+        if not self.is_serving:
+            self._start_deadline()
+        self.wrappedProtocol.dataReceived(data)
+
+    def _begin(self) -> None:
+        process, self._process = self._process, None
+        self._end_deadline()
+        self.factory.used(self)
+        self.is_serving = True
+        if process is not None:
+            process()
+
+    def _regulate(self) -> None:
+        if self._is_lost:
+            return
+        if self._process is not None:
+            self._start_deadline()
+        reads = not (self._unparsed or self._is_paused)
+        if reads != self._is_reading and not self.disconnecting:
+            self._is_reading = reads
+            (self.transport.resumeProducing if reads else self.transport.pauseProducing)()
+
+    def pauseProducing(self) -> None:
+        """Give the channel no more bytes."""
+        self._is_paused = True
+        self._regulate()
+
+    def resumeProducing(self) -> None:
+        """Give the channel bytes again, in a later turn: it calls this before it is ready."""
+        self._is_paused = False
+        if self._unparsed and not self._is_scheduled:
+            self._is_scheduled = True
+            self.factory.turns.wait(self)
+        self._regulate()
+
+    def registerProducer(self, producer: Any, streaming: bool) -> None:
+        """Let the channel, and this connection, know when the client does not read."""
+        self.transport.registerProducer(_Backpressure(producer, self._set_unread), streaming)
+
+    def _set_unread(self, has_unread_answers: bool) -> None:
+        self._has_unread_answers = has_unread_answers
+        if not has_unread_answers:
+            self._proceed()
+
+    def loseConnection(self) -> None:
+        """Close once the client has read everything, or at the deadline."""
+        self._start_deadline()
+        if not self._is_reading:
+            # TLS waits for the other side's close_notify.
+            self._is_reading = True
+            self.transport.resumeProducing()
+        super().loseConnection()  # type: ignore[no-untyped-call]
+
+    def abort(self) -> None:
+        """Close at once."""
+        self._forget()
+        self.transport.abortConnection()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Forget what is not served yet."""
+        self._forget()
+        super().connectionLost(reason)  # type: ignore[no-untyped-call]
+
+    def _forget(self) -> None:
+        self._is_lost, self._process = True, None
+        self._end_deadline()
+        self.factory.forget(self)
+
+    def _start_deadline(self) -> None:
+        if self._deadline is None and not self._is_lost:
+            self._deadline = self.factory.reactor.callLater(LIMITS.stall_seconds, self.abort)
+
+    def _end_deadline(self) -> None:
+        deadline, self._deadline = self._deadline, None
+        if deadline is not None and deadline.active():
+            deadline.cancel()
+
+
+# Twisted 24.11 takes no type argument here.
+class HttpConnections(WrappingFactory):
+    """Accepts connections, and limits their number.
+
+    Attributes:
+        turns: the time budget of all connections. The port for clients has its own.
+        port: the listening port, once there is one.
+    """
+
+    noisy = False
+    protocol: Any = HttpConnection
+
+    def __init__(
+        self, site: Any, reactor: Any, most: Callable[[], int], grace_seconds: float
+    ) -> None:
+        """Keep at most `most()` connections; close none that is younger than `grace_seconds`."""
+        super().__init__(site)  # type: ignore[no-untyped-call]
+        self.reactor = reactor
+        self.turns = ReadingTurns(reactor, READ_SECONDS / 2)
+        self.port: Any = None
+        self._most, self._grace_seconds = most, grace_seconds
+        self._open: dict[HttpConnection, None] = {}
+        """In the order of their last use."""
+        self._retry: Any = None
+
+    def logPrefix(self) -> str:
+        """Return the name under which Twisted logs the port."""
+        return "HTTP server"
+
+    def buildProtocol(self, addr: IAddress | None) -> HttpConnection:
+        """Take one more connection. If none can make room, further ones wait in the kernel."""
+        if not self._make_room(1) and self._retry is None and self.port is not None:
+            self.port.stopReading()
+            self._retry = self.reactor.callLater(RETRY_SECONDS, self._accept_again)
+        connection: HttpConnection = self.protocol(self, self.wrappedFactory.buildProtocol(addr))
+        self._open[connection] = None
+        return connection
+
+    def _make_room(self, count: int) -> bool:
+        """Close the connections that were unused for longest, until `count` more fit."""
+        born_by = self.reactor.seconds() - self._grace_seconds
+        unused = (each for each in self._open if not each.is_serving and each.opened_at <= born_by)
+        surplus = max(0, len(self._open) + count - self._most())
+        closed = list(islice(unused, surplus))
+        for connection in closed:
+            connection.abort()
+        return len(closed) == surplus
+
+    def _accept_again(self) -> None:
+        if self._make_room(1):
+            self._retry = None
+            self.port.startReading()
+        else:
+            self._retry = self.reactor.callLater(RETRY_SECONDS, self._accept_again)
+
+    def used(self, connection: HttpConnection) -> None:
+        """Make `connection` the last one to be closed for another."""
+        self._open[connection] = self._open.pop(connection)
+
+    def forget(self, connection: HttpConnection) -> None:
+        """Count `connection` no longer."""
+        self._open.pop(connection, None)
+
+    def abort(self) -> None:
+        """Close all connections, and call none of them again."""
+        if self._retry is not None:
+            self._retry.cancel()
+        self.port = self._retry = None
+        for connection in list(self._open):
+            connection.abort()
+        self.turns.stop()
