@@ -39,7 +39,45 @@ SELECT date(x'ff')
 SELECT random()
 BEGIN
 SELECT id, a, made FROM t
+CREATE TABLE IF NOT EXISTS temp.staging (a)
+SELECT count(*) FROM staging
+CREATE TABLE IF NOT EXISTS "Ä" (id INTEGER PRIMARY KEY)
+INSERT OR REPLACE INTO "Ä" VALUES (9223372036854775807)
+CREATE TABLE IF NOT EXISTS hiding (_rowid_)
+INSERT INTO hiding VALUES (9223372036854775807)
+CREATE TABLE IF NOT EXISTS refers (a REFERENCES _raft_other)
+ALTER TABLE hiding ADD COLUMN b CHECK (b > 0)
+PRAGMA user_version = 5
+PRAGMA user_version
+PRAGMA foreign_keys = OFF
+PRAGMA synchronous = OFF
+ANALYZE
+SELECT CAST(x'ff' AS TEXT)
+SELECT date(CAST(x'ff' AS TEXT))
+SELECT ?
+SELECT 1; SELECT 2
 """.strip().splitlines()
+
+FAMILY = [
+    "CREATE TABLE IF NOT EXISTS parent (id INTEGER PRIMARY KEY)",
+    "CREATE TABLE IF NOT EXISTS child (id REFERENCES parent ON DELETE CASCADE)",
+    "INSERT INTO parent VALUES (NULL)",
+    "INSERT INTO child SELECT id FROM parent",
+]
+REBUILD = [
+    "CREATE TABLE fresh (id INTEGER PRIMARY KEY)",
+    "INSERT INTO fresh SELECT * FROM parent",
+    "DROP TABLE parent",
+    "ALTER TABLE fresh RENAME TO parent",
+    "SELECT * FROM child",
+]
+TRANSACTIONS = [
+    ["SELECT 1", "SELECT * FROM nothing_here"],
+    FAMILY,
+    ["PRAGMA foreign_keys = OFF", *REBUILD],
+    ["PRAGMA foreign_keys = OFF", "DELETE FROM parent"],
+    REBUILD,
+]
 
 
 def main(path: str) -> None:
@@ -57,7 +95,8 @@ def main(path: str) -> None:
         for version in range(2, SQLiteDatabase.version + 1):
             append(records.Kind.VERSION, records.encode_version(version))
             commands: list[Any] = [["execute", sql] for sql in STATEMENTS]
-            for command in (*commands, ["many", [["SELECT 1"], ["SELECT * FROM nothing_here"]]]):
+            commands += [["many", [[sql] for sql in each]] for each in TRANSACTIONS]
+            for command in commands:
                 append(records.Kind.COMMAND, msgspec.msgpack.encode(command))
         made = {"entries": entries, "digest": replica.digest}
         replica.close()

@@ -12,7 +12,9 @@ from raft.machines.sqlite import SQLiteDatabase
 from raft.replica import Replica
 
 
-@pytest.mark.parametrize("name", ["sqlite-f571513.xz", "sqlite-version-3.xz"])
+@pytest.mark.parametrize(
+    "name", ["sqlite-f571513.xz", "sqlite-version-3.xz", "sqlite-3c1410d.xz", "sqlite-version-4.xz"]
+)
 def test_a_log_has_the_same_outcomes_and_digest(tmp_path: Path, name: str) -> None:
     made = msgspec.msgpack.decode(lzma.decompress(Path(__file__).with_name(name).read_bytes()))
     replica = Replica(SQLiteDatabase(tmp_path))

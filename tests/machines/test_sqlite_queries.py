@@ -59,7 +59,7 @@ def test_a_view_stays_as_it_was_through_commands_restores_and_the_end(node: Node
         verifyObject(IReadView, view)
         node.execute("UPDATE t SET x = 2")
         for sql in ("COMMIT", "ROLLBACK", "BEGIN", "DELETE FROM t"):
-            with pytest.raises(CommandError, match="not authorized"):
+            with pytest.raises(CommandError, match="may only read"):
                 view.query(["query", sql], 60)
         assert view.query(ROWS, 60)["rows"] == [[1]]
         node.replica.restore(*node.replica.snapshot())

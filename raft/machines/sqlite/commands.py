@@ -10,16 +10,18 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import lru_cache
-from typing import Final, Protocol
+from itertools import pairwise
+from typing import Final
 
 from attrs import Factory, define
 
 from raft.errors import CommandError, StateMachineFailed
 from raft.machines.sqlite.functions import function_refusal
-from raft.machines.sqlite.rules import Scalar, may_command
-from raft.machines.sqlite.tokens import called, deferrals, generating, tokens
+from raft.machines.sqlite.rules import STORED_PRAGMAS, may_command, reserved
+from raft.machines.sqlite.tables import Execute, quoted, row_id_of
+from raft.machines.sqlite.tokens import called, deferrals, generating, tokens, unquoted
 
 COMMAND_STEPS: Final = 250_000_000
 """The most steps of SQLite's machine for a command: some seconds."""
@@ -54,6 +56,14 @@ _DENIALS: Final = {
     sqlite3.SQLITE_PRAGMA: "a command must not be a PRAGMA",
     sqlite3.SQLITE_CREATE_VTABLE: "virtual tables cannot be replicated",
 }
+_TEMPORARY: Final = "what is temporary exists on one connection only; use an ordinary table"
+_DENIALS_4: Final = {
+    sqlite3.SQLITE_ATTACH: "ATTACH is not available; a cluster has one database",
+    sqlite3.SQLITE_DETACH: "DETACH is not available; a cluster has one database",
+    sqlite3.SQLITE_ANALYZE: "ANALYZE is not available; statistics would let plans differ",
+}
+_BEFORE_A_TABLE: Final = frozenset({"from", "references", "to", "."})
+_INTEGER: Final = re.compile(r"[+-]?[0-9]{1,20}|0[xX][0-9a-fA-F]{1,20}")
 _DEFINITIONS: Final = (
     "SELECT type, name, sql FROM main.sqlite_schema WHERE tbl_name = ? COLLATE NOCASE"
     " AND type IN ('table', 'index') AND sql NOT NULL ORDER BY name"
@@ -67,17 +77,21 @@ WHEN {largest} IN (
 ) BEGIN SELECT RAISE(ABORT, '{reason}'); END"""
 
 
-class Own(Protocol):
-    """Runs a statement of the machine's own."""
-
-    def __call__(self, sql: str, parameters: Iterable[Scalar] = ()) -> sqlite3.Cursor:
-        """Return the cursor of `sql`; raise `StateMachineFailed`."""
-
-
 def refuse_explanation(sql: str) -> None:
     """Raise `CommandError` for EXPLAIN, which tells of pages and of the build."""
     if _EXPLAIN.match(sql):
         raise CommandError("sql", "a command must not be EXPLAIN; use a query")
+
+
+def refuse_reserved(sql: str) -> None:
+    """Raise `CommandError` for a reserved name in a place that the authorizer is not asked about.
+
+    These are a foreign key, the new name of a table, and the source of INSERT ... SELECT *.
+    """
+    if "_raft_" in sql.lower():
+        for before, word in pairwise(tokens(sql)):
+            if before in _BEFORE_A_TABLE and (reason := reserved(unquoted(word))):
+                raise CommandError("sql", reason)
 
 
 def refuse_deferral(sql: str) -> None:
@@ -104,71 +118,101 @@ class Inspected:
         text: the statement, in a form of its own: SQLite asks only when it is prepared.
         failing: functions that only fail. Newer versions of SQLite ask about those in a column's
             default too, at each use of the column.
+        version: of the machine, whose rules apply.
         written: the tables that it inserts into or updates, by itself or by triggers, each with a
-            query for rows with the largest id.
+            query for rows with the largest id, or "" until that is known.
         indexed: the tables in which it may add entries to indexes or generate columns.
         denial: why the authorizer has refused it, if there is more to say than SQLite does.
     """
 
     text: str
     failing: frozenset[str]
+    version: int
     written: dict[str, str] = Factory(dict)
     indexed: set[str] = Factory(set)
     denial: str = ""
     _is_dropping: bool = False
+    _is_altering: bool = False
 
-    def judge(self, action: int, first: str | None, second: str | None) -> int:
+    def judge(self, action: int, first: str | None, second: str | None, schema: str | None) -> int:
         """Answer the authorizer's question (sqlite.org/c3ref/set_authorizer.html)."""
-        table = (first or "").lower()
         if action == sqlite3.SQLITE_FUNCTION and (second or "").lower() in self.failing:
             return sqlite3.SQLITE_OK
-        if not may_command(action, first, second):
-            is_call = action == sqlite3.SQLITE_FUNCTION
-            reason = function_refusal(second or "") if is_call else _DENIALS.get(action, "")
-            self.denial = self.denial or reason
+        if self.version < 4:
+            denial = _denial(action, first, second)
+        else:
+            denial = self._denial_4(action, first, second, schema)
+        if denial is not None:
+            self.denial = self.denial or denial
             return sqlite3.SQLITE_DENY
+        table = (first or "").lower()
         if action in _WRITING and table not in _SCHEMA_TABLES:
-            self.written[table] = _largest_of(table)
+            if self.version < 4:
+                self.written[table] = _largest_of(table)
+            else:
+                self.written[first or ""] = ""
             self.indexed.add(first or "")
         elif action == sqlite3.SQLITE_CREATE_INDEX:
             self.indexed.add(second or "")
         elif action in _DROPPING:
             self._is_dropping = True
-        elif action == sqlite3.SQLITE_READ:
-            if table in _INSPECTING_TABLES:
-                return sqlite3.SQLITE_DENY
+        elif action == sqlite3.SQLITE_ALTER_TABLE:
+            self._is_altering = True
+        elif action == sqlite3.SQLITE_READ and second == "rootpage" and table in _SCHEMA_TABLES:
             # It is read as NULL. SQLite itself needs it for DROP if the file is vacuumed.
-            if second == "rootpage" and table in _SCHEMA_TABLES and not self._is_dropping:
-                return sqlite3.SQLITE_IGNORE
+            return sqlite3.SQLITE_OK if self._is_dropping else sqlite3.SQLITE_IGNORE
         return sqlite3.SQLITE_OK
 
-    def check_ids(self, own: Own) -> None:
-        """Raise `CommandError` if a table that was written holds the largest id.
+    def _denial_4(
+        self, action: int, first: str | None, second: str | None, schema: str | None
+    ) -> str | None:
+        """Return why version 4 refuses an action, or None."""
+        name = (first or "").lower()
+        # However a temporary object is spelled, SQLite inserts it into the temporary schema.
+        if schema == "temp" and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_PRAGMA):
+            return _TEMPORARY
+        if action == sqlite3.SQLITE_PRAGMA:
+            # ALTER TABLE verifies the rows with it.
+            is_checking = self._is_altering and name == "quick_check"
+            return None if is_checking else _pragma_denial(name, second)
+        if action == sqlite3.SQLITE_FUNCTION and (second or "").startswith("sqlite_"):
+            # Those that a client can call are `failing`; ALTER TABLE calls the others.
+            return None
+        if (denial := _denial(action, first, second)) != "":
+            return denial
+        if action == sqlite3.SQLITE_READ and name in _INSPECTING_TABLES:
+            return f"{name} is the name of a table that SQLite fills differently on each node"
+        if schema == "temp" or action == sqlite3.SQLITE_CREATE_TEMP_TRIGGER:
+            return _TEMPORARY
+        return _DENIALS_4.get(action) or reserved(first, second)
+
+    def check_ids(self, own: Execute) -> str:
+        """Return a refusal if a table that was written holds the largest id, or else "".
 
         SQLite would choose the next ones by chance (sqlite.org/autoinc.html).
         """
-        for table, sql in list(self.written.items()):
+        for table, known in list(self.written.items()):
+            sql = self.written[table] = known or _largest_by_row_id(own, table)
             try:
-                found = own(sql).fetchall()
+                if sql and list(own(sql)):
+                    return f"{table} must not hold the id {LARGEST_ID}, behind which there is none"
             except StateMachineFailed as failure:
-                if _code_of(failure) != sqlite3.SQLITE_ERROR:
+                if code_of(failure) != sqlite3.SQLITE_ERROR:
                     raise
+                sql = ""
+            if not sql:
                 # It has no ids: a view, or a table WITHOUT ROWID.
                 del self.written[table]
-                continue
-            if found:
-                raise CommandError(
-                    "sql", f"{table} must not hold the id {LARGEST_ID}, behind which there is none"
-                )
+        return ""
 
-    def stored_present(self, own: Own, functions: set[str]) -> str:
+    def stored_present(self, own: Execute, functions: set[str]) -> str:
         """Return why the date `functions` must not have been given the present time, if so.
 
         An index entry of the present time could not be found later, and SQLite would take the file
         for damaged. Its own functions refuse that, but ours cannot tell who calls them.
         """
         for table in sorted(self.indexed):
-            for kind, name, sql in own(_DEFINITIONS, (table,)).fetchall():
+            for kind, name, sql in own(_DEFINITIONS, (table,)):
                 if used := functions & _stored_calls(kind, sql):
                     place = f"the index {name}" if kind == "index" else "a generated column"
                     return (
@@ -176,6 +220,35 @@ class Inspected:
                         f"it 'now'; outside of {place}, give it CURRENT_TIMESTAMP"
                     )
         return ""
+
+
+def _denial(action: int, first: str | None, second: str | None) -> str | None:
+    """Return why versions 2 and 3 refuse an action, "" if they do not say why, or else None."""
+    if not may_command(action, first, second):
+        is_call = action == sqlite3.SQLITE_FUNCTION
+        return function_refusal(second or "") if is_call else _DENIALS.get(action, "")
+    is_inspecting = action == sqlite3.SQLITE_READ and (first or "").lower() in _INSPECTING_TABLES
+    return "" if is_inspecting else None
+
+
+def _pragma_denial(name: str, value: str | None) -> str | None:
+    """Return why a command may not run a PRAGMA; `migrations` has taken out the settings."""
+    if name in STORED_PRAGMAS:
+        if value is None or _is_of_32_bits(value):
+            return None
+        return f"PRAGMA {name} takes an integer of 32 bits; SQLite would store 0 for another value"
+    if name == "foreign_key_check" and value is not None:
+        return None
+    return (
+        f"this PRAGMA {name} is not available; a command may use user_version, application_id and "
+        "foreign_key_check, and turn foreign_keys and legacy_alter_table ON or OFF for a migration"
+    )
+
+
+def _is_of_32_bits(text: str) -> bool:
+    if not _INTEGER.fullmatch(text):
+        return False
+    return -(2**31) <= int(text, 16 if "x" in text.lower() else 10) < 2**31
 
 
 @lru_cache(256)
@@ -189,30 +262,38 @@ def _stored_calls(kind: str, sql: str) -> frozenset[str]:
 
 
 def _largest_of(table: str) -> str:
-    """Return a query for rows of `table` with the largest id."""
+    """Return the query of versions 2 and 3 for rows of `table` with the largest id."""
     column = "CAST(seq AS INTEGER)" if table == "sqlite_sequence" else "_rowid_"
     name = table.replace('"', '""')
     return f'SELECT 1 FROM main."{name}" WHERE {column} = {LARGEST_ID}'  # noqa: S608 -- Quoted.
 
 
-def _code_of(error: BaseException) -> int:
+def _largest_by_row_id(own: Execute, table: str) -> str:
+    """Return a query for rows of `table` with the largest id, or "" if no statement can set one."""
+    column = "CAST(seq AS INTEGER)" if table == "sqlite_sequence" else row_id_of(own, table)
+    sql = f"SELECT 1 FROM main.{quoted(table)} WHERE {column} = {LARGEST_ID}"  # noqa: S608
+    return sql if column else ""
+
+
+def code_of(error: BaseException) -> int:
+    """Return the code of the error of SQLite that caused `error`, or 0."""
     return getattr(error.__cause__, "sqlite_errorcode", 0)
 
 
 def is_full(error: BaseException) -> bool:
     """Tell whether SQLite said that there is no room, on the disk or among the ids of a table."""
-    return _code_of(error) & 0xFF == sqlite3.SQLITE_FULL
+    return code_of(error) & 0xFF == sqlite3.SQLITE_FULL
 
 
-def lacks_ids(own: Own, repeat: Callable[[], object]) -> bool:
+def lacks_ids(own: Execute, repeat: Callable[[], object]) -> bool:
     """Tell whether `repeat` needs an id in a table that has none left.
 
     AUTOINCREMENT then says SQLITE_FULL, as a full disk does (sqlite.org/autoinc.html). Triggers
     that fail before tell the two apart. The caller must take back all changes.
     """
-    tables: Iterable[tuple[str]] = own(
+    tables = own(
         "SELECT name FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%'"
-    ).fetchall()
+    )
     for number, (table,) in enumerate(tables):
         own(
             _GUARD.format(

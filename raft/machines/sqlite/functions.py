@@ -15,6 +15,7 @@ from attrs import Factory, define
 
 from raft.errors import StateMachineFailed
 from raft.interfaces import Context
+from raft.machines.sqlite.callbacks import Callbacks, FunctionRefused
 from raft.machines.sqlite.rules import COMMAND_FUNCTIONS, DATE_FUNCTIONS, Scalar
 
 CURRENT_FUNCTIONS: Final = {
@@ -104,9 +105,14 @@ class Functions:
     """
 
     def __init__(
-        self, connection: sqlite3.Connection, log: LogAnswers, version: Callable[[], int]
+        self,
+        connection: sqlite3.Connection,
+        log: LogAnswers,
+        version: Callable[[], int],
+        callbacks: Callbacks,
     ) -> None:
         """Let the functions behave as the `version` of each call says."""
+        wrap = callbacks.wrap
         self._log, self._version = log, version
         self._calculator = sqlite3.connect(":memory:", isolation_level=None)
         self.refusal = ""
@@ -116,11 +122,15 @@ class Functions:
         self.failing = frozenset(name.lower() for name, _ in others)
         for name, count in others:
             # Newer versions say -3 for "at least 2"; only -1 for "any" can be asked for.
-            connection.create_function(name, max(count, -1), partial(self._other, name.lower()))
+            connection.create_function(
+                name, max(count, -1), wrap(partial(self._other, name.lower()))
+            )
         for name in DATE_FUNCTIONS:
-            connection.create_function(name, -1, partial(self._date, name), deterministic=True)
+            connection.create_function(
+                name, -1, wrap(partial(self._date, name)), deterministic=True
+            )
         for name, ask in _FROM_THE_LOG.items():
-            connection.create_function(name, 0, partial(log.answer, ask))
+            connection.create_function(name, 0, wrap(partial(log.answer, ask)))
 
     def close(self) -> None:
         """Close the connection that calculates dates."""
@@ -129,7 +139,7 @@ class Functions:
     def _refuse(self, reason: str) -> NoReturn:
         # Python does not pass the text of the exception on to SQLite.
         self.refusal = reason
-        raise ValueError(reason)
+        raise FunctionRefused(reason)
 
     def _other(self, name: str, *_: Scalar) -> Scalar:
         if name not in CURRENT_FUNCTIONS or self._version() < 3:
@@ -151,11 +161,14 @@ class Functions:
 
     def _refuse_the_present(self, arguments: list[Scalar]) -> None:
         if not arguments or (self._version() >= 2 and str(arguments[0]).lower() in _SUBSECOND):
-            raise ValueError("the present time is not the same on every server")
+            raise FunctionRefused("the present time is not the same on every server")
         for argument in arguments:
-            text = argument.decode() if isinstance(argument, bytes) else argument
+            try:
+                text = argument.decode() if isinstance(argument, bytes) else argument
+            except UnicodeDecodeError as error:
+                raise FunctionRefused("a blob is no text") from error
             if isinstance(text, str) and _NOW_OR_ZONE.search(text):
-                raise ValueError("neither is a time zone")
+                raise FunctionRefused("neither is a time zone")
 
     def _at_the_logs_date(self, name: str, arguments: list[Scalar]) -> list[Scalar]:
         """Return the time and its modifiers, with the log's date in the place of the present."""

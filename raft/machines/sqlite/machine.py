@@ -14,6 +14,8 @@ do. A refused command changes nothing: `CommandError` with `bad-command` for a v
 command, `sql` with SQLite's own error, `too-large` for more than 10,000 rows or 1 MiB returned,
 `too-long` for a command that takes too many steps, or a query that outlasts its timeout.
 
+Version 4 lets a migration rebuild a table and set `user_version`: see
+`raft.machines.sqlite.migrations`. It also names the cause of each refusal.
 Version 3 takes the present time from the log, refuses keywords only where they are keywords, and
 says more in its refusals. Version 2 refuses or hides all that differs between healthy servers, and
 its bounds hold for a whole command: see `raft.machines.sqlite.commands`. Version 1 behaves like the
@@ -36,12 +38,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 from threading import Timer
-from typing import Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from attrs import frozen
 from zope.interface import implementer
 
-from raft.errors import CommandError, StateMachineFailed
+from raft.errors import CommandError, RaftError, StateMachineFailed
 from raft.interfaces import (
     Context,
     IGradualStateMachine,
@@ -53,6 +55,7 @@ from raft.interfaces import (
     LongQuery,
     Value,
 )
+from raft.machines.sqlite.callbacks import Callbacks
 from raft.machines.sqlite.checksums import ChecksumView
 from raft.machines.sqlite.commands import (
     COMMAND_STEPS,
@@ -64,6 +67,7 @@ from raft.machines.sqlite.commands import (
     lacks_ids,
     refuse_deferral,
     refuse_explanation,
+    refuse_reserved,
 )
 from raft.machines.sqlite.files import (
     KEPT_STATEMENTS,
@@ -78,11 +82,14 @@ from raft.machines.sqlite.files import connection as _connection
 from raft.machines.sqlite.files import sync as _sync
 from raft.machines.sqlite.files import whole_connection as _whole_connection
 from raft.machines.sqlite.functions import Functions, LogAnswers, Told
+from raft.machines.sqlite.migrations import Migration, migration_of
+from raft.machines.sqlite.parameters import Parameters, Statement
 from raft.machines.sqlite.queries import Queries
 from raft.machines.sqlite.rules import Scalar, may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
-from raft.machines.sqlite.statements import Parameters, Room, Statement, parameters_of, run
+from raft.machines.sqlite.statements import Room, parameters_of, run, run_portably
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
+from raft.replica.durable import NeedsNewBatch
 
 QUERY_STEPS: Final = 1_000_000
 QUERY_SECONDS: Final = 1.0
@@ -99,9 +106,10 @@ SYNC_BYTES: Final = 4 << 20
 # (sqlite.org/compile.html, sqlite.org/pragma.html).
 _SETTINGS = (
     *("foreign_keys = ON", "recursive_triggers = OFF", "legacy_alter_table = OFF"),
-    *("reverse_unordered_selects = OFF", "threads = 0"),
+    *("reverse_unordered_selects = OFF", "threads = 0", "trusted_schema = ON"),
 )
 
+_ANY_TEMPORARY = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 _READ_NOTES = "SELECT key, value FROM _raft_notes"
 _STORE_NOTE = "INSERT OR REPLACE INTO _raft_notes VALUES (?, ?)"
 _REMOVE_NOTE = "DELETE FROM _raft_notes WHERE key = ?"
@@ -114,11 +122,11 @@ Opened = TypeVar("Opened", sqlite3.Connection, Queries, Functions)
 
 
 @frozen
-class _Done:
-    """A command of the batch that is under way, with the log's answers to it."""
+class _Command:
+    """A command, with the version in force at it."""
 
     statements: list[Statement]
-    told: Told
+    migration: Migration | None
     version: int
 
 
@@ -134,8 +142,8 @@ class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
 
     machine_name = "sqlite"
-    version = 3
-    active_version = 3
+    version = 4
+    active_version = 4
     """A replica sets it to 1 before a log begins; without a replica no server must agree."""
     progress = 0
     """It grows while a command uses up its steps."""
@@ -155,9 +163,12 @@ class SQLiteDatabase:
         self._functions: Functions | None = None
         self._restored: Path | None = None
         self._log = LogAnswers()
-        self._done: list[_Done] = []
-        self._inspected = Inspected("", frozenset())
+        self._done: list[tuple[_Command, Told]] = []
+        """The commands of the present batch, each with the log's answers to it."""
+        self._inspected = Inspected("", frozenset(), self.version)
         self._known: dict[str, Inspected] = {}
+        self._callbacks = Callbacks()
+        self._has_foreign_keys = self._may_have_temporary = True
         self._count = 0
         self._steps = math.inf
         # The authorizer is not asked about the machine's own statements. They carry a mark that no
@@ -191,9 +202,9 @@ class SQLiteDatabase:
                 "replicate a database, load it into the running cluster: raft sql load FILE"
             )
         self._connect()
-        found = self._own(_READ_NOTES).fetchall()
+        found = self._own(_READ_NOTES)
         remove_leftovers(self.path)
-        return cast("list[tuple[bytes, bytes]]", found)
+        return found
 
     def _connect(self) -> None:
         database = self._database = _connection(self.path)
@@ -204,29 +215,33 @@ class SQLiteDatabase:
             database.execute(f"PRAGMA {setting}")
         database.execute(MAKE_NOTES)
         self._known.clear()
-        self._functions = Functions(database, self._log, lambda: self.active_version)
-        database.set_authorizer(self._authorize)
-        database.set_progress_handler(self._is_too_long, STEPS_BETWEEN)
+        self._has_foreign_keys = True
+        callbacks = self._callbacks = Callbacks()
+        self._functions = Functions(database, self._log, lambda: self.active_version, callbacks)
+        database.set_authorizer(callbacks.wrap(self._authorize))
+        database.set_progress_handler(callbacks.wrap_progress(self._is_too_long), STEPS_BETWEEN)
         self._queries = Queries(self.path)
 
-    def _authorize(self, action: int, first: str | None, second: str | None, *_: object) -> int:
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, *more: str | None
+    ) -> int:
         if self._is_own:
             return sqlite3.SQLITE_OK
         if self.active_version >= 2:
-            return self._inspected.judge(action, first, second)
+            return self._inspected.judge(action, first, second, more[0])
         return sqlite3.SQLITE_OK if may_command(action, first, second) else sqlite3.SQLITE_DENY
 
     def _is_too_long(self) -> bool:
         if not self._is_own:
             self._steps -= STEPS_BETWEEN
-            # A command of version 1 has no limit, and may never end.
-            self.progress += self._steps < math.inf
+        # A command of version 1 has no limit, and may never end.
+        self.progress += self._steps < math.inf
         return self._steps < 0
 
-    def _own(self, sql: str, parameters: Iterable[Scalar] = ()) -> sqlite3.Cursor:
+    def _own(self, sql: str, parameters: Iterable[Scalar] = ()) -> list[Any]:
         self._is_own = True
         try:
-            return _open(self._database).execute(sql + self._mark, tuple(parameters))
+            return _open(self._database).execute(sql + self._mark, tuple(parameters)).fetchall()
         except sqlite3.Error as error:
             # Nothing that a client sent can make one of the machine's own statements fail.
             raise StateMachineFailed(f"SQLite says {type(error).__name__}: {error}") from error
@@ -256,6 +271,7 @@ class SQLiteDatabase:
             self._move_to(self._restored, notes)
             return
         self._store(notes)
+        self._callbacks.check()
         self._own("COMMIT")
         self._done.clear()
 
@@ -275,60 +291,103 @@ class SQLiteDatabase:
                 statements = [_statement(item) for item in items]
             case _:
                 raise CommandError("bad-command", 'expected ["execute", sql, parameters] or many')
-        self._log.begin(context)
         try:
-            results = self._attempt(statements)
-        except Unclear:
-            self._log.repeat(self._log.told)
-            results = self._attempt(statements, is_exact=True)
-        self._done.append(_Done(statements, self._log.told, self.active_version))
+            results = self._apply(statements, context)
+        except (RaftError, NeedsNewBatch, MemoryError, OSError):
+            raise
+        except Exception as error:
+            if self.active_version < 4:
+                raise
+            # No statement causes this, but the handler of a signal may.
+            raise StateMachineFailed(f"{type(error).__name__} interrupted a command") from error
+        finally:
+            self._callbacks.check()
         return results[0] if command[0] == "execute" else results
 
-    def _attempt(self, statements: list[Statement], is_exact: bool = False) -> list[Value]:
+    def _apply(self, statements: list[Statement], context: Context) -> list[Value]:
+        migration = migration_of(statements) if self.active_version >= 4 else None
+        self._set_up_connection(migration is None or migration.has_foreign_keys)
+        command = _Command(statements, migration, self.active_version)
+        self._log.begin(context)
+        try:
+            results = self._attempt(command)
+        except Unclear:
+            self._log.repeat(self._log.told)
+            results = self._attempt(command, is_exact=True)
+        self._done.append((command, self._log.told))
+        return results
+
+    def _set_up_connection(self, has_foreign_keys: bool) -> None:
+        """Make the changes to the connection that SQLite allows only between transactions."""
+        # Earlier versions let `CREATE TABLE temp.x` pass, and a node that has restarted lacks it.
+        is_stale = False
+        if self.active_version < 4:
+            self._may_have_temporary = True
+        elif self._may_have_temporary:
+            is_stale = self._may_have_temporary = bool(self._own(_ANY_TEMPORARY))
+        if has_foreign_keys == self._has_foreign_keys and not is_stale:
+            return
+        if is_in_batch := _open(self._database).in_transaction:
+            if self._done:
+                raise NeedsNewBatch
+            self._own("ROLLBACK")
+        if is_stale:
+            self.close()
+            self._connect()
+        self._own(f"PRAGMA foreign_keys = {has_foreign_keys}")
+        self._has_foreign_keys = has_foreign_keys
+        if is_in_batch:
+            self._own("BEGIN IMMEDIATE")
+
+    def _attempt(self, command: _Command, is_exact: bool = False) -> list[Value]:
         self._own("SAVEPOINT command")
         try:
-            results = self._run(statements, is_exact)
+            results = self._run(command, is_exact)
         except BaseException as error:
             full = is_full(error)
             if isinstance(error, StateMachineFailed) and not full:
                 raise
             self._take_back()
-            if full and self._lacks_ids(statements):
+            if full and self._lacks_ids(command):
                 raise CommandError("sql", "the largest id of a table was used") from error
             raise
         self._own("RELEASE command")
         return results
 
-    def _run(self, statements: list[Statement], is_exact: bool) -> list[Value]:
-        results: list[Value] = []
+    def _run(self, command: _Command, is_exact: bool) -> list[Value]:
         if self.active_version < 2:
-            for sql, given in statements:
-                refuse_words(sql)
-                results.append(self._execute(sql, given, Room()))
-            return results
+            return [self._run_unlimited(*each) for each in command.statements]
+        count, migration = len(command.statements), command.migration
+        results: list[Value] = []
         room = Room()
         # A prepared statement that is used again goes on counting its steps, and so may count this
         # many too much.
-        spare = 0 if is_exact else len(statements) * STEPS_BETWEEN
+        spare = 0 if is_exact else count * STEPS_BETWEEN
         self._steps = COMMAND_STEPS + spare
         try:
-            for sql, given in statements:
+            steps = migration.steps(self._own, is_exact) if migration else command.statements
+            for sql, given in steps:
                 results.append(self._run_inspected(sql, given, room, is_exact))
         except CommandError as error:
-            # Python never uses a prepared statement again after it failed.
-            self._known.pop(sql, None)
             if 0 <= self._steps < spare:
                 raise Unclear from error
             # The statement at which the steps run out depends on those that are spare.
-            if self.active_version < 3 or len(statements) == 1 or error.reason == "too-long":
+            is_placed = count not in (1, len(results)) and error.reason != "too-long"
+            if self.active_version < 3 or not is_placed:
                 raise
-            place = f"statement {len(results) + 1} of {len(statements)}"
+            place = f"statement {len(results) + 1} of {count}"
             raise CommandError(error.reason, f"{error.detail} ({place})") from error
         finally:
             left, self._steps = self._steps, math.inf
+            if migration is not None and migration.legacy:
+                self._own("PRAGMA legacy_alter_table = OFF")
         if left < spare:
             raise Unclear
         return results
+
+    def _run_unlimited(self, sql: str, given: Parameters) -> Value:
+        refuse_words(sql)
+        return self._execute(sql, given, Room())
 
     def _run_inspected(self, sql: str, given: Parameters, room: Room, is_exact: bool) -> Value:
         functions = _open(self._functions)
@@ -338,11 +397,15 @@ class SQLiteDatabase:
         try:
             result = self._execute(inspected.text, given, room)
         except CommandError as error:
+            # Python never uses a prepared statement again after it failed.
+            self._known.pop(sql, None)
             reason = functions.refusal or inspected.denial
             if self.active_version < 3 or error.reason != "sql" or not reason:
                 raise
             raise CommandError("sql", f"SQLITE_ERROR: {reason}") from error
-        inspected.check_ids(self._own)
+        if reason := inspected.check_ids(self._own):
+            self._known.pop(sql, None)
+            raise CommandError("sql", reason) if is_exact or self.active_version < 4 else Unclear
         if functions.used_now and (
             reason := inspected.stored_present(self._own, functions.used_now)
         ):
@@ -353,12 +416,14 @@ class SQLiteDatabase:
     def _inspect(self, sql: str, is_exact: bool) -> Inspected:
         """Return the prepared statement, or prepare a new one."""
         found = None if is_exact else self._known.pop(sql, None)
-        if found is None:
+        if found is None or found.version != self.active_version:
             (refuse_words if self.active_version < 3 else refuse_deferral)(sql)
             refuse_explanation(sql)
+            if self.active_version >= 4:
+                refuse_reserved(sql)
             self._count += 1
             text = f"/*{self._secret}{self._count}*/{sql}"
-            found = Inspected(text, _open(self._functions).failing)
+            found = Inspected(text, _open(self._functions).failing, self.active_version)
         if len(sql) <= LONG_TEXT and not is_exact:
             self._known[sql] = found
             if len(self._known) > KEPT_STATEMENTS:
@@ -368,7 +433,9 @@ class SQLiteDatabase:
     def _execute(self, sql: str, parameters: Parameters, room: Room) -> Value:
         database = _open(self._database)
         before = database.total_changes
-        rows, _ = run(database, sql, parameters, room)
+        rows, _ = (run if self.active_version < 4 else run_portably)(
+            database, sql, parameters, room
+        )
         # SQLite's counter has 32 bits and starts with the process.
         return {"changes": (database.total_changes - before) % 2**32, "rows": rows}
 
@@ -385,16 +452,16 @@ class SQLiteDatabase:
             return
         self._own("BEGIN IMMEDIATE")
         version = self.active_version
-        for done in self._done:
-            self.active_version = done.version
-            self._log.repeat(done.told)
-            self._run(done.statements, is_exact=True)
+        for command, told in self._done:
+            self.active_version = command.version
+            self._log.repeat(told)
+            self._run(command, is_exact=True)
         self.active_version = version
 
-    def _lacks_ids(self, statements: list[Statement]) -> bool:
+    def _lacks_ids(self, command: _Command) -> bool:
         self._own("SAVEPOINT command")
         self._log.repeat(self._log.told)
-        found = lacks_ids(self._own, lambda: self._run(statements, is_exact=True))
+        found = lacks_ids(self._own, lambda: self._run(command, is_exact=True))
         if found:
             self._take_back()
         return found
@@ -431,7 +498,7 @@ class SQLiteDatabase:
         return ChecksumView(self.path, WAL_BYTES)
 
     def _checkpoint(self) -> tuple[int, int]:
-        ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        ((_, frame_count, done),) = self._own("PRAGMA wal_checkpoint(PASSIVE)")
         return done, frame_count
 
     def query(self, query: Value) -> Value:

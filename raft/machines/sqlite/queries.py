@@ -9,6 +9,7 @@ steps. A read view is a read transaction, which in WAL mode holds up no write.
 from __future__ import annotations
 
 import math
+import re
 import secrets
 import sqlite3
 import time
@@ -21,9 +22,10 @@ from zope.interface import implementer
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import IReadView, LongQuery, Value
 from raft.machines.sqlite.files import connection
-from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, may_query
+from raft.machines.sqlite.parameters import Statement
+from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, query_refusal
 from raft.machines.sqlite.schema_check import check_schema
-from raft.machines.sqlite.statements import Room, Statement, parameters_of, run
+from raft.machines.sqlite.statements import Room, parameters_of, run_portably
 
 # The reactor's thread tries only queries of few steps, none of which takes longer than to copy a
 # value. This text bounds the steps between which SQLite cannot be interrupted.
@@ -38,6 +40,8 @@ _COUNTED_STEPS: Final = 10_000
 """The steps between two checks of a query with a limit on its steps."""
 _UNCOUNTED_STEPS: Final = 1_000_000
 """The same without a limit. Each check waits for Python's lock, which the reactor may hold."""
+
+_UNDECODABLE: Final = re.compile(r"Could not decode to UTF-8 (column '.*?') with")
 
 
 def _schema(query: Value) -> list[Value] | None:
@@ -63,18 +67,22 @@ class _Reader:
         self._is_own = False
         # SQLite does not ask the authorizer about a statement that is prepared already.
         self._mark = f" -- {secrets.token_hex(16)}"
-        # Virtual tables are made at their first use, which the rules below refuse. These
-        # two are harmless (sqlite.org/json1.html); SQLite may have been built without them.
-        with suppress(sqlite3.OperationalError):
-            self.own("SELECT 1 FROM json_each('[]'), json_tree('[]')")
+        self._denial = ""
         self.own("PRAGMA query_only = ON")
-        self.own("PRAGMA trusted_schema = OFF")
+        self.own("PRAGMA foreign_keys = ON")
+        # Otherwise older versions take a schema with a JSON function for malformed.
+        self.own("PRAGMA trusted_schema = ON")
         self.connection.set_authorizer(self._authorize)
 
     def _authorize(self, action: int, first: str | None, second: str | None, *_: object) -> int:
+        if self._is_own:
+            return sqlite3.SQLITE_OK
+        denial = query_refusal(action, first, second)
+        self._denial = self._denial or denial
         is_long = action == sqlite3.SQLITE_FUNCTION and second not in _SMALL_FUNCTIONS
-        is_allowed = may_query(action, first, second) and not (self._is_small and is_long)
-        return sqlite3.SQLITE_OK if is_allowed or self._is_own else sqlite3.SQLITE_DENY
+        # Some PRAGMAs answer from the schema that was read last. A view begins by reading it.
+        needs_view = self._is_small and (is_long or action == sqlite3.SQLITE_PRAGMA)
+        return sqlite3.SQLITE_DENY if denial or needs_view else sqlite3.SQLITE_OK
 
     def own(self, sql: str) -> None:
         self._is_own = True
@@ -84,7 +92,15 @@ class _Reader:
             self._is_own = False
 
     def ask(self, statement: Statement) -> Value:
-        rows, columns = run(self.connection, *statement, Room())
+        self._denial = ""
+        try:
+            rows, columns = run_portably(self.connection, *statement, Room())
+        except CommandError as error:
+            if self._denial and error.reason == "sql":
+                raise CommandError("sql", f"SQLITE_ERROR: {self._denial}") from error
+            if found := _UNDECODABLE.match(str(error.__cause__)):
+                raise CommandError("sql", f"{found[1]}: {error.detail}") from error
+            raise
         return {"columns": columns, "rows": rows}
 
 

@@ -58,9 +58,12 @@ LOG_FUNCTIONS: Final = frozenset("raft_time raft_index raft_random raft_uuid".sp
 COMMAND_FUNCTIONS: Final = FUNCTIONS | DATE_FUNCTIONS | LOG_FUNCTIONS | _RENAMING
 
 _INSPECTING_PRAGMAS = frozenset(
-    """foreign_key_list index_info index_list index_xinfo table_info table_list
+    """foreign_key_check foreign_key_list index_info index_list index_xinfo table_info table_list
     table_xinfo""".split()
 )
+
+STORED_PRAGMAS: Final = frozenset({"user_version", "application_id"})
+"""Numbers in the header of the file, which are part of the replicated state."""
 
 _INTERNAL_TABLES = frozenset({"dbstat", "sqlite_dbpage", "sqlite_stmt"})
 """These show the node's own table and statements; newer versions of SQLite make them unasked."""
@@ -89,21 +92,39 @@ def may_command(action: int, first: str | None, second: str | None) -> bool:
     """Tell whether a command may do `action`, whose arguments are the authorizer's."""
     if action == sqlite3.SQLITE_FUNCTION:
         return (second or "").lower() in COMMAND_FUNCTIONS
-    return (action in _READING or action in _WRITING) and not _is_ours(first, second)
+    return (action in _READING or action in _WRITING) and not reserved(first, second)
 
 
-def may_query(action: int, first: str | None, second: str | None) -> bool:
-    """Tell whether a query may do `action`."""
+def query_refusal(action: int, first: str | None, second: str | None) -> str:
+    """Return why a query may not do `action`, or "" if it may."""
+    name = (first or "").lower()
     if action == sqlite3.SQLITE_FUNCTION:
         # Newer versions also ask about a column's default when the column is read.
-        return (second or "").lower() != "load_extension"
+        is_loading = (second or "").lower() == "load_extension"
+        return "load_extension() is not available" if is_loading else ""
     if action == sqlite3.SQLITE_PRAGMA:
-        return (first or "").lower() in _INSPECTING_PRAGMAS
-    if action == sqlite3.SQLITE_READ and (first or "").lower() in _INTERNAL_TABLES:
-        return False
-    return action in _READING and not _is_ours(first, second)
+        return _pragma_refusal(name, second)
+    if action == sqlite3.SQLITE_READ and name in _INTERNAL_TABLES:
+        return f"{name} shows the node's own data, and is not available"
+    # Older versions ask this at the first use of a function such as json_each, and write nothing.
+    if (action, name) == (sqlite3.SQLITE_UPDATE, "sqlite_master"):
+        return ""
+    if action not in _READING:
+        return "a query may only read; send this statement as a command"
+    return reserved(first, second)
 
 
-def _is_ours(*names: str | None) -> bool:
-    # The table of the replica's notes, which no statement may see.
-    return any(name is not None and name.lower().startswith("_raft_") for name in names)
+def _pragma_refusal(name: str, value: str | None) -> str:
+    if name in STORED_PRAGMAS or name == "foreign_keys":
+        return "" if value is None else f"a query may only read; set PRAGMA {name} in a command"
+    if name in _INSPECTING_PRAGMAS:
+        return ""
+    available = ", ".join(sorted({*_INSPECTING_PRAGMAS, *STORED_PRAGMAS, "foreign_keys"}))
+    return f"PRAGMA {name} is not available; a query may use {available}"
+
+
+def reserved(*names: str | None) -> str:
+    """Return the refusal for the first of `names` that no statement may use, or ""."""
+    # The table of the replica's notes has such a name.
+    ours = (each for each in names if each and each.lower().startswith("_raft_"))
+    return next((f"{each}: names that begin with _raft_ belong to the node" for each in ours), "")

@@ -9,9 +9,12 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing
 
+from attrs import Factory, define
+
 from raft.errors import CommandError
 from raft.interfaces import Value
-from raft.machines.sqlite.commands import Inspected, refuse_deferral
+from raft.machines.sqlite.callbacks import Callbacks
+from raft.machines.sqlite.commands import Inspected, refuse_deferral, refuse_reserved
 from raft.machines.sqlite.functions import (
     CURRENT_FUNCTIONS,
     Functions,
@@ -19,8 +22,9 @@ from raft.machines.sqlite.functions import (
     function_refusal,
     zone_refusal,
 )
-from raft.machines.sqlite.statements import Room, run
-from raft.machines.sqlite.tokens import called, tokens
+from raft.machines.sqlite.rules import DATE_FUNCTIONS
+from raft.machines.sqlite.statements import Room, run_portably
+from raft.machines.sqlite.tokens import tokens, unquoted
 
 
 def check_schema(statements: list[Value], is_late: Callable[[], bool]) -> Value:
@@ -33,7 +37,7 @@ def check_schema(statements: list[Value], is_late: Callable[[], bool]) -> Value:
     warnings: list[Value] = []
     with (
         closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as empty,
-        closing(Functions(empty, LogAnswers(), lambda: 3)) as functions,
+        closing(Functions(empty, LogAnswers(), lambda: 4, Callbacks())) as functions,
     ):
         for at, sql in enumerate(statements):
             if is_late():
@@ -42,7 +46,7 @@ def check_schema(statements: list[Value], is_late: Callable[[], bool]) -> Value:
             if not isinstance(sql, str) or words[:1] != ["create"]:
                 raise CommandError("bad-command", "a schema is a list of CREATE statements")
             try:
-                _create(empty, Inspected(sql, functions.failing))
+                _create(empty, Inspected(sql, functions.failing, 4))
             except CommandError as error:
                 errors.append([at, error.detail])
                 break
@@ -51,21 +55,64 @@ def check_schema(statements: list[Value], is_late: Callable[[], bool]) -> Value:
 
 
 def _create(database: sqlite3.Connection, statement: Inspected) -> None:
-    def authorize(action: int, first: str | None, second: str | None, *_: object) -> int:
+    def authorize(action: int, first: str | None, second: str | None, *more: str | None) -> int:
         # CREATE TABLE AS SELECT could fill the memory, and stands in no schema.
         is_select = action == sqlite3.SQLITE_SELECT
-        return sqlite3.SQLITE_DENY if is_select else statement.judge(action, first, second)
+        return sqlite3.SQLITE_DENY if is_select else statement.judge(action, first, second, more[0])
 
     refuse_deferral(statement.text)
+    refuse_reserved(statement.text)
     database.set_authorizer(authorize)
     try:
-        run(database, statement.text, [], Room())
+        run_portably(database, statement.text, [], Room())
     except CommandError as error:
         raise CommandError("sql", statement.denial or error.detail) from error
 
 
-def _warnings(words: list[str], failing: frozenset[str]) -> Iterator[str]:
-    # Views are for queries, which may use all functions.
-    if words[1:2] != ["view"]:
-        yield from map(function_refusal, sorted(called(words) & failing - CURRENT_FUNCTIONS.keys()))
-        yield from (zone_refusal(each) for each in ("localtime", "utc") if f"'{each}'" in words)
+@define
+class _Parenthesis:
+    """A pair of parentheses: the two words before it, its items, and the two words after it."""
+
+    before: list[str]
+    is_expression: bool
+    items: list[list[str]] = Factory(lambda: [[]])
+    after: list[str] = Factory(list)
+
+    @property
+    def function(self) -> str:
+        """The word before it, unless that names a table, a type or a common table."""
+        is_common_table = self.after in (["as", "("], ["as", "not"], ["as", "materialized"])
+        is_call = self.is_expression and self.before[0] != "into" and not is_common_table
+        return unquoted(self.before[1]) if is_call else ""
+
+
+def _parentheses(words: list[str]) -> Iterator[_Parenthesis]:
+    """Yield those of a CREATE TABLE or CREATE TRIGGER, without what is nested in their items."""
+    opened = [_Parenthesis([], is_expression=words[1] == "trigger")]
+    for at, word in enumerate(words):
+        outer = opened[-1]
+        if word == "(":
+            is_inside = outer.is_expression or outer.before[1:] in (["default"], ["check"])
+            opened.append(_Parenthesis(words[at - 2 : at], is_inside))
+        elif word == ")" and len(opened) > 1:
+            outer.after = words[at + 1 : at + 3]
+            yield opened.pop()
+        elif word == ",":
+            outer.items.append([])
+        else:
+            outer.items[-1].append(word)
+
+
+def _warnings(words: list[str], failing: frozenset[str]) -> list[str]:
+    # Views are for queries, which may use all functions. An index that fails cannot be created.
+    if words[1] not in ("table", "trigger"):
+        return []
+    found = set()
+    for each in _parentheses(words):
+        if each.function in failing and each.function not in CURRENT_FUNCTIONS:
+            found.add(function_refusal(each.function))
+        elif each.function in DATE_FUNCTIONS:
+            modifiers = each.items[2 if each.function == "strftime" else 1 :]
+            texts = {word for modifier in modifiers for word in modifier if word[0] in "'\""}
+            found.update(map(zone_refusal, set(map(unquoted, texts)) & {"localtime", "utc"}))
+    return sorted(found)

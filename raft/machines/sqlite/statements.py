@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable
+from itertools import dropwhile
 from typing import Final, cast
 
 from attrs import define
@@ -11,7 +12,9 @@ from attrs import define
 from raft.errors import CommandError, StateMachineFailed
 from raft.interfaces import Value
 from raft.machines.sqlite.files import LONG_TEXT, forget_statements
+from raft.machines.sqlite.parameters import Parameters, mismatches, portable
 from raft.machines.sqlite.rules import Scalar
+from raft.machines.sqlite.tokens import tokens, verb_of
 
 ROWS_LIMIT: Final = 10_000
 """The most rows that are returned."""
@@ -32,9 +35,9 @@ _LOCAL_CODES: Final = frozenset(
 )
 
 _REFUSED_BY_FUNCTION: Final = "user-defined function raised exception"
+_MALFORMED: Final = "not one statement, or not its parameters"
+"""`raft sql` of every release recognises this refusal by its word "statement"."""
 
-Parameters = list[Scalar] | dict[str, Scalar]
-Statement = tuple[str, Parameters]
 Row = tuple[Scalar, ...]
 
 
@@ -90,17 +93,59 @@ def run(
     except sqlite3.Error as error:
         raise refusal(error) from error
     except (sqlite3.Warning, ValueError, TypeError, OverflowError) as error:
-        raise CommandError("bad-command", "not one statement, or not its parameters") from error
+        raise CommandError("bad-command", _MALFORMED) from error
     finally:
         if len(sql) > LONG_TEXT:
             forget_statements(connection)
+
+
+def run_portably(
+    connection: sqlite3.Connection, sql: str, parameters: Parameters, room: Room
+) -> tuple[list[Value], list[Value]]:
+    """Do as `run` does, but alike under all versions of Python, and name the cause of a refusal.
+
+    Queries use this, and commands from version 4 on.
+    """
+    for each in parameters.values() if isinstance(parameters, dict) else parameters:
+        if isinstance(each, int) and not -(2**63) <= each < 2**63:
+            raise CommandError("bad-command", f"{_MALFORMED}: an integer has more than 64 bits")
+    try:
+        return run(connection, *portable(sql, parameters), room)
+    except CommandError as error:
+        cause = error.__cause__
+        if str(cause) == _REFUSED_BY_FUNCTION:
+            text = "a function was given a text that is not UTF-8, or other wrong arguments"
+            raise CommandError("sql", f"SQLITE_ERROR: {text}") from cause
+        if cause is None or error.reason != "bad-command":
+            raise
+        raise _refusal_by_python(cause, sql, parameters) from cause
+
+
+def _refusal_by_python(error: BaseException, sql: str, parameters: Parameters) -> Exception:
+    """Return the refusal for an error of Python's sqlite3, whose own texts are not stable."""
+    if isinstance(error, sqlite3.OperationalError):
+        return CommandError("sql", "a text in the result is not UTF-8; select CAST(... AS BLOB)")
+    if isinstance(error, UnicodeError):
+        return CommandError("sql", "the statement fails at a text that is not UTF-8")
+    if not isinstance(error, sqlite3.Error):
+        return StateMachineFailed(f"{type(error).__name__} interrupted a statement")
+    several = 'it has more than one statement; send several as one "many"'
+    # Only a trigger has semicolons of its own, and it has no placeholders.
+    rest = list(dropwhile(";".__ne__, dropwhile(";".__eq__, tokens(sql))))
+    if "\0" in sql:
+        reason = "it has a NUL character; pass such a text as a parameter"
+    elif len(rest) > 1 and verb_of(sql) != "create":
+        reason = several
+    else:
+        reason = next(mismatches(sql, parameters), several)
+    return CommandError("bad-command", f"{_MALFORMED}: {reason}")
 
 
 def refusal(error: sqlite3.Error) -> CommandError | StateMachineFailed:
     """Return the error for the statement, or for this computer, whichever caused `error`."""
     code = getattr(error, "sqlite_errorcode", None)
     if code is None:
-        return CommandError("bad-command", "not one statement, or not its parameters")
+        return CommandError("bad-command", _MALFORMED)
     if code & 0xFF in _LOCAL_CODES:
         return StateMachineFailed(f"SQLite says {error.sqlite_errorname}: {error}")
     if code & 0xFF == sqlite3.SQLITE_INTERRUPT:

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import sqlite3
-import string
-from collections.abc import Container
-from typing import Final, Protocol
+from collections.abc import Container, Iterable
+from typing import Any, Protocol
 
 from raft.machines.sqlite.rules import Scalar
-
-_ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+from raft.machines.sqlite.tokens import folded
 
 
 class Execute(Protocol):
     """Runs a statement that no authorizer restricts."""
 
-    def __call__(self, sql: str, parameters: tuple[Scalar, ...] = (), /) -> sqlite3.Cursor:
-        """Return the cursor of `sql`."""
+    def __call__(self, sql: str, parameters: tuple[Scalar, ...] = (), /) -> Iterable[Any]:
+        """Return the rows of `sql`."""
 
 
 def quoted(name: str) -> str:
@@ -24,14 +21,9 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def folded(name: str) -> str:
-    """Return a name as SQLite compares it: only ASCII letters have a case."""
-    return name.translate(_ASCII_LOWER)
-
-
 def _pragma(execute: Execute, name: str, table: str) -> list[tuple[Scalar, ...]]:
     # A table of the user may have the name of a function such as `pragma_table_xinfo`.
-    return execute(f"PRAGMA main.{name}({quoted(table)})").fetchall()
+    return list(execute(f"PRAGMA main.{name}({quoted(table)})"))
 
 
 def columns_of(execute: Execute, table: str, kinds: Container[int] = (0, 2, 3)) -> list[str]:
@@ -45,7 +37,7 @@ def has_row_ids(execute: Execute, table: str) -> bool:
         "SELECT 1 FROM main.sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE",
         (table,),
     )
-    return bool(found.fetchall()) and not _pragma(execute, "index_info", table)
+    return bool(list(found)) and not _pragma(execute, "index_info", table)
 
 
 def key_column(execute: Execute, table: str) -> str | None:

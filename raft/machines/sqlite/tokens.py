@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
@@ -11,10 +12,11 @@ SPACE: Final = r"[ \t-\r\ufeff]++"
 COMMENT: Final = r"--[^\n]*+|/\*(?>.*?\*/|.*)"
 # Python 3.11.2 matches a group with a possessive quantifier wrongly, so these groups are atomic.
 QUOTED: Final = r"""(?>(?:'[^']*+')+|(?:"[^"]*+")+|(?:`[^`]*+`)+|\[[^\]]*+\])"""
+LETTER: Final = r"[\w$\x80-\U0010ffff]"
 
-_TOKEN: Final = re.compile(
-    rf"{SPACE}|{COMMENT}|(?P<token>{QUOTED}|[\w$\x80-\U0010ffff]++|.)", re.DOTALL
-)
+_TOKEN: Final = re.compile(rf"{SPACE}|{COMMENT}|(?P<token>{QUOTED}|{LETTER}++|.)", re.DOTALL)
+_VERB: Final = re.compile(rf"(?>(?:{SPACE}|{COMMENT}|;)*)({LETTER}+)", re.DOTALL)
+_ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 _INITIALLY: Final = re.compile("initially", re.IGNORECASE)
 
 
@@ -22,9 +24,27 @@ def _matches(sql: str) -> Iterator[re.Match[str]]:
     return (each for each in _TOKEN.finditer(sql) if each["token"])
 
 
+def folded(name: str) -> str:
+    """Return a name as SQLite compares it: only ASCII letters have a case."""
+    return name.lower() if name.isascii() else name.translate(_ASCII_LOWER)
+
+
+def unquoted(token: str) -> str:
+    """Return the name or the text that a token stands for."""
+    if token[0] == "[":
+        return token[1:-1]
+    return token[1:-1].replace(2 * token[0], token[0]) if token[0] in "'\"`" else token
+
+
+def verb_of(sql: str) -> str:
+    """Return the first word of a statement in lower case, or "" if it begins with none."""
+    found = _VERB.match(sql)
+    return folded(found[1]) if found else ""
+
+
 def tokens(sql: str) -> Iterator[str]:
-    """Yield the words, signs and quoted texts of `sql`, in lower case and with their quotes."""
-    return (each[0].lower() for each in _matches(sql))
+    """Yield the words, signs and quoted texts of `sql`, `folded` and with their quotes."""
+    return (folded(each[0]) for each in _matches(sql))
 
 
 def deferrals(sql: str) -> list[tuple[int, int]]:

@@ -1,0 +1,76 @@
+"""Calls from SQLite into Python, and the exceptions that Python's sqlite3 drops in them.
+
+The handler of a signal runs wherever Python code runs next, which during a statement is a callback.
+If it raises, sqlite3 drops the exception and fails the statement, as if the statement were too long
+or not allowed. No other node has that failure, so it must never become a command's result.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from functools import lru_cache, partial
+from typing import Any, TypeVar
+
+from raft.errors import StateMachineFailed
+
+Result = TypeVar("Result")
+
+
+class FunctionRefused(Exception):
+    """A function of SQL does not take its arguments, on any node."""
+
+
+class Callbacks:
+    """Wraps the callbacks of one connection, and notices if one of them did not end."""
+
+    def __init__(self) -> None:
+        """Begin without a lost exception."""
+        # A handler can run before a function's first line, where no `try` catches its exception.
+        # A cache of size 0 keeps nothing, but counts each call before any Python code runs.
+        self._counted = lru_cache(maxsize=0)(self._call)
+        self._ended = 0
+        self._lost: BaseException | None = None
+
+    def wrap(self, function: Callable[..., Result]) -> Callable[..., Result]:
+        """Return a callback that calls `function`."""
+        return partial(self._counted, function)
+
+    def _call(self, function: Callable[..., Any], *arguments: object) -> Any:
+        try:
+            result = function(*arguments)
+        except (FunctionRefused, sqlite3.Error):
+            self._ended += 1
+            raise
+        except BaseException as error:
+            self._lost = self._lost or error
+            raise
+        self._ended += 1
+        return result
+
+    def wrap_progress(self, is_too_long: Callable[[], bool]) -> Callable[[], bool]:
+        """Return a progress handler that keeps the exception: most signals arrive here."""
+
+        # Unlike a function, a generator resumes inside its `try`.
+        def answers() -> Iterator[bool]:
+            try:
+                yield False
+                while True:
+                    yield is_too_long()
+            except BaseException as error:
+                self._lost = self._lost or error
+
+        handler = answers().__next__
+        handler()
+        return handler
+
+    def check(self) -> None:
+        """Raise if an exception was ever lost: the present transaction must not be committed."""
+        if self._lost is not None and not isinstance(self._lost, Exception):
+            raise self._lost
+        if self._lost is not None or self._counted.cache_info().misses != self._ended:
+            name = type(self._lost).__name__ if self._lost else "an exception"
+            raise StateMachineFailed(
+                f"{name} interrupted SQLite, probably from the handler of a signal; start the "
+                "node again, and it will apply the command"
+            ) from self._lost

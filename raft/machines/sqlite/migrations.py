@@ -1,0 +1,196 @@
+"""What a migration needs, from version 4 on: settings for one command, and a safe DROP TABLE.
+
+SQLite's way to change a table is to turn foreign keys off, copy the table, drop it and rename the
+copy (sqlite.org/lang_altertable.html#otheralter). A setting of a connection is in no snapshot, so
+here it holds for one command only. A caller cannot look at `PRAGMA foreign_key_check` before the
+commit, so the machine does.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from itertools import dropwhile, takewhile
+from typing import Final
+
+from attrs import frozen
+
+from raft.errors import CommandError, StateMachineFailed
+from raft.machines.sqlite.commands import Unclear, code_of
+from raft.machines.sqlite.parameters import Statement
+from raft.machines.sqlite.tables import Execute, quoted
+from raft.machines.sqlite.tokens import folded, tokens, unquoted, verb_of
+
+_SWITCH: Final = {
+    **dict.fromkeys(("on", "true", "yes", "1"), True),
+    **dict.fromkeys(("off", "false", "no", "0"), False),
+}
+SETTINGS: Final = {"foreign_keys": True, "legacy_alter_table": False, "defer_foreign_keys": False}
+"""The settings that a command may change, with the values that each command begins with."""
+_UNAFFECTED: Final = frozenset({"", "pragma", "create", "select"})
+"""These statements do the same with and without foreign keys."""
+
+# The PRAGMA itself takes the tables in the order of a hash table, which depends on the connection.
+_CHECK_ALL: Final = """SELECT found.* FROM main.sqlite_schema AS listed,
+pragma_foreign_key_check(listed.name) AS found WHERE listed.type = 'table'"""
+_TABLES: Final = "SELECT name FROM main.sqlite_schema WHERE type = 'table' ORDER BY name"
+_ACTIONS: Final = """SELECT listed.name, key.id, key."from", key."table", key.on_delete
+FROM main.sqlite_schema AS listed, pragma_foreign_key_list(listed.name) AS key
+WHERE listed.type = 'table' AND key.on_delete NOT IN ('NO ACTION', 'RESTRICT')
+ORDER BY listed.name, key.id, key.seq"""
+
+
+@frozen
+class Migration:
+    """A command with statements that the machine does not simply hand to SQLite.
+
+    Attributes:
+        statements: with a replacement for each PRAGMA that SQLite must not run.
+        has_foreign_keys: whether SQLite enforces foreign keys during the command.
+        legacy: by position, the values that `legacy_alter_table` gets.
+        drops: by the position of the first one, the tables of consecutive DROP statements.
+    """
+
+    statements: list[Statement]
+    has_foreign_keys: bool
+    legacy: dict[int, bool]
+    drops: dict[int, set[str]]
+
+    def steps(self, own: Execute, is_exact: bool) -> Iterator[Statement]:
+        """Yield the statements for the machine to run, and do what belongs between them.
+
+        Raises:
+            CommandError: the command is refused.
+            Unclear: some keys are broken, and only an exact run counts those from before.
+        """
+        is_counted = is_exact and not self.has_foreign_keys
+        before = _BrokenKeys.find(own) if is_counted else _BrokenKeys({}, [])
+        for at, statement in enumerate(self.statements):
+            if at in self.legacy:
+                own(f"PRAGMA legacy_alter_table = {self.legacy[at]}")
+            if self.drops.get(at):
+                _refuse_cascades(own, self.drops[at])
+            yield statement
+        if not self.has_foreign_keys and (reason := _BrokenKeys.find(own).refusal(before)):
+            text = f"FOREIGN KEY constraint failed at the end of the migration: {reason}"
+            raise CommandError("sql", text) if is_exact else Unclear
+
+
+def migration_of(statements: list[Statement]) -> Migration | None:
+    """Return None for a command without PRAGMA and DROP; raise `CommandError`."""
+    verbs = [verb_of(sql) for sql, _ in statements]
+    if "pragma" not in verbs and "drop" not in verbs:
+        return None
+    settings: dict[int, tuple[str, bool]] = {}
+    replaced = list(statements)
+    for at in (at for at, verb in enumerate(verbs) if verb == "pragma"):
+        words = [unquoted(each) for each in _words(statements[at][0])[1:]]
+        match words[2:] if words[:2] == ["main", "."] else words:
+            case ["foreign_key_check"]:
+                replaced[at] = _CHECK_ALL, statements[at][1]
+            case [name, "=", value] | [name, "(", value, ")"] if (
+                name in SETTINGS and value in _SWITCH
+            ):
+                settings[at], replaced[at] = (name, _SWITCH[value]), ("", statements[at][1])
+    has_keys = ("foreign_keys", False) not in settings.values()
+    _check_settings(verbs, settings, has_keys)
+    legacy = {at: is_on for at, (name, is_on) in settings.items() if name == "legacy_alter_table"}
+    drops = dict(_drops(statements, verbs)) if has_keys else {}
+    return Migration(replaced, has_keys, legacy, drops)
+
+
+def _words(sql: str) -> list[str]:
+    """Return the tokens of a statement, without the semicolons around it."""
+    words = list(dropwhile(";".__eq__, tokens(sql)))
+    return words[:-1] if words[-1] == ";" else words
+
+
+def _check_settings(
+    verbs: list[str], settings: dict[int, tuple[str, bool]], has_keys: bool
+) -> None:
+    last = max((at for at, verb in enumerate(verbs) if verb not in ("", "pragma")), default=-1)
+    is_enforced = True
+    for at, verb in enumerate(verbs):
+        name, is_on = settings.get(at, ("", False))
+        if name and at > last and is_on != SETTINGS[name]:
+            raise CommandError(
+                "sql",
+                f"PRAGMA {name} holds only within its command; send it and all statements of the "
+                'migration as one "many"',
+            )
+        if name == "defer_foreign_keys" and is_on and has_keys:
+            raise CommandError(
+                "sql",
+                "PRAGMA defer_foreign_keys is not available; PRAGMA foreign_keys = OFF checks the "
+                "keys at the end of a command, but does not cascade",
+            )
+        is_enforced = is_on if name == "foreign_keys" else is_enforced
+        if is_enforced and not has_keys and verb not in _UNAFFECTED:
+            raise CommandError(
+                "sql",
+                "PRAGMA foreign_keys = OFF holds for a whole command, but statement "
+                f"{at + 1} of the migration expects it on; send that as a command of its own",
+            )
+
+
+def _drops(statements: list[Statement], verbs: list[str]) -> Iterator[tuple[int, set[str]]]:
+    for start, verb in enumerate(verbs):
+        if verb == "drop" and (not start or verbs[start - 1] != "drop"):
+            run = takewhile(lambda at: verbs[at] == "drop", range(start, len(verbs)))
+            found = (_words(statements[at][0]) for at in run)
+            yield start, {unquoted(words[-1]) for words in found if words[1:2] == ["table"]}
+
+
+def _refuse_cascades(own: Execute, dropped: set[str]) -> None:
+    """Raise `CommandError` if dropping these tables would change rows of any other table."""
+    keys: dict[tuple[str, int, str, str], list[str]] = {}
+    for child, number, column, parent, action in own(_ACTIONS):
+        if folded(parent) in dropped and folded(child) not in dropped:
+            keys.setdefault((child, number, parent, action), []).append(quoted(column))
+    for (child, _, parent, action), columns in keys.items():
+        refers = " AND ".join(f"{each} NOT NULL" for each in columns)
+        if list(own(f"SELECT 1 FROM main.{quoted(child)} WHERE {refers} LIMIT 1")):  # noqa: S608
+            raise CommandError(
+                "sql",
+                f"DROP TABLE {parent} would run ON DELETE {action} on the rows of {child}; to "
+                "rebuild the table, begin the command with PRAGMA foreign_keys = OFF, or else "
+                f"delete the rows of {parent} first",
+            )
+
+
+@frozen
+class _BrokenKeys:
+    """The foreign keys that do not hold.
+
+    Attributes:
+        rows: by table, the number of references that lead to no row.
+        mismatched: the tables with a foreign key to columns that are missing or not unique.
+    """
+
+    rows: dict[str, int]
+    mismatched: list[str]
+
+    @classmethod
+    def find(cls, own: Execute) -> _BrokenKeys:
+        """Check all tables."""
+        found = cls({}, [])
+        for (table,) in own(_TABLES):
+            try:
+                ((count,),) = own("SELECT count(*) FROM pragma_foreign_key_check(?)", (table,))
+            except StateMachineFailed as failure:
+                if code_of(failure) not in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG):
+                    raise
+                found.mismatched.append(table)
+            else:
+                found.rows.update({table: count} if count else {})
+        return found
+
+    def refusal(self, before: _BrokenKeys) -> str:
+        """Return why a command must not leave these; a loaded database may have had some."""
+        if len(self.mismatched) > len(before.mismatched):
+            table = next(each for each in self.mismatched if each not in before.mismatched)
+            return f"a foreign key of {table} would refer to columns that are missing or not unique"
+        if sum(self.rows.values()) > sum(before.rows.values()):
+            table = next(each for each, n in self.rows.items() if n > before.rows.get(each, 0))
+            return f"{self.rows[table]} of the references of {table} would lead to no row"
+        return ""
