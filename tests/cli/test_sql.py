@@ -14,6 +14,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 import pytest_twisted
 from pytest_twisted import ensureDeferred
@@ -21,7 +22,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
 from raft.cli import main
-from raft.cli.sql import load, scripts
+from raft.cli.sql import load, scripts, staging
 from raft.cli.sql.dump import script_of
 from raft.cli.sql.run import is_query
 from raft.machines.sqlite import SQLiteDatabase
@@ -264,3 +265,92 @@ def test_a_dump_gives_every_value_back_exactly() -> None:
         one.execute("INSERT INTO t (rowid, a) VALUES (-1, CAST(x'ff' AS TEXT))")
         two.executescript("\n".join(script_of(one)))
         assert content(one) == content(two)
+
+
+@pytest.mark.parametrize(
+    ("value", "is_decimal"),
+    [
+        *((0.1, True), (-12.25, True), (19.99, True), (1e-7, True), (2.0**53 - 1, True)),
+        # SQLite 3.40 reads the first two a bit off, and 3.54 does not.
+        *((88.6764444228616, False), (4.537324363014688, False)),
+        *((0.1 + 0.2, False), (1e23, False), (1e-23, False)),
+    ],
+)
+def test_a_dump_has_only_decimals_that_every_sqlite_reads_exactly(
+    value: float, is_decimal: bool
+) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE t AS SELECT ? AS a", (value,))
+        assert (f"VALUES({value!r});" in "".join(script_of(database))) == is_decimal
+
+
+@pytest.mark.parametrize(
+    ("mode", "suffixes"),
+    [
+        *(("WAL", ["", "-wal"]), ("WAL", ["", "-wal", "-shm"])),
+        *(("DELETE", ["", "-journal"]), ("PERSIST", ["", "-journal"])),
+    ],
+)
+def test_the_files_of_a_crashed_program_are_loaded_and_stay_as_they_are(
+    tmp_path: Path, mode: str, suffixes: list[str]
+) -> None:
+    (tmp_path / "kept").mkdir()
+    with closing(sqlite3.connect(tmp_path / "live", isolation_level=None)) as live:
+        live.executescript(f"PRAGMA journal_mode = {mode}; PRAGMA cache_size = 1; {MUSIC}")
+        expected = content(live)
+        live.executescript("BEGIN; UPDATE album SET title = zeroblob(500000)")
+        files = {
+            tmp_path / f"kept/db{each}": (tmp_path / f"live{each}").read_bytes()
+            for each in suffixes
+        }
+    for path, data in files.items():
+        path.write_bytes(data)
+    assert staging.stage(tmp_path / "kept/db", "db", tmp_path / "copy") == []
+    assert content_of(tmp_path / "copy") == expected
+    assert {path: path.read_bytes() for path in (tmp_path / "kept").iterdir()} == files
+
+
+def test_files_that_change_while_they_are_copied_are_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = made(str(tmp_path / "db"), f"PRAGMA journal_mode = WAL; {MUSIC}")
+    more = "INSERT INTO artist VALUES (2, zeroblob(9000))"
+    monkeypatch.setattr("shutil.copyfile", lambda *_: made(str(source), more))
+    with pytest.raises(click.ClickException, match="db changed while it was read"):
+        staging.stage(source, "db", tmp_path / "copy")
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_named"),
+    [
+        *(("recursive_triggers = ON", True), ("main.case_sensitive_like(1)", True)),
+        *(("legacy_alter_table = ON", False), ("encoding = 'UTF-16le'", False)),
+    ],
+)
+def test_a_script_runs_with_its_settings(tmp_path: Path, setting: str, is_named: bool) -> None:
+    steps = """CREATE TABLE old (n); CREATE TABLE child (n REFERENCES old);
+    CREATE TRIGGER up AFTER INSERT ON child WHEN new.n < 5
+    BEGIN INSERT INTO child VALUES (new.n + 1); END;
+    ALTER TABLE old RENAME TO t; INSERT INTO child VALUES (1);
+    INSERT INTO t SELECT hex('a') || ('a' LIKE 'A') || sql FROM sqlite_schema RETURNING n"""
+    (tmp_path / "script").write_text(f"PRAGMA {setting}; {steps}")
+    warnings = staging.stage(tmp_path / "script", "script", tmp_path / "copy")
+    expected = content_of(made(str(tmp_path / "with"), f"PRAGMA {setting}; {steps}"))
+    assert content_of(tmp_path / "copy") == expected
+    assert expected != content_of(made(str(tmp_path / "without"), steps))
+    assert [each.split()[1] in setting for each in warnings] == [True] * is_named
+
+
+@pytest.mark.integration
+@ensureDeferred
+async def test_a_migration_script_works_as_other_tools_write_it(sql: Typed) -> None:
+    assert (await sql("load", str(made("music.db", MUSIC))))[0] == 0
+    script = """PRAGMA defer_foreign_keys=ON; PRAGMA foreign_keys=OFF; BEGIN;
+    CREATE TABLE fresh (id INTEGER PRIMARY KEY); INSERT INTO fresh SELECT id FROM artist;
+    DROP TABLE artist; ALTER TABLE fresh RENAME TO artist; PRAGMA foreign_key_check; COMMIT;
+    PRAGMA foreign_keys=ON; PRAGMA defer_foreign_keys=OFF;"""
+    assert await sql(script) == (0, "", "1 row changed.\n")
+    assert (await sql("PRAGMA user_version"))[1].split() == ["user_version", "7"]
+    assert (await sql("PRAGMA main.user_version(8)"))[0] == 0
+    assert (await sql("PRAGMA user_version"))[1].split() == ["user_version", "8"]
+    assert "holds only within its command" in (await sql("PRAGMA foreign_keys = OFF"))[2]

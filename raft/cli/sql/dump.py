@@ -14,6 +14,7 @@ import sqlite3
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from decimal import Decimal
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -24,14 +25,17 @@ from raft.cli.json_output import tell
 from raft.cli.progress import progress
 from raft.cli.sql.load import counted, scratch
 from raft.cli.sql.run import not_sqlite
-from raft.cli.sql.staging import SCHEMA, has_row_ids, private_database, quoted
+from raft.cli.sql.staging import SCHEMA, private_database
 from raft.cli.tables import harmless
 from raft.machines.sqlite.rules import Scalar
+from raft.machines.sqlite.tables import columns_of, key_column, quoted, row_id_of
 from raft.machines.sqlite.tokens import tokens
 
 BEGIN_SECONDS: Final = 600.0
 _LINES_AT_ONCE: Final = 1000
 _LARGEST_SHIFT: Final = 62
+_EXACT_POWER: Final = 22
+"""The highest power of ten that a float holds exactly."""
 
 _UNSAFE: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 """What a script cannot hold, or an editor or terminal would change or obey."""
@@ -149,35 +153,25 @@ def _terminated(sql: str) -> str:
 
 
 def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
-    columns = database.execute(
-        "SELECT name, hidden FROM pragma_table_xinfo(?)", (table,)
-    ).fetchall()
-    names = ",".join(quoted(name) for name, is_generated in columns if not is_generated)
+    names = ",".join(map(quoted, columns_of(database.execute, table, kinds=[0])))
     target = quoted(table)
-    if row_id := _own_row_ids(database, table, {name.lower() for name, _ in columns}):
+    if row_id := _own_row_ids(database, table):
         names = f"{row_id},{names}"
         target += f"({names})"
     for row in database.execute(f"SELECT {names} FROM {quoted(table)} NOT INDEXED"):  # noqa: S608
-        values = ",".join([_literal(database, value) for value in row])
-        yield f"INSERT INTO {target} VALUES({values});"
+        yield f"INSERT INTO {target} VALUES({','.join(map(_literal, row))});"
 
 
-def _own_row_ids(database: sqlite3.Connection, table: str, columns: set[str]) -> str:
+def _own_row_ids(database: sqlite3.Connection, table: str) -> str:
     """Return a name of the row id, if inserting the columns alone would number the rows anew."""
-    name = next((each for each in ("rowid", "_rowid_", "oid") if each not in columns), "")
-    if not name or not has_row_ids(database, table):
+    name = row_id_of(database.execute, table)
+    if name is None or key_column(database.execute, table) is not None:
         return ""
-    # A primary key is the row id unless it has an index.
-    (is_named,) = database.execute(
-        "SELECT EXISTS (SELECT 1 FROM pragma_table_info(:table) WHERE pk)"
-        " AND NOT EXISTS (SELECT 1 FROM pragma_index_list(:table) WHERE origin = 'pk')",
-        {"table": table},
-    ).fetchone()
     gaps = f"SELECT min({name}) != 1 OR max({name}) != count(*) FROM {quoted(table)}"  # noqa: S608
-    return name if not is_named and database.execute(gaps).fetchone()[0] else ""
+    return name if database.execute(gaps).fetchone()[0] else ""
 
 
-def _literal(database: sqlite3.Connection, value: Scalar) -> str:
+def _literal(value: Scalar) -> str:
     if isinstance(value, str):
         if _UNSAFE.search(value):
             return f"CAST(X'{value.encode(errors='surrogateescape').hex()}' AS TEXT)"
@@ -185,17 +179,34 @@ def _literal(database: sqlite3.Connection, value: Scalar) -> str:
     if isinstance(value, bytes):
         return f"X'{value.hex()}'"
     if isinstance(value, float):
-        return _real(database, value)
+        return _real(value)
     return "NULL" if value is None else str(value)
 
 
-def _real(database: sqlite3.Connection, value: float) -> str:
+def _real(value: float) -> str:
     """Return an expression of exactly `value`: SQLite reads some decimals a bit off."""
     if math.isinf(value):
         return "9e999" if value > 0 else "-9e999"
-    if database.execute("SELECT CAST(? AS REAL)", (repr(value),)).fetchone()[0] == value:
+    if _is_read_exactly(abs(value)):
         return repr(value)
     fraction, exponent = math.frexp(value)
     count, rest = divmod(abs(exponent - 53), _LARGEST_SHIFT)
     factors = [f"CAST({int(fraction * 2**53)} AS REAL)", *[str(2**_LARGEST_SHIFT)] * count]
     return ("*" if exponent > 53 else "/").join([*factors, str(2**rest)])
+
+
+def _is_read_exactly(value: float) -> bool:
+    """Tell whether every version of SQLite, on every processor, reads `repr(value)` as `value`.
+
+    SQLite divides the digits by a power of ten, so both must be exact as floats. Some versions
+    round the quotient twice, which goes wrong only close to the middle between two floats.
+    """
+    decimal = Decimal(repr(value))
+    _, digits, exponent = decimal.as_tuple()
+    if value >= 2**53 or int(exponent) < -_EXACT_POWER:
+        return False
+    if value.is_integer():
+        return True
+    if int("".join(map(str, digits))) > 2**53:
+        return False
+    return float(abs(decimal - Decimal(value))) < 0.49 * math.ulp(math.nextafter(value, 0))

@@ -159,7 +159,7 @@ def _stage(
     cluster: Cluster, source: Path, shown: str, copy: Path, is_immediate: bool
 ) -> tuple[int, list[str]]:
     """Make the database `copy`, and check it; return the number of its tables, and warnings."""
-    staging.stage(source, shown, copy)
+    warnings = staging.stage(source, shown, copy)
     if source.parent == copy.parent:
         source.unlink()
     if is_immediate:
@@ -170,7 +170,8 @@ def _stage(
         tables = sum(kind == "table" for kind, _, _ in schema)
         if not tables:
             raise not_loaded(f"{shown} has no tables")
-        return tables, _check_schema(cluster, schema, shown) + staging.prepare(database, shown)
+        warnings += _check_schema(cluster, schema, shown)
+        return tables, warnings + staging.prepare(database, shown)
 
 
 def _check_schema(cluster: Cluster, schema: list[tuple[str, str, str]], shown: str) -> list[str]:

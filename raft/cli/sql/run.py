@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import pairwise
 from typing import Any, Final
 
 import click
@@ -16,12 +17,14 @@ from raft.cli.tables import say
 from raft.cli.write_read import text_of
 from raft.errors import CommandError
 from raft.interfaces import CONSISTENCIES
-from raft.machines.sqlite.tokens import tokens
+from raft.machines.sqlite.migrations import SETTINGS
+from raft.machines.sqlite.rules import STORED_PRAGMAS
+from raft.machines.sqlite.tokens import tokens, unquoted, verb_of
 
 WIDEST: Final = 60
 """A longer value is printed whole, but does not widen its column."""
 
-_READING: Final = frozenset({"select", "values", "pragma", "explain"})
+_READING: Final = frozenset({"select", "values", "explain"})
 _WRITING: Final = frozenset({"insert", "replace", "update", "delete"})
 _REMEDIES: Final = {
     "too-large": "add a LIMIT, or get all rows with `raft sql dump`",
@@ -84,6 +87,10 @@ def run(
 
 def is_query(sql: str) -> bool:
     """Tell whether a statement only reads; WITH may lead to either kind."""
+    if verb_of(sql) == "pragma":
+        pairs = pairwise(tokens(sql))
+        names = {unquoted(name) for name, sign in pairs if sign in ("=", "(")}
+        return names.isdisjoint({*SETTINGS, *STORED_PRAGMAS})
     depth, before = 0, ""
     for word in tokens(sql):
         # A common table may have the name "replace", but a verb follows a parenthesis.
@@ -96,8 +103,12 @@ def is_query(sql: str) -> bool:
 
 
 def _without_transaction(found: list[str]) -> list[str]:
-    first, last = (next(tokens(each)) for each in (found[0], found[-1]))
-    return found[1:-1] if first == "begin" and last in ("commit", "end") else found
+    """Leave out a BEGIN and a COMMIT around all statements; only a PRAGMA may stand outside."""
+    inner = [at for at, sql in enumerate(found) if verb_of(sql) != "pragma"] or [0]
+    first, last = inner[0], inner[-1]
+    if verb_of(found[first]) == "begin" and verb_of(found[last]) in ("commit", "end"):
+        return [sql for at, sql in enumerate(found) if at not in (first, last)]
+    return found
 
 
 def not_sqlite() -> click.ClickException:

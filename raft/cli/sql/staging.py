@@ -5,7 +5,6 @@ No node sees anything of a file that has an error, and the user's file is only r
 
 from __future__ import annotations
 
-import os
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -17,10 +16,12 @@ from typing import Final
 import click
 
 from raft.cli.progress import progress
+from raft.cli.sql.originals import copy_database
 from raft.cli.sql.scripts import ScriptStatement, statements, text_chunks
 from raft.machines.sqlite.commands import LARGEST_ID
 from raft.machines.sqlite.machine import MAKE_NOTES
 from raft.machines.sqlite.rules import LOG_FUNCTIONS
+from raft.machines.sqlite.tables import quoted, row_id_of
 from raft.machines.sqlite.tokens import deferrals, tokens
 
 SHOWN_CHARACTERS: Final = 160
@@ -33,14 +34,22 @@ _OTHER_FORMATS: Final = {
     b"\x28\xb5\x2f\xfd": "compressed; use `zstd -dc FILE | raft sql load -`",
     b"PK\x03\x04": "a ZIP archive; unpack it",
 }
-_PAGES_AT_ONCE: Final = 1024
 _STEPS_BETWEEN_SIGNALS: Final = 100_000
 
-_KEPT_PRAGMAS: Final = frozenset(
-    """application_id defer_foreign_keys foreign_keys ignore_check_constraints user_version
-    writable_schema""".split()
+_STORAGE_PRAGMAS: Final = frozenset(
+    """analysis_limit auto_vacuum busy_timeout cache_size cache_spill checkpoint_fullfsync
+    data_store_directory default_cache_size fullfsync hard_heap_limit incremental_vacuum
+    journal_mode journal_size_limit locking_mode max_page_count mmap_size optimize page_size
+    schema_version secure_delete soft_heap_limit synchronous temp_store temp_store_directory threads
+    wal_autocheckpoint wal_checkpoint""".split()
 )
-"""All others are about how a file is stored or used, which the nodes decide."""
+"""The nodes decide how their files are stored. Any other setting may change a script's rows."""
+
+_LASTING_PRAGMAS: Final = {
+    "recursive_triggers": "PRAGMA recursive_triggers",
+    "case_sensitive_like": "SELECT 'a' NOT LIKE 'A'",
+}
+"""Settings on which a schema may rely, each with a statement that tells whether it is on."""
 
 _ESCAPE: Final = re.compile(r"\\(?:\\|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U([0-9a-fA-F]{8}))")
 
@@ -48,11 +57,6 @@ SCHEMA: Final = r"""SELECT type, name, sql FROM sqlite_schema
 WHERE sql NOT NULL AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name != '_raft_notes'
 ORDER BY instr('table index view trigger', type), rowid"""
 """The user's part of a schema, in an order in which it can be created."""
-
-
-def quoted(name: str) -> str:
-    """Return a name as it stands in a statement."""
-    return '"' + name.replace('"', '""') + '"'
 
 
 def shortened(sql: str) -> str:
@@ -103,42 +107,33 @@ def _only_in_the_cluster() -> None:
     raise ValueError("there is no log here")
 
 
-def stage(source: Path, name: str, copy: Path) -> None:
-    """Make the database `copy` from the database or script `source`, shown as `name`."""
+def stage(source: Path, name: str, copy: Path) -> list[str]:
+    """Make the database `copy` from a database or script, shown as `name`; return warnings."""
     with source.open("rb") as file:
         head = file.read(len(_DATABASE))
     for magic, what in _OTHER_FORMATS.items():
         if head.startswith(magic):
             raise not_loaded(f"{name} is {what}")
-    with private_database(copy) as database, progress("Reading", source.stat().st_size) as done:
-        if head == _DATABASE:
-            _copy_pages(source, database, done)
-        else:
-            _run_script(source, name, database, copy, done)
-
-
-def _copy_pages(source: Path, copy: sqlite3.Connection, done: Callable[[int], object]) -> None:
-    # In WAL mode a reader makes files beside the database, and one with mode=ro leaves them there.
-    source = source.resolve()
-    is_in_use = any(os.path.exists(f"{source}-{each}") for each in ("wal", "journal"))
-    how = "mode=rw" if is_in_use or os.access(source.parent, os.W_OK) else "immutable=1"
-    with closing(sqlite3.connect(f"{source.as_uri()}?{how}", uri=True)) as original:
-        # One moment, even if a program goes on writing.
-        original.execute("BEGIN")
-        original.execute("SELECT count(*) FROM sqlite_schema").fetchall()
-        (page_bytes,) = original.execute("PRAGMA page_size").fetchone()
-        original.backup(
-            copy,
-            pages=_PAGES_AT_ONCE,
-            progress=lambda _, left, count: done((count - left) * page_bytes),
-        )
+    with progress("Reading", source.stat().st_size) as done:
+        if head != _DATABASE:
+            with private_database(copy) as database:
+                return _run_script(source, name, database, copy, done)
+        try:
+            is_whole = copy_database(source, copy, done)
+        except sqlite3.Error as error:
+            _pass_on_local_error(error, copy)
+            raise
+    if not is_whole:
+        raise not_loaded(f"{name} changed while it was read; stop the programs that write to it")
+    return []
 
 
 def _run_script(
     source: Path, name: str, database: sqlite3.Connection, copy: Path, done: Callable[[int], object]
-) -> None:
+) -> list[str]:
     # A script writes to no other file.
     database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
+    database.text_factory = bytes
     cursor = database.cursor()
     with source.open("rb") as file:
 
@@ -150,12 +145,19 @@ def _run_script(
         for statement in statements(chunks()):
             try:
                 if statement.sql.startswith("INSERT") or _is_wanted(statement.sql):
-                    cursor.execute(statement.sql)
+                    # A statement with RETURNING ends only with its last row.
+                    for _ in cursor.execute(statement.sql):
+                        pass
             except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
                 _pass_on_local_error(error, copy)
                 raise _failed(name, statement, error) from error
     if database.in_transaction:
         raise not_loaded(f"{name} ends before its COMMIT, so it is incomplete; dump it again")
+    return [
+        f"PRAGMA {setting} was on for the script, but is off in the cluster"
+        for setting, sql in _LASTING_PRAGMAS.items()
+        if database.execute(sql).fetchall() == [(1,)]
+    ]
 
 
 def _is_wanted(sql: str) -> bool:
@@ -163,7 +165,7 @@ def _is_wanted(sql: str) -> bool:
     words = [word.strip("\"'`[]") for word in islice(tokens(sql), 4)]
     match words:
         case ["pragma", _, ".", setting] | ["pragma", setting, *_]:
-            return setting in _KEPT_PRAGMAS
+            return setting not in _STORAGE_PRAGMAS
         case ["vacuum", *rest] if "into" not in rest:
             return False
         case ["rollback", *rest] if "to" not in rest:
@@ -217,15 +219,9 @@ def prepare(database: sqlite3.Connection, name: str) -> list[str]:
 
 
 def _has_the_largest_id(database: sqlite3.Connection, table: str) -> bool:
-    if not has_row_ids(database, table):
-        return False
-    sql = f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = {LARGEST_ID}"  # noqa: S608 -- Quoted.
-    return bool(database.execute(sql).fetchall())
-
-
-def has_row_ids(database: sqlite3.Connection, table: str) -> bool:
-    """Tell whether a table has row ids: SQLite describes one without them as an index."""
-    return not database.execute("SELECT 1 FROM pragma_index_info(?)", (table,)).fetchall()
+    row_id = row_id_of(database.execute, table)
+    sql = f"SELECT 1 FROM {quoted(table)} WHERE {row_id} = {LARGEST_ID}"  # noqa: S608 -- Quoted.
+    return row_id is not None and bool(database.execute(sql).fetchall())
 
 
 def _broken_keys(database: sqlite3.Connection, table: str) -> str:
