@@ -102,6 +102,7 @@ class WriteOnce:
     _gaps: list[int] = Factory(list)
     _numbered_bytes: int = 0
     _numbering: Numbering | None = None
+    _expired: Numbering | None = None
     _trouble: RaftError | None = None
     _next_flush: Any = None
     _hindrance: Deferred[None] | None = None
@@ -174,16 +175,35 @@ class WriteOnce:
             self._fail_queued(self.serving.refusal())
             return
         again = sorted(filter(self._calls.__contains__, self._again), key=attrgetter("order"))
+        if self._awaits_expired(again):
+            self._again = [call for call in again if call.numbering is None]
+            for batch in list(_batches([call for call in again if call.numbering is not None])):
+                Deferred.fromCoroutine(self._try(batch))
+            return
         self._new.extendleft(call for call in reversed(again) if call.numbering is None)
         gap, calls, self._again = self._first_gap(), list[Call](), []
         for call in again:
             if call.numbering is not None:
-                is_held = call.numbering is self._numbering and call.sequence > gap
-                (self._again if is_held else calls).append(call)
+                (self._again if call.sequence > gap else calls).append(call)
         for batch in list(_batches(calls + self._number() if gap == math.inf else calls)):
             Deferred.fromCoroutine(self._try(batch))
         if self._new and self._numbering is None and self._hindrance is None:
             self._hinder(Deferred.fromCoroutine(self._open()))
+
+    def _awaits_expired(self, again: list[Call]) -> bool:
+        """Tell whether a call is still open in a session that has expired.
+
+        Until none is, no call gets a number of the next session: it could overtake that one.
+        """
+        expired = self._expired
+        if expired is None:
+            return False
+        for call in again:
+            if not call.in_doubt:
+                self._release(call)
+        if expired.low_mark == expired.next_sequence:
+            self._expired = None
+        return self._expired is not None
 
     def _first_gap(self) -> float:
         """Return the lowest number that was given up while an earlier one has no answer.
@@ -273,7 +293,7 @@ class WriteOnce:
         if isinstance(final, SessionExpired):
             # It was not applied, so it gets a number of the next session.
             if self._numbering is call.numbering:
-                self._numbering = None
+                self._numbering, self._expired = None, call.numbering
             self._release(call)
             self._again.append(call)
             return

@@ -34,6 +34,7 @@ from raft.errors import (
 )
 from raft.formats.records import SessionLimits
 from raft.machines.kv import KeyValueStore
+from raft.node.bounds import Bounds
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.callers.write_once import WriteOnce
@@ -327,3 +328,15 @@ def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None
             assert end.check(Timeout, NotAppended)
             assert number not in positions
     assert len(applied) > len(calls) * 0.7
+
+
+@pytest.mark.parametrize("queued_bytes", [10_000, 25_000])
+def test_no_write_overtakes_another_on_the_way_to_the_next_session(queued_bytes: int) -> None:
+    """The leader takes some batches, which learn of the end, and refuses others as too much."""
+    with InProcessCluster(KeyValueStore, bounds=Bounds(queued_bytes=queued_bytes)) as cluster:
+        cluster.run(cluster.client().write(["set", "a", 1]))
+        node = cluster.nodes[cluster.leader]
+        cluster.run(node.write_once(["set", "a", 2]))
+        cluster.run(node.close_sessions([each.id for each in node.replica.sessions]))
+        writes = [node.write_once(["append", "n", n], 30) for n in range(2000)]
+        assert cluster.run(gatherResults(writes)) == list(range(1, 2001))
