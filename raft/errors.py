@@ -600,6 +600,7 @@ class NodeStopped(NotApplied):
 class WrongThread(RuntimeError):
     """A node or a `RaftClient` was called from another thread than its reactor's.
 
+    A blocking call raises it where it would wait for its own thread, as in a signal handler.
     It is a mistake in the program and no outcome of a request, so it is raised at once and is no
     `RaftError`.
     """

@@ -15,9 +15,10 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, Final, TypeVar
 
+from raft.blocking.interrupts import Interrupt, is_from_handler, pass_on
 from raft.client.search import PROBE_SECONDS
 from raft.clock import elapsed_seconds
-from raft.errors import NotAppended, OutcomeUnknown, Timeout
+from raft.errors import NotAppended, OutcomeUnknown, RaftError, Timeout
 from raft.transport.boxes import PIECE_BYTES, BadBox, Box, BoxParser
 from raft.transport.client.boxes import (
     ANSWER_BYTES,
@@ -43,10 +44,11 @@ _PROBE: Final = b"\0\4_ask\0\1p" + request_box("Leader", {})
 class _Pending:
     """A request without a response; `wake` is released when its caller has something to do."""
 
-    __slots__ = ("box", "wake")
+    __slots__ = ("box", "thread", "wake")
 
     def __init__(self) -> None:
         self.box: Box | None = None
+        self.thread = threading.get_ident()
         self.wake = threading.Lock()
         self.wake.acquire()
 
@@ -99,6 +101,13 @@ class Channel:
         with self._mutex:
             self._close(reason)
 
+    def retire(self) -> None:
+        """Take no more requests, and close when the open ones have ended."""
+        with self._mutex:
+            self.is_retired = True
+            if not self._pending:
+                self._close("the client has gone on to another node")
+
     def close_copy(self) -> None:
         """Close a forked child's descriptor. The parent's connection stays as it is."""
         self._socket.close()
@@ -132,8 +141,10 @@ class Channel:
             self._send(tag, pending, body)
             await self._wait(pending, sent_at + seconds, watchdog)
             self._leave(tag, pending, sent_at)
-        except BaseException:
+        except BaseException as error:
             self._leave(tag, pending, sent_at)
+            if isinstance(error, RaftError) and is_from_handler(error):
+                raise Interrupt(error) from None
             raise
         box, unknown = pending.box, OutcomeUnknown if changes else NotAppended
         if box is None:
@@ -147,6 +158,7 @@ class Channel:
         try:
             return read(box)
         except (KeyError, ValueError, TypeError) as error:
+            pass_on(error)
             raise unknown(f"the answer makes no sense: {error}") from error
 
     def _send(self, tag: bytes, pending: _Pending, body: bytes) -> None:
@@ -165,9 +177,10 @@ class Channel:
                 if is_left or pending.box:
                     return
             seconds = max(0.0, min(deadline - elapsed_seconds(), PROBE_SECONDS))
-            if self._reader is None:
-                self._reader = pending
-            reads = self._reader is pending
+            if (reader := self._reader) is None:
+                reader = self._reader = pending
+            # A reader in the same thread cannot go on: this is a signal handler's call.
+            reads = reader.thread == pending.thread
             if not (reads or self._unsent):
                 pending.wake.acquire(timeout=seconds)
             elif _is_ready(self._socket, reads, bool(self._unsent), seconds):
@@ -225,6 +238,7 @@ class Channel:
             self._is_transferring = False
         except OSError as error:
             self._close(error)
+            pass_on(error)
         except BadBox as error:
             self._close(str(error))
 
@@ -291,6 +305,7 @@ def _is_ready(connected: socket.socket, reads: bool, writes: bool, seconds: floa
         poller = select.poll()
         poller.register(connected, select.POLLIN * reads | select.POLLOUT * writes)
         return bool(poller.poll(seconds * 1000))
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        pass_on(error)
         # Another thread has closed it.
         return True

@@ -11,6 +11,7 @@ from attrs import evolve, frozen
 
 from raft.blocking import batches
 from raft.blocking.connections import Channels, run
+from raft.blocking.interrupts import pass_on
 from raft.blocking.session_writes import SessionWrites
 from raft.blocking.sockets import Sockets
 from raft.bulk.iterators import BlockingBulkWrite
@@ -174,6 +175,7 @@ class BlockingClient:
                 with self._time(seconds) as remaining:
                     outcomes = self._state.writes.write_all(payloads, self._is_monotonic, remaining)
             except NotAppended as closed:
+                pass_on(closed)
                 return [closed] * len(payloads)
             return [
                 each.after(seconds, "write") if type(each) is Timeout else each for each in outcomes

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import ipaddress
 import random
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
 from raft.blocking.channel import Channel
+from raft.blocking.interrupts import Interrupt, passing_interrupts
 from raft.blocking.sockets import Sockets, unreachable
 from raft.client.route import FoundCluster
 from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
@@ -16,6 +18,7 @@ from raft.codec import COMMAND_LIMIT_BYTES
 from raft.errors import InvariantViolated, NotAppended, PeerRefused, RaftError, Timeout
 from raft.transport.client.boxes import check_hello, hello_box, response_values
 from raft.transport.client.failures import connect_timed_out, handshake_failed
+from raft.transport.endpoints import parse_dial
 
 T = TypeVar("T")
 
@@ -30,6 +33,8 @@ def run(work: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
+    except Interrupt as interrupt:
+        raise interrupt.error from interrupt.error.__cause__
     raise InvariantViolated("a blocking call was suspended")
 
 
@@ -69,7 +74,13 @@ class Channels:
 
     async def sleep(self, seconds: float) -> None:
         """See `Links`."""
-        time.sleep(max(0.0, seconds))
+        with passing_interrupts():
+            time.sleep(max(0.0, seconds))
+
+    def leave(self, link: Channel) -> None:
+        """See `Links`. The next connect to a host name begins with another of its addresses."""
+        if _has_host_name(link.address):
+            link.retire()
 
     async def in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
         """See `Links`; it is the caller's thread."""
@@ -92,7 +103,7 @@ class Channels:
             elif now > claim[0]:
                 raise connect_timed_out(address, timeout_seconds)
             else:
-                time.sleep(DIAL_POLL_SECONDS)
+                await self.sleep(DIAL_POLL_SECONDS)
         return channel
 
     async def _connect(self, key: str, address: str, seconds: float) -> Channel:
@@ -107,7 +118,8 @@ class Channels:
         return channel
 
     async def _dial(self, address: str, seconds: float) -> Channel:
-        connected = self._sockets.connect(address, seconds)
+        with passing_interrupts():
+            connected = self._sockets.connect(address, seconds)
         channel, has_tls = Channel(address, connected), hasattr(connected, "getpeercert")
         try:
             said = await channel.ask(self._hello, response_values, False, seconds)
@@ -158,6 +170,15 @@ class Channels:
     def _close_all(self, reason: str) -> None:
         for channel in list(self._channels.values()):
             channel.close(reason)
+
+
+def _has_host_name(address: str) -> bool:
+    parsed = parse_dial(address)
+    try:
+        ipaddress.ip_address(parsed.host)
+    except ValueError:
+        return parsed.kind != "unix"
+    return False
 
 
 def _handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bool) -> RaftError:

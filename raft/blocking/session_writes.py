@@ -18,6 +18,7 @@ from attrs import define, evolve
 from raft.blocking.batches import require_serving, with_backoff, write_batch
 from raft.blocking.channel import Channel
 from raft.blocking.connections import Channels, run
+from raft.blocking.interrupts import pass_on
 from raft.client.links import Remaining
 from raft.errors import (
     CommandTooLarge,
@@ -25,6 +26,7 @@ from raft.errors import (
     RaftError,
     SessionExpired,
     Timeout,
+    WrongThread,
     cause_of,
 )
 from raft.interfaces import Indexed
@@ -98,6 +100,7 @@ class SessionWrites:
         self._queue: deque[_Write] = deque()
         self._batch: _Batch | None = None
         self._sender: _Write | None = None
+        self._sender_thread = 0
 
     def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
         """Apply a command once; `remaining` raises when the client is closed."""
@@ -109,6 +112,7 @@ class SessionWrites:
             try:
                 self._wait(write, remaining)
             except RaftError as error:
+                pass_on(error)
                 trouble = error
             self._leave(write)
         except BaseException:
@@ -133,6 +137,7 @@ class SessionWrites:
                             break
                         self._leave(write)
             except RaftError as error:
+                pass_on(error)
                 trouble = error
             self._leave_all(writes)
         except BaseException:
@@ -155,7 +160,12 @@ class SessionWrites:
         while write.is_open and (left := remaining()) > 0:
             with self._mutex:
                 if self._sender is None:
-                    self._sender = write
+                    self._sender_thread, self._sender = threading.get_ident(), write
+                elif self._sender is not write and self._sender_thread == threading.get_ident():
+                    raise WrongThread(
+                        "a signal handler or finalizer has interrupted a write of this client, and "
+                        "cannot write before that goes on; give it a client of its own"
+                    )
             if self._sender is write:
                 run(self._send(write, remaining))
             else:
@@ -262,9 +272,10 @@ class SessionWrites:
         self, batch: _Batch, doubts: list[bool], results: list[Any], index: int
     ) -> RaftError | None:
         """End the writes that have an outcome; return the error of the first other one."""
-        again, has_ended = None, False
+        again, has_ended, has_results = None, False, False
         for write, doubt, result in zip(batch.writes, doubts, results, strict=True):
             if not isinstance(result, RaftError):
+                has_results = has_results or write.is_open
                 write.end((result, index))
                 continue
             has_ended = has_ended or isinstance(result, SessionExpired)
@@ -280,7 +291,8 @@ class SessionWrites:
             return None
         if again is None:
             self._batch = None
-        return again
+        # After some results, the same node is asked for those that its answer had no room for.
+        return None if has_results and type(again) is OutcomeUnknown else again
 
     def open(self, remaining: Remaining) -> SavedSession:
         """Return the session; open it unless there is one."""

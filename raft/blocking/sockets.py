@@ -7,6 +7,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from raft.blocking.interrupts import pass_on
 from raft.errors import BadConfiguration, PeerRefused, RaftError
 from raft.runtime.address_rotation import AddressRotation
 from raft.transport.client.failures import cannot_connect, plain_address
@@ -59,6 +60,7 @@ class Sockets:
             dial = partial(self._tcp, parsed.host, parsed.port, seconds)
             return dial() if self._tls is None else self._tls.wrap(dial, address)
         except (OSError, UnicodeError) as error:
+            pass_on(error)
             raise unreachable(address, error) from error
 
     def _tcp(self, host: str, port: int, seconds: float) -> socket.socket:
@@ -69,6 +71,7 @@ class Sockets:
                 left = max(deadline - time.monotonic(), 0.001)
                 made = _connected(family, kind, address, left)
             except OSError as error:
+                pass_on(error)
                 failure = error
             else:
                 made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from raft.blocking.interrupts import pass_on
 from raft.errors import BadConfiguration, PeerRefused
 from raft.security.credentials import Credentials
 from raft.security.names import Principal, principal_in
@@ -65,6 +66,7 @@ class SocketTls:
         try:
             secured = self._context.wrap_socket(plain, server_hostname=host)
         except (ssl.SSLEOFError, ConnectionError) as error:
+            pass_on(error)
             if self._falls_back:
                 return dial()
             cause = "it hung up during the TLS handshake; does that port speak TLS?"

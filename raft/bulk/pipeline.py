@@ -5,7 +5,8 @@ chunk retries it, and keeps the order. A chunk is taken only when the caller has
 outcomes of an earlier one, so the memory is bounded and a slow consumer slows the writes down.
 
 Each chunk has the whole timeout. The first has one command, and the size then follows the latency:
-a slow machine or link never gets more than it can answer well within the timeout.
+a slow machine or link never gets more than it can answer well within the timeout. Large
+results make the chunks smaller too.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final
 
+import msgspec
 from attrs import Factory, define, field, frozen
 
 from raft.errors import (
@@ -35,7 +37,10 @@ FLIGHT_COMMANDS: Final = 3000
 """The most commands in flight. A session keeps 4,096 results by default, for other writes too."""
 
 FLIGHT_BYTES: Final = 1 << 20
-"""The chunks in flight share these bytes; each may exceed its part by its last command."""
+"""The chunks in flight share these bytes; each may exceed its part by its last command.
+
+Their results are expected to have no more, which is what a session keeps for retries by default.
+"""
 
 QUEUEING_SHARE: Final = 0.1
 """The share of the timeout by which a chunk may take longer than the quickest one."""
@@ -150,7 +155,8 @@ class Pipeline:
         """Take the result or `RaftError` of each payload of the oldest chunk in flight."""
         chunk = self._in_flight.popleft()
         if chunk.payloads:
-            self._resize(len(outcomes) + len(chunk.refused), self._clock() - chunk.taken_at)
+            seconds = self._clock() - chunk.taken_at
+            self._resize(len(outcomes) + len(chunk.refused), seconds, _size_of(outcomes))
         if self.typed is not None:
             outcomes = [_converted(self.typed, each) for each in outcomes]
         for offset, error in chunk.refused.items():
@@ -169,11 +175,12 @@ class Pipeline:
             error = OutcomeUnknown("the call was interrupted")
             self.settle([error] * len(self._in_flight[0].payloads))
 
-    def _resize(self, count: int, seconds: float) -> None:
+    def _resize(self, count: int, seconds: float, result_bytes: int) -> None:
         self._quickest_seconds = min(self._quickest_seconds, seconds)
         allowed_seconds = self._quickest_seconds + QUEUEING_SHARE * self.timeout_seconds
         factor = GROWTH if seconds * GROWTH <= allowed_seconds else allowed_seconds / seconds
-        self._chunk_commands = max(1, min(round(count * factor), FLIGHT_COMMANDS // self.depth))
+        most = min(FLIGHT_COMMANDS, count * FLIGHT_BYTES // result_bytes) // self.depth
+        self._chunk_commands = max(1, min(round(count * factor), most))
 
     def _fail(self, position: int, error: RaftError) -> None:
         self.stop()
@@ -204,6 +211,14 @@ def require_session(has_sessions: bool) -> None:
     """Raise `BadConfiguration` for a client that could not retry a chunk."""
     if not has_sessions:
         raise BadConfiguration("sessions: write_many needs a client with sessions=True")
+
+
+def _size_of(outcomes: list[Any]) -> int:
+    """Estimate the encoded size of results; errors and objects of unknown classes count little."""
+    try:
+        return len(msgspec.msgpack.encode(outcomes, enc_hook=lambda _: None))
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        return 1
 
 
 def _concerns_one_command(error: RaftError) -> bool:

@@ -189,6 +189,9 @@ class NodeLinks:
         if self._is_closed:
             raise NotAppended("the client is closed")
 
+    def leave(self, link: NodeLink) -> None:
+        """See `Links`. A connection that is not kept is closed as soon as it is idle."""
+
     def check(self, address: str) -> None:
         """See `Links`."""
         require_private(address, self.allow_plaintext)

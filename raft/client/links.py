@@ -56,6 +56,9 @@ class Links(Protocol[L]):
             BadConfiguration: see `check`.
         """
 
+    def leave(self, link: L) -> None:
+        """Note that the search goes on without `link`, whose node could not serve."""
+
     def check(self, address: str) -> None:
         """Raise `BadConfiguration` if `address` is none, or this client must not dial it."""
 

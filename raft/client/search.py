@@ -241,6 +241,8 @@ class NodeSearch(Generic[L]):
                 if not goes_on(error):
                     raise
                 last, has_reason = error, True
+                if isinstance(error, NotApplied | NodeFailed) and not isinstance(error, OF_ITSELF):
+                    self.links.leave(link)
                 if isinstance(error, NotLeader) and error.address:
                     link.leads = has_reason = False
                     route.hint(error.address)

@@ -344,7 +344,8 @@ class SessionWriteQueue(WriteQueue):
             self._hooks.delivered()
         if any(not batch.requests[at].called for at in places):
             self._trim(batch, places[0], places[-1] + 1)
-            self._return(batch, error, link)
+            # After some results, the same node is asked for those that its answer had no room for.
+            self._return(batch, error, link, stays=bool(told) and type(error) is OutcomeUnknown)
         else:
             # All others are cancelled.
             self._drop(batch)
@@ -381,7 +382,9 @@ class SessionWriteQueue(WriteQueue):
             self._return(batch, known, link)
         self._released()
 
-    def _return(self, batch: RequestBatch, error: RaftError, link: NodeLink) -> None:
+    def _return(
+        self, batch: RequestBatch, error: RaftError, link: NodeLink, stays: bool = False
+    ) -> None:
         batch.error = error
         if self.closed:
             answer_all(batch.take(), self._cut_off(error) if batch.in_doubt else error)
@@ -392,7 +395,7 @@ class SessionWriteQueue(WriteQueue):
             return
         self.returned[batch.number] = batch
         # The other batches of a link that refuses get the same error, or one about the first.
-        if not self._is_told and not isinstance(error, SessionExpired):
+        if not (self._is_told or stays or isinstance(error, SessionExpired)):
             self._is_told = True
             self._hooks.refused(error, link)
 

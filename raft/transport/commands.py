@@ -466,7 +466,8 @@ class Write(Question):
     `commands` is a MessagePack array of byte strings, each an encoded command. `results` is an
     array with a pair for each: `["", result]`, or `[code, facts]` with a code of `raft.errors`. An
     answer has at most 64 MiB; a result without room in it is `RESULT_DROPPED`, and its command was
-    applied. An error of the whole question means all commands.
+    applied. In a session it is `OUTCOME_UNKNOWN` if a further answer has room for it: send that
+    command again. An error of the whole question means all commands.
 
     A command that is not appended within `timeout_ms` (3,000 if missing) is dropped. With
     `with_index` the answer has the log index of the last command.

@@ -179,3 +179,9 @@ def test_a_recording_has_each_command() -> None:
     assert collected.value == [True, True]
     lines = [json.loads(line) for line in history.getvalue().splitlines()]
     assert [line["key"] for line in lines if line.get("ok")] == ["a", "b"]
+
+
+def test_large_results_make_the_chunks_small() -> None:
+    echo = Echo(bytes)
+    assert len(list(echo.write_many(repeat(FLIGHT_BYTES // 10, 200)))) == 200
+    assert max(map(len, echo.chunks)) == 9

@@ -16,12 +16,14 @@ from typing import Any
 import attrs
 import pytest
 import pytest_twisted
+from twisted.internet import reactor
 from twisted.internet.threads import blockingCallFromThread, deferToThread
 
-from raft import RaftClient, errors
+from raft import NodeSettings, RaftClient, RaftService, errors
 from raft.aio import AsyncClient
 from raft.blocking import BlockingClient
 from raft.codec import Codec
+from raft.coordination import CoordinationMachine
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import interrupted_at, until
 
@@ -162,6 +164,31 @@ def test_every_address_of_a_name_is_tried(connect: Any, address: str, monkeypatc
     client = connect(f"raft.example:{port}", allow_plaintext=True, connect_timeout_seconds=0.3)
     with socket.create_server(("127.0.0.2", port)):
         assert client.write(["add", "by name", 1]) > 0
+
+
+@in_thread
+def test_a_node_that_waits_to_join_does_not_hide_the_other_addresses_of_its_name(
+    connect: Any, address: str, monkeypatch: Any, tmp_path: Path
+) -> None:
+    def both(host: str, *more: Any, **named: Any) -> list[Any]:
+        hosts = ["127.0.0.2", "127.0.0.1"] if host == "raft.example" else [host]
+        return [found for each in hosts for found in look_up(each, *more, **named)]
+
+    port, look_up = int(address.rpartition(":")[2]), socket.getaddrinfo
+    settings = NodeSettings(
+        "new",
+        str(tmp_path),
+        "tcp:0:interface=127.0.0.1",
+        client_endpoint=f"tcp:{port}:interface=127.0.0.2",
+    )
+    new = RaftService(settings, CoordinationMachine())
+    blockingCallFromThread(reactor, new.startService)
+    try:
+        monkeypatch.setattr(socket, "getaddrinfo", both)
+        client = connect(f"raft.example:{port}", allow_plaintext=True)
+        assert client.write(["add", "by name", 1]) > 0
+    finally:
+        blockingCallFromThread(reactor, new.stopService)
 
 
 def test_threads_share_batches_and_a_slow_call_delays_no_other(address: str, admin: Any) -> None:

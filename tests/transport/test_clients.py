@@ -416,7 +416,7 @@ async def test_a_client_in_front_of_its_answers_is_not_read_from(place: Any, unt
 @pytest_twisted.ensureDeferred
 async def test_a_client_that_never_reads_is_cut_at_its_queue(place: Any, until: Any) -> None:
     """SECURITY 16, sc-N8: bounded memory for answers nobody takes; others go on."""
-    here = await place(ClientLimits(queue_bytes=1 << 20))
+    here = await place(ClientLimits(queue_bytes=1 << 20, first_seconds=2))
     client = await here.dial()
     raw = await here.connect(Raw())
     raw.transport.pauseProducing()
@@ -435,6 +435,18 @@ async def test_a_client_that_never_reads_is_cut_at_its_queue(place: Any, until: 
     await until(lambda: here.listener.counters.stalled == 1)
     assert await client.write_batch([encode(1)], 1000) == [1]
     raw.transport.abortConnection()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_client_that_reads_gets_all_results_of_its_writes(place: Any, until: Any) -> None:
+    here = await place(ClientLimits(queue_bytes=1 << 20))
+    client, here.service.held = await here.dial(), []
+    writes = [client.write_batch([encode(1)], 10_000) for _ in range(30)]
+    await until(lambda: len(here.service.batches) == 30)
+    for answer in here.service.held:
+        answer(pack_results([encode(bytes(1 << 20))]))
+        here.listener.flush()
+    assert [len((await each)[0]) for each in writes] == [1 << 20] * 30
 
 
 @pytest_twisted.ensureDeferred

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import repeat
 
 from attrs import define, field
@@ -15,6 +16,7 @@ from raft.node.callers.box_parts import checked, gathered, parts_of
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.joined_boxes import JoinedReads, JoinedWrites
 from raft.node.callers.named_callers import NamedCaller
+from raft.node.callers.withheld_results import WithheldResults
 from raft.node.context import NodeContext, Serving
 from raft.node.requests.answers import TOO_LARGE, Outcome, nobody, pack_outcomes
 from raft.node.requests.batches import Batch, Place
@@ -95,11 +97,13 @@ class ClientRequests:
     only_queues: Callable[[bytes], bool] | None = None
     _writes: JoinedWrites = field(init=False)
     _reads: JoinedReads = field(init=False)
+    _withheld: WithheldResults = field(init=False)
 
     def __attrs_post_init__(self) -> None:
         """Join what comes alone."""
         self._writes = JoinedWrites(self.context, self.pending)
         self._reads = JoinedReads(self.context, self.pending, self.take)
+        self._withheld = WithheldResults(self.context.clock)
 
     def write_batch(
         self,
@@ -113,6 +117,8 @@ class ClientRequests:
         """Check, then append; or pass on to the leader if this node is set to forward."""
         if not self.serving.is_on:
             raise NodeStopped()
+        if self._withheld.kept and self._answers_retry(session, len(commands), answer):
+            return
         overloaded = self.pending.backlog.refusal(timeout_seconds, len(commands))
         if overloaded is not None:
             # Before anything is spent on the commands: there are many of these.
@@ -137,21 +143,42 @@ class ClientRequests:
                 places = places_of([[]], len(commands), refused, session)
                 self._write_in_session([Batch([], deadline, nobody)], places)
         else:
-            batches: list[Batch] = []
-            tell = _stating(answer, batches) if with_index else packing(answer)
-            if session is not None:
-                accepted = _numbered(commands, refused, session)
-            parts = list(parts_of(accepted))
-            # All parts are known before the first can be answered.
-            batches += map(Batch, parts, repeat(deadline), gathered(tell, refused, parts))
-            if session is None:
-                for batch in batches:
-                    self.pending.write(batch)
-            else:
-                if self.only_queues is not None and len(commands) == 1:
-                    batches[0].lingers = self.only_queues(commands[0])
-                places = places_of(parts, len(commands), refused, session)
-                self._write_in_session(batches, places)
+            self._append(commands, accepted, refused, deadline, answer, with_index, session)
+
+    def _append(
+        self,
+        commands: list[bytes],
+        accepted: list[bytes],
+        refused: dict[int, Outcome],
+        deadline: float,
+        answer: StatedAnswer,
+        with_index: bool,
+        session: SessionCall | None,
+    ) -> None:
+        """Write the accepted commands of a box, in parts that share one answer."""
+        batches: list[Batch] = []
+        tell = _stating(answer, batches) if with_index else packing(answer)
+        if session is not None:
+            accepted = _numbered(commands, refused, session)
+            tell = partial(self._withheld.answer, session, tell) if len(commands) > 1 else tell
+        parts = list(parts_of(accepted))
+        # All parts are known before the first can be answered.
+        batches += map(Batch, parts, repeat(deadline), gathered(tell, refused, parts))
+        if session is None:
+            for batch in batches:
+                self.pending.write(batch)
+        else:
+            if self.only_queues is not None and len(commands) == 1:
+                batches[0].lingers = self.only_queues(commands[0])
+            places = places_of(parts, len(commands), refused, session)
+            self._write_in_session(batches, places)
+
+    def _answers_retry(self, session: SessionCall | None, count: int, answer: StatedAnswer) -> bool:
+        """Answer a request for results that an earlier answer had no room for, if it is one."""
+        outcomes = None if session is None else self._withheld.retried(session, count)
+        if outcomes is not None:
+            answer(Stated(pack_outcomes(outcomes), self.context.replica.last_applied))
+        return outcomes is not None
 
     def _passes(self, payload: bytes, answer: StatedAnswer, check: Callable[[bytes], None]) -> bool:
         """Tell whether the one item of a box may be taken; `answer` hears why not."""

@@ -67,7 +67,8 @@ class ClientLimits:
         in_flight_bytes: questions of one connection without an answer. Above it the node reads no
             more from the connection.
         in_flight: the same as a number of boxes.
-        queue_bytes: answers that one connection has not read. Above it the node closes it.
+        queue_bytes: answers that one connection has not read. Above it the node closes it; for
+            answers to writes only once the client has stopped reading for a second or two.
             Reads wait while their answers might take more than half of it.
         first_seconds: how long a connection may take to its first question.
         stall_seconds: how long a box may take to arrive, or an answer to be taken.
@@ -116,6 +117,8 @@ class ClientServer(PatientConnection):
         self._is_reading = True
         self._held_reads: deque[tuple[Box, int]] = deque()
         self._open_reads = 0
+        self._result_bytes = 0
+        """At least those of `queued_bytes` that are answers to writes."""
         self._answer_bytes = FIRST_ANSWER_BYTES
         # As a rule a client has only one timeout, which need not be read again in each box.
         self._last_timeout = b"0", 0.0
@@ -211,10 +214,10 @@ class ClientServer(PatientConnection):
                 return
             is_answered, before = True, self.queued_bytes
             if isinstance(outcome, bytes):
-                self._answer(answer_box(ask, outcome))
+                self._answer(answer_box(ask, outcome), not is_read)
             elif isinstance(outcome, Stated):
                 head = pair(b"_answer", ask) + (_statement(outcome) if stated else b"")
-                self._answer(close_box(head, b"results", outcome.results))
+                self._answer(close_box(head, b"results", outcome.results), not is_read)
             else:
                 self._answer_error(ask, outcome)
             if is_read:
@@ -310,15 +313,28 @@ class ClientServer(PatientConnection):
             # The text of an unforeseen exception may hold secrets: it stays here.
             self._answer(_error_box(ask, b"ERROR", '{"message": "the node failed at this"}'))
 
-    def _answer(self, box: bytes) -> None:
+    def _answer(self, box: bytes, is_of_write: bool = False) -> None:
         if not self.is_open:
             return
+        if self._result_bytes > self.queued_bytes:
+            self._result_bytes = self.queued_bytes
         self.post(box)
-        if self.queued_bytes > self._limits.queue_bytes and self.is_paused:
-            self.counters.stalled += 1
-            self.abandon(f"it has not taken {self.queued_bytes} bytes of answers")
+        # A read can be repeated, but the results of writes would be lost with the connection.
+        if is_of_write:
+            self._result_bytes += len(box)
+        elif self.queued_bytes - self._result_bytes > self._limits.queue_bytes and self.is_paused:
+            self._drop_unread()
             return
         self._answered(self)
+
+    def tick(self, greet_ticks: int, box_ticks: int, stall_ticks: int) -> None:
+        """Also close a connection with too many answers, if none was taken for a whole tick."""
+        super().tick(greet_ticks, box_ticks, stall_ticks)
+        if self.is_open and self._ticks_paused > 1 and self.queued_bytes > self._limits.queue_bytes:
+            self._drop_unread()
+
+    def _drop_unread(self) -> None:
+        self._stalled(f"it has not taken {self.queued_bytes} bytes of answers")
 
     # -- Pressure --------------------------------------------------------------------------
 
