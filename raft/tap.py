@@ -118,6 +118,11 @@ class NodeProcess(MultiService):
         super().__init__()  # type: ignore[no-untyped-call]
         self._config = config
         self._reactor = reactor
+        self._terminal: int | None = None
+        """A copy of standard error, which twistd closes when it forks; open until the start."""
+        if daemonized:
+            with contextlib.suppress(OSError):
+                self._terminal = os.dup(2)
         self._daemonized = daemonized
         self._failed = False
         self._reserve = bytes(RESERVE_BYTES)
@@ -182,9 +187,9 @@ class NodeProcess(MultiService):
         except (RaftError, OSError) as error:
             if self._daemonized:
                 _log.critical("The node does not start: {reason}", reason=str(error))
-                # twistd carries the class and about 80 characters of the text through a pipe to
-                # its parent, which prints them and exits with 1: so both are kept short.
-                raise RuntimeError(str(error)) from None
+                self._leave_terminal(f"{self._config.path}: {error}")
+                # twistd's parent prints about 80 characters of this, and exits with 1.
+                raise RuntimeError("the node does not start") from None
             self._fail(error)
         else:
             # Looking up a name takes a thread, and twistd may fork until the reactor runs.
@@ -195,6 +200,16 @@ class NodeProcess(MultiService):
             globalLogPublisher.addObserver(cast("ILogObserver", self._logged))
             settle_heap()
             keep_freed_memory()
+        finally:
+            self._leave_terminal()
+
+    def _leave_terminal(self, message: str = "") -> None:
+        """Close a daemon's copy of standard error, after writing `message` if there is one."""
+        terminal, self._terminal = self._terminal, None
+        if terminal is not None:
+            line = f"raft: {' '.join(message.split())}\n" if message else ""
+            with contextlib.suppress(OSError), open(terminal, "wb") as stream:
+                stream.write(line.encode(errors="backslashreplace"))
 
     def _logged(self, event: LogEvent) -> None:
         """End the process at a MemoryError that Twisted has caught: it may have broken anything."""

@@ -176,3 +176,15 @@ def test_a_signal_does_not_enter_the_log_while_a_line_is_written(tmp_path: Path)
     log = (tmp_path / "log").read_text()
     assert (ran.returncode, log.count("Received SIGTERM")) == (-signal.SIGTERM, 1)
     assert "Traceback" not in log
+
+
+def test_a_daemon_that_cannot_start_prints_the_whole_reason(
+    shared: ProcessCluster, tmp_path: Path
+) -> None:
+    config = shared.nodes["node1"].config_path
+    command = [*twistd(), "--pidfile=", "-l", "log", "raft", "--config", str(config)]
+    ran = subprocess.run(
+        command, check=False, capture_output=True, text=True, timeout=20, cwd=tmp_path
+    )
+    reason = refusal(run_node(config)).partition(".toml: ")[2]
+    assert (ran.returncode, ran.stderr.splitlines()[0]) == (1, f"raft: {config}: {reason}")
