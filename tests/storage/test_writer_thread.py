@@ -310,6 +310,18 @@ def test_a_full_disk_is_asked_for_room_now_and_then(desk: Desk, told: list[str])
     assert len(told) == 2
 
 
+def test_steps_that_succeed_on_a_full_disk_follow_without_a_pause(desk: Desk) -> None:
+    desk.untidy = desk.becomes_full = True
+    desk.turn(save(1))
+    desk.asked()
+    desk.now += RETRY_SECONDS
+    desk.steps = [True, True, False]
+    desk.turn(save(2))
+    for _ in range(2):
+        desk.turn()
+    assert desk.asked() == [[2], "tidy", "tidy", "tidy"]
+
+
 def test_what_may_go_goes_from_a_full_disk_at_once(desk: Desk) -> None:
     """D4: that may be what makes room."""
     desk.untidy = desk.becomes_full = True

@@ -146,7 +146,8 @@ class WriterThread:
             self._untidy = False
             return
         self._untidy = self.writer.tidy()
-        if self.writer.full:
+        # The disk counts as full until a whole segment is prepared; only a failed step waits.
+        if self.writer.full and not self._untidy:
             self._retry_at = now + RETRY_SECONDS
         self._tell()
 
