@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
+import tomllib
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
-from attrs import evolve
+from attrs import evolve, frozen
 from click.core import ParameterSource
 
 from raft.cli.certs import authority_in
@@ -19,12 +21,13 @@ from raft.cli.json_output import tell
 from raft.config import NodeConfig, parse_config, read_tables
 from raft.config.machines import directory_with
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
+from raft.config.text_files import decode_text
 from raft.errors import BadConfiguration
 from raft.security.authority import AUTHORITY_FILE, TLS_DIRECTORY, found_directory
 from raft.security.credentials import AUTHORITIES_FILE
 from raft.security.names import Principal
 from raft.security.private_files import write_private
-from raft.transport.endpoints import parse_listen
+from raft.transport.endpoints import parse_dial, parse_listen
 
 NODES_END = 100
 
@@ -41,6 +44,65 @@ def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
         (place,) = places(1, base_port, hosts)
         return evolve(place, id=f"node{number}")
     return places(number, base_port, hosts)[-1]
+
+
+@frozen
+class Model:
+    """The file of a member, which the file of a node that joins follows.
+
+    Attributes:
+        tables: its content as it is written, without defaults.
+    """
+
+    number: int
+    config: NodeConfig
+    tables: dict[str, Any]
+
+    @classmethod
+    def found_in(cls, directory: Path) -> Model | None:
+        """Return the first node's file, or None if there is none that can be read."""
+        for number in range(1, NODES_END):
+            if (path := directory / f"node{number}.toml").is_file():
+                try:
+                    return cls(
+                        number, read_tables(path), tomllib.loads(decode_text(path.read_bytes()))
+                    )
+                except BadConfiguration as error:
+                    click.echo(f"raft: no option is taken from {error}", err=True)
+                    break
+        return None
+
+    @property
+    def host(self) -> str:
+        """The host at which the others reach it."""
+        peers = self.config.advertise.peers
+        return (peers and parse_dial(peers).host) or "localhost"
+
+    def settings_for(self, place: NodePlace) -> dict[str, dict[str, Any]]:
+        """Return the values that a node at `place` takes over, by table."""
+        own = ("id", "cluster", "machine", "machine_path")
+        node = {key: value for key, value in self.tables["node"].items() if key not in own}
+        directory = node["data_directory"]
+        name = rf"(.*)(?<![^\W_]){re.escape(self.config.node.id)}(?![^\W_])"
+        renamed = re.sub(name, lambda found: found[1] + place.id, directory)
+        if renamed == directory and (place.host == self.host or is_loopback(place.host)):
+            renamed = str(Path(directory).parent / f"{place.id}-data")
+        shared = {table: self.tables.get(table, {}) for table in ("timings", "limits")}
+        return {"node": node | {"data_directory": renamed}, **shared}
+
+    def report_others(self, path: Path, text: str) -> None:
+        """Name the keys that this file has and the new one lacks, such as those of encryption."""
+        new = tomllib.loads(text)
+        missing = [
+            f"{table}.{key}"
+            for table, keys in self.tables.items()
+            if table != "members"
+            for key in keys
+            if key not in new.get(table, {})
+        ]
+        if missing:
+            said = f"{self.config.path} also sets {', '.join(missing)}; add what {path} needs"
+            click.echo(f"raft: {said}", err=True)
 
 
 @click.command()
@@ -98,12 +160,13 @@ def init(
     It overwrites nothing, and prints the commands that start the nodes.
 
     With --join it writes one file, for a node that joins a running cluster: start the node, then
-    run `raft join`. --host is then the host of this node. The other options default to what the
-    files in DIRECTORY have.
+    run `raft join`. --host is then the host of this node. The other options, the data directory,
+    the timings and the limits follow the files in DIRECTORY.
     """
-    if joining is not None:
+    model = None if joining is None else Model.found_in(directory)
+    if model is not None:
         cluster, machine, base_port, tls = _like_the_others(
-            directory, cluster=cluster, machine=machine, base_port=base_port, tls=tls
+            model, cluster=cluster, machine=machine, base_port=base_port, tls=tls
         )
     hosts = [host[1:-1] if host[:1] + host[-1:] == "[]" else host for host in hosts]
     _check_encryption(hosts, tls, allow_plaintext)
@@ -113,13 +176,12 @@ def init(
     except BadConfiguration as error:
         raise click.UsageError(str(error)) from None
     paths = [directory / f"{place.id}.toml" for place in everyone]
-    for path in paths:
-        if os.path.lexists(path):
-            raise click.ClickException(f"{path} is there already; choose another directory")
+    _check_absent(paths)
     starts = [f"twistd -n --pidfile= raft --config {shlex.quote(str(path))}" for path in paths]
     code = _machine_path(machine, directory)
+    settings = model.settings_for(everyone[0]) if model else {}
     texts = [
-        content(place, founders, cluster, machine, start, tls, code)
+        content(place, founders, cluster, machine, start, tls, code, settings)
         for place, start in zip(everyone, starts, strict=True)
     ]
     for path, text in zip(paths, texts, strict=True):
@@ -129,6 +191,8 @@ def init(
         _write_certificates(directory, cluster, everyone, joining is not None)
     for path, text in zip(paths, texts, strict=True):
         write_file(path, text)
+    if model is not None:
+        model.report_others(paths[0], texts[0])
     if as_json:
         tell(True, "", files=[str(path) for path in paths], commands=starts)
         return
@@ -136,8 +200,18 @@ def init(
     if tls:
         _explain_tls(directory / TLS_DIRECTORY, founders)
     if joining is not None:
-        join = f"raft join --config {shlex.quote(str(paths[0]))} -e ADDRESS"
-        click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
+        _explain_join(paths[0])
+
+
+def _check_absent(paths: Sequence[Path]) -> None:
+    for path in paths:
+        if os.path.lexists(path):
+            raise click.ClickException(f"{path} is there already; choose another directory")
+
+
+def _explain_join(path: Path) -> None:
+    join = f"raft join --config {shlex.quote(str(path))} -e ADDRESS"
+    click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
 
 
 def _machine_path(machine: str, directory: Path) -> str:
@@ -150,20 +224,18 @@ def _machine_path(machine: str, directory: Path) -> str:
     return "" if found in (None, here) else os.path.relpath(str(found), here)
 
 
-def _like_the_others(directory: Path, **options: Any) -> list[Any]:
+def _like_the_others(model: Model, **options: Any) -> list[Any]:
     """Return the values of `options`; those that were not typed come from another node's file."""
     source = click.get_current_context().get_parameter_source
+    if source("hosts") is ParameterSource.DEFAULT and not is_loopback(model.host):
+        raise click.UsageError(
+            f"{model.config.node.id} is at {model.host}, and could not reach a node on the "
+            "loopback; give the new node's --host"
+        )
+    found = _options_of(model.config, model.number)
+    found["tls"] &= source("allow_plaintext") is ParameterSource.DEFAULT
     left = [name for name in options if source(name) is ParameterSource.DEFAULT]
-    paths = {number: directory / f"node{number}.toml" for number in range(1, NODES_END)}
-    if number := next((number for number, path in paths.items() if path.is_file()), 0):
-        try:
-            found = _options_of(read_tables(paths[number]), number)
-        except BadConfiguration as error:
-            click.echo(f"raft: no option is taken from {error}", err=True)
-        else:
-            found["tls"] &= source("allow_plaintext") is ParameterSource.DEFAULT
-            options |= {name: found[name] for name in left if name in found}
-    return list(options.values())
+    return list((options | {name: found[name] for name in left if name in found}).values())
 
 
 def _options_of(config: NodeConfig, number: int) -> dict[str, Any]:

@@ -149,31 +149,36 @@ def content(
     start: str,
     tls: bool = False,
     machine_path: str = "",
+    settings: Mapping[str, Mapping[str, object]] | None = None,
 ) -> str:
-    """Return the text of one node's file; `everyone` are the first members, or none of them."""
+    """Return the text of one node's file; `everyone` are the first members, or none of them.
+
+    `settings` has further values for the tables `node`, `timings` and `limits`.
+    """
+    settings = settings or {}
     beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
     node = {
         "id": place.id,
         "cluster": cluster,
         "data_directory": f"{place.id}-data",
         "machine": machine,
-        "machine_path": machine_path,
+        "machine_path": machine_path or None,
     }
-    listen: dict[str, str | bool] = {
+    listen: dict[str, object] = {
         "peers": place.listen(0),
         "clients": place.listen(CLIENTS_ABOVE_PEERS),
         # The web page shows the cluster to every visitor, so it stays on the machine.
         "http": f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
-        "allow_plaintext": beyond,
+        "allow_plaintext": beyond or None,
     }
     head = HEAD.substitute(
         id=place.id,
         cluster=cluster,
         start=start,
-        node=_keys(NodeTable, node),
+        node=_keys(NodeTable, {**node, **settings.get("node", {})}),
         listen=_keys(ListenTable, listen),
-        timings=_keys(TimingsTable, {}),
-        limits=_keys(LimitsTable, {}),
+        timings=_keys(TimingsTable, settings.get("timings", {})),
+        limits=_keys(LimitsTable, settings.get("limits", {})),
         peers=_toml(place.peers),
         clients=_toml(place.clients),
         # If no member is listed, nothing else tells where this one is.
@@ -187,14 +192,16 @@ def content(
     return "".join([head, FOUNDERS if members else JOINS, *members])
 
 
-def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, str | bool]) -> str:
+def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, object]) -> str:
     """Return each key of `table` below its help: with its value, or its default as a comment."""
     lines = []
     for key in attrs.fields(table):
         help = key.metadata["help"].replace("`", "")
         value, default = values.get(key.name), default_as_toml(key)
-        if value:
-            line = f'{key.name} = "{_toml(value)}"' if value is not True else f"{key.name} = true"
+        if isinstance(value, str):
+            line = f'{key.name} = "{_toml(value)}"'
+        elif value is not None:
+            line = f"{key.name} = {str(value).lower()}"
         elif default:
             line = f"# {key.name} = {default}"
         else:

@@ -117,6 +117,32 @@ def test_a_node_that_joins_is_like_the_others_unless_told_otherwise(
     assert "no option is taken from" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("theirs", "host", "own"),
+    [
+        ("/srv/node1/raft", "d.example", "/srv/node4/raft"),
+        ("/var/lib/raft", "d.example", "/var/lib/raft"),
+        ("/srv/node10", "a.example", "/srv/node4-data"),
+    ],
+)
+def test_a_node_that_joins_other_hosts_needs_its_host_and_follows_their_settings(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], theirs: str, host: str, own: str
+) -> None:
+    assert init(tmp_path, "--tls", *(f"--host={name}.example" for name in "abc")) == 0
+    first = tmp_path / "node1.toml"
+    text = first.read_text().replace("node1-data", theirs).replace("# forward = f", "forward = f")
+    text = text.replace("[limits]", "[limits]\ncommand_bytes = 9000")
+    text = text.replace("[timings]", "[timings]\nelection_timeout = 1.5")
+    first.write_text(text.replace("# http_api = false", "http_api = true"))
+    assert init(tmp_path, "--join", "4") == 2
+    assert "give the new node's --host" in capsys.readouterr().err
+    assert init(tmp_path, "--join", "4", "--host", host) == 0
+    assert "also sets listen.http_api; add" in capsys.readouterr().err
+    made = read_config(tmp_path / "node4.toml")
+    assert (made.node.data_directory, made.node.forward) == (Path(own), False)
+    assert (made.limits.command_bytes, made.timings.election_timeout) == (9000, 1.5)
+
+
 def test_the_commented_defaults_are_the_defaults(tmp_path: Path) -> None:
     """Taking every "# " off a setting changes nothing."""
     init(tmp_path / "demo")
