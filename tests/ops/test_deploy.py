@@ -124,6 +124,18 @@ def test_each_pod_makes_its_own_file_and_is_probed_at_real_routes(tmp_path: Path
     assert namespace in container["env"]
 
 
+def test_the_pods_meet_the_restricted_security_standard() -> None:
+    documents = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
+    (pod,) = [
+        each["spec"]["template"]["spec"] for each in documents if each["kind"] == "StatefulSet"
+    ]
+    for container in (*pod.get("initContainers", ()), *pod["containers"]):
+        context = pod["securityContext"] | container["securityContext"]
+        assert context["seccompProfile"] == {"type": "RuntimeDefault"}
+        assert (context["runAsNonRoot"], context["allowPrivilegeEscalation"]) == (True, False)
+        assert context["capabilities"] == {"drop": ["ALL"]}
+
+
 def test_the_image_gets_every_source_that_the_package_is_built_from() -> None:
     copied = " ".join(re.findall(r"(?m)^COPY (.*) /source", (DEPLOY / "Containerfile").read_text()))
     assert {"raft", "twisted", "pytest_txraft.py", "setup.py"} <= set(copied.split())
