@@ -90,7 +90,7 @@ def start_node(
         machine: the state machine, for settings; the key-value store by default.
 
     Raises:
-        BadConfiguration: the name is taken, or the settings are wrong.
+        BadConfiguration: the name is taken, the settings are wrong, or `machine` comes with a node.
         RaftError: the data directory cannot be used.
     """
     if name in _nodes:
@@ -103,6 +103,11 @@ def start_node(
         if not isinstance(node, RaftService):
             kind = type(node).__name__
             raise BadConfiguration(f"config is {kind}; give NodeSettings or a RaftService")
+        if node is config and machine is not None:
+            raise BadConfiguration(
+                "config is a node, which has its machine already; pass the machine to "
+                "make_node(..., machine=...), and leave it out here"
+            )
         node.startService()
         _nodes[name] = node
         node.ended.addCallback(lambda ended: _forget(name, node, ended))

@@ -137,6 +137,11 @@ class NotLeader(NotApplied):
         self.leader = leader
         self.address = address
         text = f"the leader is {leader} at {address}" if leader else ""
+        if leader and not address:
+            text = (
+                f"the leader is {leader}, and no address for clients is known for it; to write "
+                "through other nodes, give each member a client endpoint and address"
+            )
         if address and not leader:
             text = f"this node was removed from the cluster; ask the one at {address}"
         super().__init__(*([text] if text else []))

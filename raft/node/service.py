@@ -552,9 +552,11 @@ class RaftService(Service):
     def transfer_leadership(self, target: str | None = None, timeout: float = 3.0) -> Deferred[str]:
         """Hand the leadership to `target` (or the best voter); fires with the new leader's id.
 
+        If `target` is this leader, it fires at once.
+
         Raises:
             NotLeader, ElectionInProgress: this node does not lead.
-            BadConfiguration: the target is no other voter.
+            BadConfiguration: the target is no voter, or there is no other one.
             NotAppended: a transfer is under way already.
             Timeout: the target did not take over in time; this node leads on, as a rule.
         """

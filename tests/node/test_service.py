@@ -299,8 +299,10 @@ async def test_the_leadership_goes_where_it_is_sent(nodes: Nodes) -> None:
     leader = await nodes.leader()
     heir = nodes.others(leader)[0]
     assert isinstance(await outcome(heir.transfer_leadership()), NotLeader)
-    for target in ("x", leader.id):
-        assert isinstance(await outcome(leader.transfer_leadership(target)), BadConfiguration)
+    refused = await outcome(leader.transfer_leadership("x"))
+    assert isinstance(refused, BadConfiguration)
+    assert "'x' is no voter of this cluster; those are a, b, c" in str(refused)
+    assert await leader.transfer_leadership(leader.id) == leader.id
     assert await leader.transfer_leadership(heir.id) == heir.id
     assert await nodes.leader() is heir
     await heir.write(["set", "k", 1])

@@ -286,6 +286,17 @@ async def test_a_server_that_does_not_belong_is_refused_and_counted(
 
 
 @pytest_twisted.ensureDeferred
+async def test_the_reason_of_a_refusal_is_logged_as_one_line_of_text(
+    nodes: Any, until: Any, logged_texts: list[str]
+) -> None:
+    a, b = await nodes("a"), await nodes("b")
+    b.objection = "server 'a' was\nwiped"
+    a.network.set_peers({"b": b.address})
+    await until(lambda: any("by the other side" in each for each in logged_texts))
+    assert any("other side: server 'a' was?wiped" in each for each in logged_texts)
+
+
+@pytest_twisted.ensureDeferred
 async def test_what_stands_is_closed_once_it_would_not_be_let_in_any_more(
     nodes: Any, until: Any
 ) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail
+from twisted.internet.defer import Deferred, fail, succeed
 
 from raft.core.outputs import Refusal, Role
-from raft.errors import NotAppended, Timeout
+from raft.errors import BadConfiguration, NotAppended, Timeout
 from raft.node.context import NodeContext
 from raft.node.requests.core_requests import CoreRequests
 from raft.node.requests.refusals import refusal
@@ -30,7 +30,7 @@ def hand_over(
 
     Raises:
         NotLeader, ElectionInProgress: the node does not lead.
-        BadConfiguration: the target is no other voter.
+        BadConfiguration: the target is no voter, or there is no other one.
         NotAppended: a transfer is under way already, or no heir is left.
         Timeout: the target did not take over in time.
     """
@@ -38,8 +38,14 @@ def hand_over(
     if server.role is not Role.LEADER:
         return fail(refusal(server, Refusal.NOT_LEADER))
     voters = server.configuration.voters - {server.id}
-    if (target is None and not voters) or (target is not None and target not in voters):
-        return fail(refusal(server, Refusal.NOT_A_VOTER))
+    if target == server.id and target in server.configuration.voters:
+        busy = refusal(server, Refusal.TRANSFER_IN_PROGRESS)
+        return fail(busy) if core.transfers else succeed(server.id)
+    if target is None and not voters:
+        return fail(BadConfiguration(f"{server.id} is the only voter; add another one first"))
+    if target is not None and target not in voters:
+        names = ", ".join(sorted(server.configuration.voters))
+        return fail(BadConfiguration(f"{target!r} is no voter of this cluster; those are {names}"))
     number = core.transfer(target)
     ended = core.transfers[number]
 

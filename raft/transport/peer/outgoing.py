@@ -22,10 +22,11 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 
 from raft.core.messages import AppendEntries, AppendEntriesResult, KeepAlive, Message
-from raft.errors import BadConfiguration
+from raft.errors import BadConfiguration, cause_of
 from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.runtime.twisted_internals import can_send_buffered, send_buffered
 from raft.transport import wire
+from raft.transport.arguments import error_from_description
 from raft.transport.boxes import (
     HANDSHAKE_BOX_BYTES,
     HANDSHAKE_KEYS,
@@ -118,9 +119,9 @@ class Outgoing(BoxConnection):
         if b"_error" in box:
             if tells_outlived(box):
                 self._outlived()
-            self._refuse(
-                f"refused by the other side: {box.get(b'_error_description', b'')[:500]!r}"
-            )
+            error = error_from_description("ERROR", box.get(b"_error_description", b""))
+            said = "".join(each if each.isprintable() else "?" for each in cause_of(error)[:500])
+            self._refuse(f"refused by the other side: {said}")
             return
         if box.get(b"_answer") != b"1":
             raise wire.BadMessage("something else than the answer to the greeting")
