@@ -105,6 +105,14 @@ def test_tables_may_be_dropped_together_or_without_references(node: Node) -> Non
     assert isinstance(run(node, *FAMILY, "UPDATE visit SET doctor = NULL", *REBUILD), list)
 
 
+@pytest.mark.parametrize("path", ["'wrong'", "CAST(x'f6' AS TEXT)"])
+def test_a_key_that_cannot_be_read_does_not_stop_the_node(node: Node, path: str) -> None:
+    key = f"""k AS (json_extract('1', {path})) REFERENCES "Ärzte" ON DELETE CASCADE"""
+    assert run(node, "CREATE TABLE t AS SELECT 1", f"ALTER TABLE t ADD {key}") == [[], []]
+    assert "on the rows of t" in run(node, *REBUILD)
+    assert isinstance(run(node, OFF, *REBUILD), list)
+
+
 def test_references_that_were_broken_before_do_not_prevent_a_migration(node: Node) -> None:
     with closing(sqlite3.connect(node.machine.path, isolation_level=None)) as as_if_loaded:
         as_if_loaded.execute("INSERT INTO visit VALUES (9)")
@@ -246,6 +254,20 @@ def test_the_largest_id_is_refused_whatever_the_names(node: Node, table: str, co
     insert = f"INSERT INTO {table.split()[0]} ({column}) VALUES ({LARGEST})"
     assert f"must not hold the id {LARGEST}" in run(node, f"CREATE TABLE {table}", insert)
     assert run(node, "CREATE TABLE u (_rowid_)", f"INSERT INTO u VALUES ({LARGEST})") == [[], []]
+
+
+@pytest.mark.parametrize("version", [3, 4])
+@pytest.mark.parametrize("conflict", ["IGNORE", "REPLACE"])
+@pytest.mark.parametrize("column", ["a", "_rowid_"])
+def test_ids_that_are_used_up_by_rows_that_do_not_stay_are_no_full_disk(
+    tmp_path: Path, version: int, conflict: str, column: str
+) -> None:
+    node = Node(tmp_path)
+    switch(node, version)
+    run(node, f"CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, {column} UNIQUE)")
+    rows = f"(1, 0), ({LARGEST - 1}, 0), (NULL, 0), (2, 0), (NULL, 0)"
+    assert "largest id" in run(node, f"INSERT OR {conflict} INTO t VALUES {rows}")
+    node.replica.close()
 
 
 def test_what_version_3_left_temporary_is_gone_on_a_running_node_too(tmp_path: Path) -> None:

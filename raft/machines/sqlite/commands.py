@@ -70,11 +70,15 @@ _DEFINITIONS: Final = (
 )
 
 _NO_IDS = "SQLITE_FULL: the largest id was used"
-_GUARD = """CREATE TEMP TRIGGER "_raft_guard_{number}" BEFORE INSERT ON main."{table}"
-WHEN {largest} IN (
-  (SELECT max(_rowid_) FROM main."{table}"),
-  (SELECT CAST(seq AS INTEGER) FROM main.sqlite_sequence WHERE name = '{text}')
-) BEGIN SELECT RAISE(ABORT, '{reason}'); END"""
+_LAST_IDS = LARGEST_ID - 2**32
+"""No statement inserts so many rows that it gets from here to the largest id.
+
+SQLite also uses up the ids of rows that it ignores or replaces, and that no trigger sees.
+"""
+_GUARD = """CREATE TEMP TRIGGER "_raft_guard_{number}" BEFORE INSERT ON main.{table}
+WHEN new.{key} > {last} OR (SELECT max({key}) FROM main.{table}) > {last}
+  OR (SELECT CAST(seq AS INTEGER) FROM main.sqlite_sequence WHERE name = '{text}') > {last}
+BEGIN SELECT RAISE(ABORT, '{reason}'); END"""
 
 
 def refuse_explanation(sql: str) -> None:
@@ -295,12 +299,16 @@ def lacks_ids(own: Execute, repeat: Callable[[], object]) -> bool:
         "SELECT name FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%'"
     )
     for number, (table,) in enumerate(tables):
+        key = row_id_of(own, table)
+        if key is None:
+            continue
         own(
             _GUARD.format(
                 number=number,
-                table=table.replace('"', '""'),
+                table=quoted(table),
+                key=key,
                 text=table.replace("'", "''"),
-                largest=LARGEST_ID,
+                last=_LAST_IDS,
                 reason=_NO_IDS,
             )
         )

@@ -34,10 +34,7 @@ _UNAFFECTED: Final = frozenset({"", "pragma", "create", "select"})
 _CHECK_ALL: Final = """SELECT found.* FROM main.sqlite_schema AS listed,
 pragma_foreign_key_check(listed.name) AS found WHERE listed.type = 'table'"""
 _TABLES: Final = "SELECT name FROM main.sqlite_schema WHERE type = 'table' ORDER BY name"
-_ACTIONS: Final = """SELECT listed.name, key.id, key."from", key."table", key.on_delete
-FROM main.sqlite_schema AS listed, pragma_foreign_key_list(listed.name) AS key
-WHERE listed.type = 'table' AND key.on_delete NOT IN ('NO ACTION', 'RESTRICT')
-ORDER BY listed.name, key.id, key.seq"""
+_ACTIONS: Final = ("CASCADE", "SET NULL", "SET DEFAULT")
 
 
 @frozen
@@ -144,18 +141,33 @@ def _drops(statements: list[Statement], verbs: list[str]) -> Iterator[tuple[int,
 def _refuse_cascades(own: Execute, dropped: set[str]) -> None:
     """Raise `CommandError` if dropping these tables would change rows of any other table."""
     keys: dict[tuple[str, int, str, str], list[str]] = {}
-    for child, number, column, parent, action in own(_ACTIONS):
-        if folded(parent) in dropped and folded(child) not in dropped:
-            keys.setdefault((child, number, parent, action), []).append(quoted(column))
+    for (child,) in own(_TABLES):
+        listed = own(f"PRAGMA main.foreign_key_list({quoted(child)})")
+        for number, _, parent, column, _, _, action, _ in listed:
+            if action in _ACTIONS and folded(parent) in dropped and folded(child) not in dropped:
+                keys.setdefault((child, number, parent, action), []).append(quoted(column))
     for (child, _, parent, action), columns in keys.items():
         refers = " AND ".join(f"{each} NOT NULL" for each in columns)
-        if list(own(f"SELECT 1 FROM main.{quoted(child)} WHERE {refers} LIMIT 1")):  # noqa: S608
+        if _count(own, f"(SELECT 1 FROM main.{quoted(child)} WHERE {refers} LIMIT 1)") != 0:  # noqa: S608
             raise CommandError(
                 "sql",
                 f"DROP TABLE {parent} would run ON DELETE {action} on the rows of {child}; to "
                 "rebuild the table, begin the command with PRAGMA foreign_keys = OFF, or else "
                 f"delete the rows of {parent} first",
             )
+
+
+def _count(own: Execute, source: str, *parameters: str) -> int | None:
+    """Count the rows of `source`; return None if the user's schema or rows make that fail."""
+    try:
+        ((count,),) = own(f"SELECT count(*) FROM {source}", parameters)  # noqa: S608 -- Quoted.
+    except UnicodeError:
+        return None
+    except StateMachineFailed as failure:
+        if code_of(failure) not in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG):
+            raise
+        return None
+    return int(count)
 
 
 @frozen
@@ -175,14 +187,11 @@ class _BrokenKeys:
         """Check all tables."""
         found = cls({}, [])
         for (table,) in own(_TABLES):
-            try:
-                ((count,),) = own("SELECT count(*) FROM pragma_foreign_key_check(?)", (table,))
-            except StateMachineFailed as failure:
-                if code_of(failure) not in (sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG):
-                    raise
+            count = _count(own, "pragma_foreign_key_check(?)", table)
+            if count is None:
                 found.mismatched.append(table)
-            else:
-                found.rows.update({table: count} if count else {})
+            elif count:
+                found.rows[table] = count
         return found
 
     def refusal(self, before: _BrokenKeys) -> str:

@@ -41,7 +41,7 @@ _FORBIDDEN: Final = {
     "SELECT random()": "random",
     "SELECT date('now', 'localtime')": "localtime",
     "SELECT count(*) FROM _raft_notes": "_raft_",
-    "CREATE TABLE refers (a REFERENCES _raft_notes (nothing))": "_raft_",
+    "CREATE TABLE refers (a REFERENCES _raft_notes (b))": "_raft_",
     "CREATE TABLE late (a REFERENCES late DEFERRABLE INITIALLY DEFERRED)": "deferred",
     "CREATE VIRTUAL TABLE words USING fts5(a)": "virtual",
     "EXPLAIN SELECT 1": "explain",
@@ -154,6 +154,8 @@ class Statements(Expressions):
         parts = [name, self.rng.choice(STRICT_TYPES if is_strict else TYPES)]
         if others and self.chance(0.2, "generated"):
             parts += [f"AS ({self.of(others)})", self.rng.choice(["", "", "STORED", "NOT NULL"])]
+            if self.chance(0.2, "foreign keys"):
+                parts.append(f"REFERENCES {self.table().name} ON DELETE CASCADE")
             return " ".join(parts)
         if self.chance(0.3):
             parts.append(f"DEFAULT ({self.constant() if self.chance(0.8) else 'raft_index()'})")
@@ -177,6 +179,13 @@ class Statements(Expressions):
         is_strict = self.chance(0.3, "strict")
         options = ["STRICT"] * is_strict
         parts = [self.column(each, names[:at], is_strict) for at, each in enumerate(names)]
+        if self.chance(0.1):
+            parts.append(f"CHECK ({name}.{names[1]} IS NOT 5)")
+        if self.chance(0.15, "foreign keys"):
+            parent = self.table()
+            target = f"{parent.name} ({', '.join((parent.keys + parent.columns * 2)[:2])})"
+            parts.append(f"FOREIGN KEY ({names[0]}, {names[1]}) REFERENCES {target}")
+            parts.append(f"UNIQUE ({names[0]}, {names[1]})")
         if self.chance(0.3, "without rowid"):
             options.append("WITHOUT ROWID")
             parts.append(f"PRIMARY KEY ({names[0]} {self.rng.choice(['', 'DESC'])})")
@@ -193,7 +202,7 @@ class Statements(Expressions):
         if self.chance(0.1):
             return self.rng.choice(["REINDEX", "REINDEX NOCASE", f"REINDEX {table.name}"])
         keys = ", ".join(self.of(table.columns) for _ in range(self.rng.randint(1, 2)))
-        where = f"WHERE {self.of(table.columns)}" * self.chance(0.3)
+        where = f"WHERE {self.of([f'{table.name}.{table.columns[0]}'])}" * self.chance(0.3)
         unique = "UNIQUE" * self.chance(0.15)
         return f"CREATE {unique} INDEX {self.fresh()} ON {table.name} ({keys}) {where}"
 
@@ -283,7 +292,11 @@ class Statements(Expressions):
     def update(self) -> str:
         """Return UPDATE."""
         table = self.table(with_views=self.chance(0.2))
+        if self.chance(0.05):
+            return f"UPDATE sqlite_sequence SET seq = {self.rng.choice([0, 50, 'NULL', 'name'])}"
         change = f"SET {self.rng.choice(table.written)} = {self.of(table.columns)}"
+        if self.chance(0.1):
+            change += f" FROM (SELECT 1 AS one FROM {self.table().name} LIMIT 2)"
         rest = f"WHERE {self.of(table.columns)} {self._returning(table)}"
         return f"UPDATE {self.rng.choice(_CONFLICTS)} {table.name} {change} {rest}"
 

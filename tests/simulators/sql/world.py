@@ -26,6 +26,7 @@ from tests.simulators.sql.statements import Statements
 COMMANDS: Final = 120
 
 _VAGUE: Final = ("not authorized", "prohibited", "authorization denied", "vtable constructor")
+_NOT_FOR_SCRIPTS: Final = ("raft_index", "/*", "--", "foreign_keys", str(LARGEST_ID)[:-1])
 _OWN_LIMITS: Final = ("a function was given a text that is not UTF-8", "10000 rows or")
 """The manual has these limits, and the model does not."""
 
@@ -115,7 +116,7 @@ class World:
         self.counts["rebuilt tables"] += is_accepted and len(statements) > 3
         if is_accepted and is_single and not statements[0].parameters:
             sql = statements[0].sql
-            if not any(each in sql for each in ("raft_index", "/*", "--", str(LARGEST_ID)[:-1])):
+            if not any(each in sql for each in _NOT_FOR_SCRIPTS):
                 self.script.append(sql)
 
     def _query(self, node: Node, query: Statement) -> None:
