@@ -270,6 +270,23 @@ def test_ids_that_are_used_up_by_rows_that_do_not_stay_are_no_full_disk(
     node.replica.close()
 
 
+@pytest.mark.parametrize(
+    ("more", "conflict"),
+    [
+        ("CREATE UNIQUE INDEX i ON t (a)", "OR REPLACE"),
+        ("CREATE TRIGGER g AFTER INSERT ON t BEGIN DELETE FROM t WHERE oid != new.oid; END", ""),
+        ("CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET oid = 1 WHERE b < new.b; END", ""),
+    ],
+)
+def test_no_id_is_chosen_by_chance_behind_a_row_that_does_not_stay(
+    node: Node, more: str, conflict: str
+) -> None:
+    run(node, "CREATE TABLE t (a, b)", more)
+    insert = f"INSERT {conflict} INTO t (oid, a, b) VALUES ({{}}, 0, 1), (NULL, 0, 2)"
+    assert "behind the largest id" in run(node, insert.format(LARGEST))
+    assert run(node, insert.format(2**40) + " RETURNING oid") == [[[2**40], [2**40 + 1]]]
+
+
 def test_what_version_3_left_temporary_is_gone_on_a_running_node_too(tmp_path: Path) -> None:
     node = Node(tmp_path)
     switch(node, 3)

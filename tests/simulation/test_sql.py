@@ -25,7 +25,7 @@ def test_the_machine_agrees_with_sqlite_and_nodes_with_each_other(
 @pytest.mark.parametrize(
     ("name", "fault", "kind"),
     [
-        ("commands.Inspected.check_ids", lambda *_: "", "accepted that must be refused"),
+        ("commands.has_row", lambda *_: False, "accepted that must be refused"),
         ("callbacks.Callbacks.check", lambda _: None, "nodes have different outcomes"),
     ],
 )

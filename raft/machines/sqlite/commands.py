@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Callable
 from functools import lru_cache
 from itertools import pairwise
 from typing import Final
@@ -69,17 +68,6 @@ _DEFINITIONS: Final = (
     " AND type IN ('table', 'index') AND sql NOT NULL ORDER BY name"
 )
 
-_NO_IDS = "SQLITE_FULL: the largest id was used"
-_LAST_IDS = LARGEST_ID - 2**32
-"""No statement inserts so many rows that it gets from here to the largest id.
-
-SQLite also uses up the ids of rows that it ignores or replaces, and that no trigger sees.
-"""
-_GUARD = """CREATE TEMP TRIGGER "_raft_guard_{number}" BEFORE INSERT ON main.{table}
-WHEN new.{key} > {last} OR (SELECT max({key}) FROM main.{table}) > {last}
-  OR (SELECT CAST(seq AS INTEGER) FROM main.sqlite_sequence WHERE name = '{text}') > {last}
-BEGIN SELECT RAISE(ABORT, '{reason}'); END"""
-
 
 def refuse_explanation(sql: str) -> None:
     """Raise `CommandError` for EXPLAIN, which tells of pages and of the build."""
@@ -123,9 +111,11 @@ class Inspected:
         failing: functions that only fail. Newer versions of SQLite ask about those in a column's
             default too, at each use of the column.
         version: of the machine, whose rules apply.
-        written: the tables that it inserts into or updates, by itself or by triggers, each with a
-            query for rows with the largest id, or "" until that is known.
+        written: the tables that it inserts into or updates, by itself or by triggers, each with an
+            expression for its ids, or "" until that is known.
         indexed: the tables in which it may add entries to indexes or generate columns.
+        inserted: the tables that it inserts into.
+        changed: the tables that it deletes from or updates, each with None or the column.
         denial: why the authorizer has refused it, if there is more to say than SQLite does.
     """
 
@@ -134,6 +124,8 @@ class Inspected:
     version: int
     written: dict[str, str] = Factory(dict)
     indexed: set[str] = Factory(set)
+    inserted: set[str] = Factory(set)
+    changed: set[tuple[str, str | None]] = Factory(set)
     denial: str = ""
     _is_dropping: bool = False
     _is_altering: bool = False
@@ -150,11 +142,13 @@ class Inspected:
             self.denial = self.denial or denial
             return sqlite3.SQLITE_DENY
         table = (first or "").lower()
+        if action == sqlite3.SQLITE_INSERT:
+            self.inserted.add(first or "")
+        elif action in (sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE):
+            self.changed.add((first or "", second))
         if action in _WRITING and table not in _SCHEMA_TABLES:
-            if self.version < 4:
-                self.written[table] = _largest_of(table)
-            else:
-                self.written[first or ""] = ""
+            # Versions 2 and 3 look for another table if the name has a capital outside of ASCII.
+            self.written[table if self.version < 4 else first or ""] = ""
             self.indexed.add(first or "")
         elif action == sqlite3.SQLITE_CREATE_INDEX:
             self.indexed.add(second or "")
@@ -196,15 +190,15 @@ class Inspected:
         SQLite would choose the next ones by chance (sqlite.org/autoinc.html).
         """
         for table, known in list(self.written.items()):
-            sql = self.written[table] = known or _largest_by_row_id(own, table)
+            key = self.written[table] = known or _id_of(own, table, self.version)
             try:
-                if sql and list(own(sql)):
+                if key and has_row(own, table, f"{key} = {LARGEST_ID}"):
                     return f"{table} must not hold the id {LARGEST_ID}, behind which there is none"
             except StateMachineFailed as failure:
                 if code_of(failure) != sqlite3.SQLITE_ERROR:
                     raise
-                sql = ""
-            if not sql:
+                key = ""
+            if not key:
                 # It has no ids: a view, or a table WITHOUT ROWID.
                 del self.written[table]
         return ""
@@ -265,57 +259,18 @@ def _stored_calls(kind: str, sql: str) -> frozenset[str]:
     return frozenset(called(words[words.index("(") :]))
 
 
-def _largest_of(table: str) -> str:
-    """Return the query of versions 2 and 3 for rows of `table` with the largest id."""
-    column = "CAST(seq AS INTEGER)" if table == "sqlite_sequence" else "_rowid_"
-    name = table.replace('"', '""')
-    return f'SELECT 1 FROM main."{name}" WHERE {column} = {LARGEST_ID}'  # noqa: S608 -- Quoted.
+def _id_of(own: Execute, table: str, version: int) -> str:
+    """Return an expression for the ids of `table`, or "" if no statement can set one."""
+    if table == "sqlite_sequence":
+        return "CAST(seq AS INTEGER)"
+    return "_rowid_" if version < 4 else row_id_of(own, table) or ""
 
 
-def _largest_by_row_id(own: Execute, table: str) -> str:
-    """Return a query for rows of `table` with the largest id, or "" if no statement can set one."""
-    column = "CAST(seq AS INTEGER)" if table == "sqlite_sequence" else row_id_of(own, table)
-    sql = f"SELECT 1 FROM main.{quoted(table)} WHERE {column} = {LARGEST_ID}"  # noqa: S608
-    return sql if column else ""
+def has_row(own: Execute, table: str, condition: str) -> bool:
+    """Tell whether a row of `table` meets `condition`."""
+    return bool(list(own(f"SELECT 1 FROM main.{quoted(table)} WHERE {condition} LIMIT 1")))  # noqa: S608
 
 
 def code_of(error: BaseException) -> int:
     """Return the code of the error of SQLite that caused `error`, or 0."""
     return getattr(error.__cause__, "sqlite_errorcode", 0)
-
-
-def is_full(error: BaseException) -> bool:
-    """Tell whether SQLite said that there is no room, on the disk or among the ids of a table."""
-    return code_of(error) & 0xFF == sqlite3.SQLITE_FULL
-
-
-def lacks_ids(own: Execute, repeat: Callable[[], object]) -> bool:
-    """Tell whether `repeat` needs an id in a table that has none left.
-
-    AUTOINCREMENT then says SQLITE_FULL, as a full disk does (sqlite.org/autoinc.html). Triggers
-    that fail before tell the two apart. The caller must take back all changes.
-    """
-    tables = own(
-        "SELECT name FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%'"
-    )
-    for number, (table,) in enumerate(tables):
-        key = row_id_of(own, table)
-        if key is None:
-            continue
-        own(
-            _GUARD.format(
-                number=number,
-                table=quoted(table),
-                key=key,
-                text=table.replace("'", "''"),
-                last=_LAST_IDS,
-                reason=_NO_IDS,
-            )
-        )
-    try:
-        repeat()
-    except CommandError as error:
-        return _NO_IDS in error.detail
-    except StateMachineFailed:
-        return False
-    return False

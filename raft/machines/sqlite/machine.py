@@ -55,6 +55,7 @@ from raft.interfaces import (
     LongQuery,
     Value,
 )
+from raft.machines.sqlite import ids
 from raft.machines.sqlite.callbacks import Callbacks
 from raft.machines.sqlite.checksums import ChecksumView
 from raft.machines.sqlite.commands import (
@@ -63,8 +64,6 @@ from raft.machines.sqlite.commands import (
     STEPS_BETWEEN,
     Inspected,
     Unclear,
-    is_full,
-    lacks_ids,
     refuse_deferral,
     refuse_explanation,
     refuse_reserved,
@@ -169,6 +168,8 @@ class SQLiteDatabase:
         self._known: dict[str, Inspected] = {}
         self._callbacks = Callbacks()
         self._has_foreign_keys = self._may_have_temporary = True
+        self._suspects: set[str] = set()
+        """The tables in which the present command may have let SQLite choose an id by chance."""
         self._count = 0
         self._steps = math.inf
         # The authorizer is not asked about the machine's own statements. They carry a mark that no
@@ -339,18 +340,30 @@ class SQLiteDatabase:
         if is_in_batch:
             self._own("BEGIN IMMEDIATE")
 
-    def _attempt(self, command: _Command, is_exact: bool = False) -> list[Value]:
+    def _attempt(
+        self, command: _Command, is_exact: bool = False, is_cleared: bool = False
+    ) -> list[Value]:
         self._own("SAVEPOINT command")
+        self._suspects.clear()
         try:
             results = self._run(command, is_exact)
         except BaseException as error:
-            full = is_full(error)
+            full = ids.is_full(error)
             if isinstance(error, StateMachineFailed) and not full:
                 raise
             self._take_back()
-            if full and self._lacks_ids(command):
+            if full and self._meets_guard(
+                command, ids.autoincrementing(self._own), ids.IS_NEAR_THE_LARGEST
+            ):
                 raise CommandError("sql", "the largest id of a table was used") from error
             raise
+        if self._suspects and not is_cleared:
+            suspects = sorted(self._suspects)
+            self._take_back()
+            if self._meets_guard(command, suspects, ids.HOLDS_THE_LARGEST):
+                raise CommandError("sql", "a row was inserted behind the largest id of its table")
+            self._log.repeat(self._log.told)
+            return self._attempt(command, is_exact=True, is_cleared=True)
         self._own("RELEASE command")
         return results
 
@@ -406,6 +419,8 @@ class SQLiteDatabase:
         if reason := inspected.check_ids(self._own):
             self._known.pop(sql, None)
             raise CommandError("sql", reason) if is_exact or self.active_version < 4 else Unclear
+        if result["changes"] > 1 and self.active_version >= 4:
+            self._suspects.update(ids.may_have_random_ids(self._own, inspected))
         if functions.used_now and (
             reason := inspected.stored_present(self._own, functions.used_now)
         ):
@@ -430,7 +445,7 @@ class SQLiteDatabase:
                 del self._known[next(iter(self._known))]
         return found
 
-    def _execute(self, sql: str, parameters: Parameters, room: Room) -> Value:
+    def _execute(self, sql: str, parameters: Parameters, room: Room) -> dict[str, Any]:
         database = _open(self._database)
         before = database.total_changes
         rows, _ = (run if self.active_version < 4 else run_portably)(
@@ -458,12 +473,11 @@ class SQLiteDatabase:
             self._run(command, is_exact=True)
         self.active_version = version
 
-    def _lacks_ids(self, command: _Command) -> bool:
+    def _meets_guard(self, command: _Command, tables: list[str], condition: str) -> bool:
         self._own("SAVEPOINT command")
         self._log.repeat(self._log.told)
-        found = lacks_ids(self._own, lambda: self._run(command, is_exact=True))
-        if found:
-            self._take_back()
+        found = ids.meets_guard(self._own, tables, condition, lambda: self._run(command, True))
+        self._take_back()
         return found
 
     # Queries.

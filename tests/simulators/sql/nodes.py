@@ -26,7 +26,10 @@ class Signal:
 
     def __call__(self, frame: FrameType, event: str, _: object) -> None:
         """Follow the program, for `sys.setprofile`."""
-        caller = frame.f_back.f_code if frame.f_back else None
+        # The garbage collector may call other code there, and ignores its exceptions.
+        caller = (
+            frame.f_back.f_code if frame.f_back and "sqlite" in frame.f_code.co_filename else None
+        )
         if (
             event == "call"
             and caller

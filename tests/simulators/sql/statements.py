@@ -325,8 +325,9 @@ class Statements(Expressions):
         """Return a statement that gives a row the largest id, or the one before."""
         table, number = self.table(), LARGEST_ID - self.chance(0.3)
         column = self.rng.choice([*table.keys, "rowid", "_rowid_", "oid"])
-        if self.chance(0.5):
-            return f"INSERT INTO {table.name} ({column}) VALUES ({number})"
+        if self.chance(0.7):
+            head = f"INSERT {self.rng.choice(_CONFLICTS)} INTO {table.name} ({column})"
+            return f"{head} VALUES ({number}){', (NULL)' * self.rng.randrange(3)}"
         return f"UPDATE OR REPLACE {table.name} SET {column} = {number}"
 
     def bound(self) -> Statement:

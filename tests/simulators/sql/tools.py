@@ -13,6 +13,7 @@ import click
 
 from raft.cli.sql import staging
 from raft.cli.sql.dump import script_of
+from tests.simulators.sql.expressions import quoted
 from tests.simulators.sql.model import Finding, content_of
 from tests.simulators.sql.nodes import Node
 
@@ -58,6 +59,14 @@ def check_warnings(node: Node) -> None:
 def check_dump(node: Node, directory: Path) -> None:
     """Load the script of the node's database."""
     with closing(sqlite3.connect(node.machine.path)) as database:
+        database.text_factory = lambda text: text.decode(errors="replace")
+        try:
+            for kind, name, _ in database.execute(staging.SCHEMA).fetchall():
+                if kind == "table":
+                    database.execute(f"SELECT * FROM {quoted(name)}").fetchall()
+        except (sqlite3.OperationalError, UnicodeError):
+            # A generated column that was added later fails for a row. No script can insert that.
+            return
         (directory / "dump").write_bytes("\n".join(script_of(database)).encode())
     found, expected = _loaded(directory / "dump"), node.content()
     if found != expected:

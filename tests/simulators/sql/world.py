@@ -27,7 +27,11 @@ COMMANDS: Final = 120
 
 _VAGUE: Final = ("not authorized", "prohibited", "authorization denied", "vtable constructor")
 _NOT_FOR_SCRIPTS: Final = ("raft_index", "/*", "--", "foreign_keys", str(LARGEST_ID)[:-1])
-_OWN_LIMITS: Final = ("a function was given a text that is not UTF-8", "10000 rows or")
+_OWN_LIMITS: Final = (
+    "was given a text that is not UTF-8",
+    "10000 rows or",
+    "behind the largest id",
+)
 """The manual has these limits, and the model does not."""
 
 
