@@ -21,6 +21,23 @@ AGAIN_SECONDS: Final = 0.1
 SHOWN: Final = 200
 """How many characters of a command are shown."""
 
+_COMMAND: Final = (
+    "This command is lost on every server, for good. A client that repeats it gets an error."
+)
+_SWITCH: Final = (
+    "The switch does not happen. The leader tries it again once every node has been restarted "
+    "after the skip, so correct the code first."
+)
+CONSEQUENCES: Final = {
+    "command": _COMMAND,
+    "session_command": _COMMAND,
+    "version": _SWITCH,
+    "schema": _SWITCH,
+    "restore": "The backup is not restored, and the state stays as it was.",
+    "recovery": "The state machine's revived() is not called for this recovery.",
+}
+"""What it means to skip an entry, by the kinds that can be skipped."""
+
 
 @frozen
 class Looked:
@@ -58,7 +75,7 @@ def skip(
     cluster: Cluster,
     as_json: bool,
 ) -> int:
-    """Skip the command of entry INDEX, at which all servers stop.
+    """Skip the command, switch or restore of entry INDEX, at which all nodes stop.
 
     At least a majority of the nodes must run with `twistd raft --config FILE --hold`. Start them as
     usual afterwards. This loses the command, so look first for a release that can apply it.
@@ -69,6 +86,11 @@ def skip(
 
     async def work(client: RaftClient) -> int:
         entry = await entry_at(client, index, timeout_seconds)
+        if entry.get("kind") not in CONSEQUENCES:
+            raise Refused(
+                f"entry {index} is no command but of kind {entry.get('kind')}, which runs no code "
+                "of the application and cannot be skipped"
+            )
         looked = Looked(entry, tuple(gather(cluster)))
         for line in told(looked):
             click.echo(line, err=as_json)
@@ -127,7 +149,7 @@ def told(looked: Looked) -> list[str]:
     what = f"{_words(entry.get('kind'))} of {entry.get('size_bytes', '?')} bytes"
     lines = [
         f"Entry {looked.index} of term {entry.get('term')} is a {what}: {shown}",
-        "This command is lost on every server, for good. A client that repeats it gets an error.",
+        CONSEQUENCES[str(entry.get("kind"))],
     ]
     if silent := looked.silent():
         lines.append(

@@ -457,7 +457,9 @@ def _replicate_to(
     options = server.options
     while progress.next_index <= server.log.last_index and may_send(server, progress):
         prev_index = progress.next_index - 1
-        if prev_index < server.log.first_index - 1:
+        # An empty node gets the snapshot: its code may be too new to replay the entries before it.
+        is_empty = not prev_index and server.snapshot_index and peer not in leader.departing
+        if is_empty or prev_index < server.log.first_index - 1:
             # A removed server needs no state to learn that it was removed.
             if peer not in leader.departing:
                 snapshots.start(server, leader, peer, progress)

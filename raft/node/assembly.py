@@ -21,8 +21,10 @@ from raft.node.callers.write_once import WriteOnce
 from raft.node.client_service import ClientService, NodeApi
 from raft.node.components import Components
 from raft.node.context import NodeContext
+from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
 from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.health.log_repair import LogRepair
+from raft.node.health.row_checks import RowChecks
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import tell_start
@@ -45,7 +47,9 @@ from raft.node.settings import NodeSettings, client_limits, peer_limits
 from raft.node.status import Parts
 from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
+from raft.release import VERSION
 from raft.replica import digest, schemas
+from raft.replica.checksums import IChecksummedStateMachine
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import PeerLives
 from raft.storage.repair.plan import recover
@@ -78,11 +82,11 @@ class Assembly:
     def build(self) -> Recovered:
         """Recover the log and make all components; nothing runs yet."""
         node, directory = self.node, self.directory
+        node.storage = self.make_storage(node.settings, directory.identity.incarnation)
+        recovered = _recover(node, directory)
         # In this order: the start syncs the directory, and so what is read here is durable.
         noted = directory.peer_lives()
         identity = _identity(node, directory)
-        node.storage = self.make_storage(node.settings, identity.incarnation)
-        recovered = _recover(node, directory)
         rng = random.Random(secrets.randbits(128))
         node.network = PeerNetwork(node.reactor, identity, limits=peer_limits(), rng=rng)
         if node.tls is not None:
@@ -103,6 +107,7 @@ class Assembly:
         node.turn = Turn.recovered(node.context, recovered, node.changed, node.turned, self.failed)
         node.pending, node.snapshots = node.turn.pending, node.turn.snapshots
         node.turn.log.encoding.date = self.date
+        node.checkpoints = CheckpointWriter(node.context, directory, node.snapshots.threads.call)
         _follow_members(node, noted, self.diverged)
         _serve_callers(node, self.api, self.date)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
@@ -138,6 +143,8 @@ class Assembly:
             log_repair=node.log_repair,
             started_at=started_at,
             self_check=node.self_check,
+            changed_replay=node.changed_replay,
+            ticks=node.ticks,
         )
         node.self_check.start()
 
@@ -156,6 +163,8 @@ def _identity(node: Components, directory: DataDirectory) -> Identity:
         reports=node.settings.reports,
         schema=schemas.fingerprint(node.replica.schemas.schema) if node.replica.schemas else "",
         command_bytes=node.replica.codec.limit_bytes,
+        release=VERSION,
+        engine=getattr(IChecksummedStateMachine(node.replica.machine, None), "engine", ""),
         founders={each.id: each.peer_address for each in node.settings.first_members},
     )
 
@@ -168,9 +177,13 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     if recovered.snapshot is not None and recovered.snapshot.index > node.replica.last_applied:
         meta, chunks = node.storage.open_snapshot(recovered.snapshot.index)
         run("restore", node.replica.restore, meta, chunks)
-    if node.replica.schemas is not None and not node.settings.hold:
-        records = stored_records(node.storage, recovered)
-        run("check_schema", schemas.check_log, node.replica.schemas, records)
+    if node.settings.hold or directory.divergence() is not None:
+        return recovered
+    records = stored_records(node.storage, recovered, node.replica.last_applied + 1)
+    run("check_schema", node.replica.check_log, records, recovered.skips.values())
+    node.changed_replay = replay_to_checkpoint(
+        node.replica, node.machine_calls, node.storage, recovered, directory.checkpoint()
+    )
     return recovered
 
 
@@ -183,6 +196,7 @@ def _follow_members(
     node.clones = ClonedDirectories(node.clock, network)
     node.turn.heard = node.clones.heard
     node.versions = MachineVersions(context, node.pending, network)
+    node.pending.first_schema = node.versions.first_schema
     node.divergence = DivergenceWatch(context, network, diverged)
     said = {each.id: each.peer_address for each in node.settings.first_members}
     node.connections = Connections(context, network, said)
@@ -201,6 +215,10 @@ def _follow_members(
     node.slowness = SlownessWatch(context, node.serving, node.turn.log.saves.waiting)
     node.slow_calls = SlowCalls(context, network, node.slowness)
     node.self_check = SelfCheck(node.turn, network, node.slow_calls, node.hand_over)
+    machine = IChecksummedStateMachine(node.replica.machine, None)
+    if machine is not None and context.settings.reports:
+        rows = RowChecks(context, node.turn, machine, node.self_check.reports, node.divergence)
+        node.self_check.rows, node.turn.applying.marked = rows, rows.marked
 
 
 def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) -> None:
@@ -209,6 +227,8 @@ def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) ->
     node.writes = LocalWrites(context, pending, node.replica.codec)
     node.reads = LocalReads(context)
     node.ticks, node.parked = Ticks.of(node.turn, date), ParkedQueries.of(node.turn)
+    if node.ticks is not None:
+        node.ticks.withheld = node.versions.withheld
     node.forwarder = Forwarder(context, node.connections.client_address, node.tls)
     node.session_entries = SessionEntries(context, pending, node.forwarder, log.encoding.now_us)
     write_batch = partial(node.writes.write_numbered, node.forwarder)
@@ -217,7 +237,7 @@ def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) ->
     )
     node.backups = Backups(context, serving, pending, node.snapshots)
     node.restorations = Restorations(
-        context, serving, log, pending, node.replica.codec, node.versions.check_backup
+        context, serving, log, pending, node.replica.codec, node.versions
     )
     node.skipping = Skipping(context, serving, log, pending)
     requests = ClientRequests(

@@ -22,6 +22,7 @@ from raft.node.callers.session_entries import SessionEntries
 from raft.node.callers.write_once import WriteOnce
 from raft.node.client_service import ClientService
 from raft.node.context import NodeContext, Serving, TurnQueue
+from raft.node.health.checkpoints import CheckpointWriter
 from raft.node.health.divergence import DivergenceWatch
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
@@ -92,6 +93,8 @@ class Components:
 
     # Health.
     divergence: DivergenceWatch
+    checkpoints: CheckpointWriter
+    changed_replay: tuple[int, int] | None = None
     full_disk: FullDisk
     slowness: SlownessWatch
     slow_calls: SlowCalls
@@ -157,6 +160,9 @@ class Components:
                 self.slowness.look(now - self.context.server.now)
             if now >= self.self_check.due:
                 self.self_check.run(now)
+            checkpoints = self.checkpoints
+            if now >= checkpoints.due and self.replica.last_applied != checkpoints.written_index:
+                checkpoints.write(now)
             if self.ticks is not None:
                 self.ticks.follow()
             if self.parked is not None:
@@ -232,6 +238,8 @@ class Components:
         self.log_repair.stop()
         self.turn.stop()
         self.divergence.stop()
+        if self.self_check.rows is not None:
+            self.self_check.rows.stop()
         if self.parked is not None:
             self.parked.stop()
         self.backups.close()
@@ -247,6 +255,8 @@ class Components:
         for closed, failure in results:
             if not closed:
                 _log.failure("{id} did not close all it had open", failure, id=self.settings.id)
+        if self.serving.failure is None:
+            self.checkpoints.finish()
         self.machine_calls.run("close", self.replica.close)
         # If a thread may still write, the lock stays until the process ends.
         if self.directory is not None and all(closed for closed, _ in results[: len(files)]):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from attrs import evolve, frozen
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft.core import events as ev
@@ -13,6 +14,8 @@ from raft.node.members.cloned_directories import durable_term
 from raft.node.members.founding import has_committed
 from raft.transport.greeting import Greeting, Identity
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
+
+_log = Logger()
 
 
 @implementer(IHandshakePolicy)
@@ -31,6 +34,7 @@ class HandshakePolicy:
             committed=has_committed(server),
             member_index=self.node.members.own_index,
             is_new=self.node.founding.is_open,
+            withheld=tuple(sorted(self.node.replica.skips.withheld, reverse=True)[:16]),
         )
 
     def rejection(self, greeting: Greeting) -> str | None:
@@ -61,9 +65,22 @@ class PeerEvents:
         self.fragment_received = node.turn.contact
         self.digest_received = node.divergence.heard
         self.report_received = node.self_check.reports.heard
-        self.connected = node.founding.answered
+        self._node = node
         self.foreign_node_refused = node.founding.met_stranger
         self.outlived = node.founding.outlived
+
+    def connected(self, peer: str) -> None:
+        """See `IPeerEvents`."""
+        self._node.founding.answered(peer)
+        own, greeting = self._node.network.identity.engine, self._node.network.greeting_of(peer)
+        if own and greeting is not None and greeting.engine not in ("", own):
+            _log.warn(
+                "{peer} runs {other}, and this node runs {own}; the same statement may store "
+                "different values on them",
+                peer=peer,
+                other=greeting.engine,
+                own=own,
+            )
 
     def disconnected(self, peer: str) -> None:
         """See `IPeerEvents`."""

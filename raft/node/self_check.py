@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred
 from raft.core.outputs import Role, RoleChanged
 from raft.node.health.figures import Figures, usual
 from raft.node.health.reports import Condition, NodeReport, Reports
+from raft.node.health.row_checks import RowChecks
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slow_leader import SlowLeader
 from raft.node.memory import Memory
@@ -39,6 +40,7 @@ class SelfCheck:
         election_count: how often the node has stood for election.
         due: the time of the next `run`.
         has_news: called when the status may have changed.
+        rows: compares the rows of a SQLite database; None for other state machines.
     """
 
     def __init__(
@@ -58,6 +60,7 @@ class SelfCheck:
         self.memory = Memory(context, turn.pending, self.reports.quotas)
         slow_calls.own_report = lambda: self.reports.newest.get(context.id)
         self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
+        self.rows: RowChecks | None = None
         self.election_count = 0
         self.due = math.inf
         self.has_news: Callable[[], object] = bool
@@ -129,6 +132,7 @@ class SelfCheck:
             *(context.storage.full, self._turn.snapshots.last_error, reports.asked_count),
             *(reports.network.counters.connected, reports.away()),
             self.slow_calls.last and self.slow_calls.recent,
+            self.rows and self.rows.report(),
         )
         is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
         if is_new or reports.ticks >= self._reports_at:
@@ -136,6 +140,8 @@ class SelfCheck:
             self._seen, self._reports_at = seen, reports.ticks + (IDLE_CHECKS if is_settled else 1)
         else:
             self.figures.rest(stalled)
+        if self.rows is not None:
+            self.rows.check(now)
         if reports.is_news:
             reports.is_news = False
             self.has_news()
@@ -152,6 +158,8 @@ class SelfCheck:
         self.memory.check()
         is_fit = not self.slow_leader.slowness(times=2) and not self.unready()
         report = NodeReport(server.role.value, is_fit, self._condition(now), not server.leader_id)
+        if self.rows is not None:
+            report = replace(report, rows=self.rows.report())
         if server.role is Role.LEADER:
             report = self.reports.as_leader(replace(report, load=load))
             self.slow_leader.judge()

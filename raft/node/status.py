@@ -26,10 +26,12 @@ from raft.node.members.founding import FoundingWatch
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.self_check import SelfCheck
+from raft.node.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.ops.problems import GONE, problems
 from raft.release import VERSION
 from raft.replica import Replica
+from raft.replica.skips import SWITCH
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.server.listener import ClientListener
 
@@ -73,7 +75,8 @@ KEYS: Final[Mapping[str, str]] = {
     "target": "The members after the change that is in progress.",
     "removed": "Whether this node was removed from the cluster.",
     "members": "A list with each member's `id`, `voter`, `role` (voter, joining or learner), "
-    "`peer_address`, `client_address`, `incarnation`, `connected` and `machine_versions`. On a "
+    "`peer_address`, `client_address`, `incarnation`, `connected`, `machine_versions`, `version` "
+    "(of txraft) and `engine` (the version of SQLite, if that is the state machine). On a "
     "leader also `match_index`, how far the member's log is known to match, and `pace`, how the "
     "leader sends to it. `state` is leader, follower, candidate, learner, joining, unreachable, "
     "set-aside or unknown. From the members' reports, or null: `behind_entries`, `behind_seconds`, "
@@ -83,6 +86,7 @@ KEYS: Final[Mapping[str, str]] = {
     "`low_memory`, `quota_bytes` (the quota that the member wants).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
+    "paused": "What the leader does not append again after a skip: `switch`, `ticks`, or nothing.",
     "machine_version": "The version of the state machine in force.",
     "machine_versions": "The oldest and the newest version that this node supports.",
     "switch_waits_for": "Members that do not support the newest version, or are not connected.",
@@ -134,7 +138,12 @@ KEYS: Final[Mapping[str, str]] = {
     "repair": "The last repair of a damaged log, or null: `state` (moving, writing, fetching or "
     "done), `begun_at`, `damages`, `set_aside` (files moved away), `last_term` and `last_index` "
     "(how far the log went).",
-    "digest": "The digest of all results; equal on all nodes at the same entry.",
+    "digest": "The digest of all results, and of the changes of a replicated class; equal on all "
+    "nodes at the same entry.",
+    "changed_replay": "The first and the last entry of a replay that led to another digest at the "
+    "start, or empty.",
+    "rows_compared_index": "At this entry a majority had the same SQLite rows; null for other "
+    "state machines.",
     "compared_index": "Up to this entry a majority has the same digest.",
     "diverged": "Members whose digest differs from the majority's, with the first known entry.",
     "disputed_index": "The entry at which digests differ without a majority, or 0.",
@@ -170,6 +179,8 @@ class Parts:
     log_repair: LogRepair
     started_at: float
     self_check: SelfCheck
+    changed_replay: tuple[int, int] | None
+    ticks: Ticks | None
 
 
 def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> dict[str, object]:
@@ -262,6 +273,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         "members": _members(parts),
         "machine_held": context.settings.hold,
         "skipped": sorted(replica.skips.done),
+        "paused": _paused(parts),
         "machine_version": replica.versions.active,
         "machine_versions": list(parts.versions.span_of(context.id) or ()),
         "switch_waits_for": parts.versions.waits_for,
@@ -280,7 +292,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         **_of_disk(parts),
         "tls": parts.forwarder.tls.status() if parts.forwarder.tls else None,
         "digest": replica.digest,
-        **_compared(parts.divergence),
+        **_compared(parts),
         **usage,
         "failure": "",
     }
@@ -375,15 +387,26 @@ def _of_slow_calls(slow_calls: SlowCalls) -> dict[str, object]:
     }
 
 
-def _compared(divergence: DivergenceWatch) -> dict[str, object]:
-    """Return up to where the digests were compared and equal, and which differ."""
-    dispute = divergence.dispute
+def _compared(parts: Parts) -> dict[str, object]:
+    """Return up to where the states were compared and equal, and which differ."""
+    divergence, rows = parts.divergence, parts.self_check.rows
+    dispute = divergence.dispute or (rows.dispute if rows else None)
     return {
+        "changed_replay": list(parts.changed_replay or ()),
+        "rows_compared_index": rows.agreed_index if rows else None,
         "compared_index": divergence.agreed_index,
         "diverged": divergence.diverged,
         "disputed_index": dispute.index if dispute else 0,
         "disputed": [list(side) for side in dispute.sides] if dispute else [],
     }
+
+
+def _paused(parts: Parts) -> list[str]:
+    found = {
+        "switch": parts.versions.has_switch and SWITCH in parts.versions.withheld(),
+        "ticks": parts.ticks is not None and parts.ticks.is_paused,
+    }
+    return [name for name, is_paused in found.items() if is_paused]
 
 
 def _repair(log_repair: LogRepair) -> dict[str, object] | None:
@@ -412,6 +435,7 @@ def _members(parts: Parts) -> list[dict[str, object]]:
     context, server = parts.context, parts.context.server
     leader = server.state if isinstance(server.state, Leader) else None
     rows: list[dict[str, object]] = []
+    greetings = parts.versions.greetings()
     for member in server.configuration.members:
         row: dict[str, object] = {
             "id": member.id,
@@ -424,6 +448,9 @@ def _members(parts: Parts) -> list[dict[str, object]]:
         }
         span = parts.versions.span_of(member.id)
         row["machine_versions"] = list(span) if span else None
+        code = context.identity if member.id == context.id else greetings.get(member.id)
+        row["version"] = (code.release or "0.1.0") if code else None
+        row["engine"] = (code.engine or None) if code else None
         if leader is not None:
             progress = leader.progress.get(member.id)
             row["match_index"] = server.match_index(member.id)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from attrs import define
@@ -16,6 +16,7 @@ from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.turn.turn import Turn
+from raft.replica.skips import verb_of
 
 PATIENCE_SECONDS: Final = 1.0
 """The time without a tick after an election, a stall or a failed tick.
@@ -34,12 +35,16 @@ class Ticks:
 
     Attributes:
         date: returns the wall clock, in seconds since 1970.
+        withheld: returns the verbs of commands that members have skipped.
+        is_paused: whether the machine's last tick was like such a command, and was left out.
     """
 
     context: NodeContext
     turn: Turn
     machine: ITimedStateMachine
     date: Callable[[], float]
+    withheld: Callable[[], Collection[str]]
+    is_paused: bool = False
     _term: int = 0
     _looked_at: float = -math.inf
     _not_before: float = 0.0
@@ -51,10 +56,10 @@ class Ticks:
     @classmethod
     def of(cls, turn: Turn, date: Callable[[], float]) -> Ticks | None:
         """Return the part of a node whose machine wants ticks, or None."""
-        machine = turn.context.replica.machine
+        machine, skips = turn.context.replica.machine, turn.context.replica.skips
         if not ITimedStateMachine.providedBy(machine):
             return None
-        return cls(turn.context, turn, ITimedStateMachine(machine), date)
+        return cls(turn.context, turn, ITimedStateMachine(machine), date, lambda: skips.withheld)
 
     def follow(self) -> None:
         """Append a tick if it is time. Call it after each apply and each heartbeat."""
@@ -92,6 +97,11 @@ class Ticks:
         context = self.context
         payload, self._kept = self._kept or self._new_tick(), None
         if payload is None:
+            return
+        withheld = self.withheld()
+        self.is_paused = bool(withheld) and verb_of(payload) in withheld
+        if self.is_paused:
+            self._not_before = now + PATIENCE_SECONDS
             return
         timeout = context.server.options.election_timeout_seconds
         if context.clock() - now > timeout / 2:

@@ -7,7 +7,9 @@ older and newer code, so it depends only on the schema in force, and on no libra
 from __future__ import annotations
 
 import decimal
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -16,24 +18,20 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
-from raft.errors import CommandError
+from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import Context, Value
+from raft.internal_interfaces import IClassMachine, NewerState
 from raft.machines.slices import unpacked
-from raft.objects import changes
+from raft.objects import changes, class_checks, format_1
+from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, plan_of
 from raft.objects.schema import Schema, Signature
-from raft.objects.shapes import (
-    BYTES,
-    PLAIN_ERRORS,
-    Shape,
-    from_plain,
-    projected,
-    strict_type,
-    to_plain,
-)
-from raft.objects.state import FORMAT, NO_ROW, Converter, State
+from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
+from raft.objects.state import FORMAT, NO_ROW, State
+from raft.objects.table import MISSING
+from raft.objects.values import BadValue, Converter, Use
 
 _log = Logger()
 
@@ -67,12 +65,18 @@ class _Callable:
     result: Converter
 
     @classmethod
-    def of(cls, operation: Operation, active: Signature | None = None) -> _Callable:
+    def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
+        """Return a command under the schema in force, or a query."""
         own = operation.arguments.shape
-        active = active or Signature(own, operation.result)
+        active, kind, use = Signature(own, operation.result), Converter, Use.ANSWER
+        if schema is not None:
+            active, use = schema.commands[operation.stored_name], Use.RESULT
+            if schema.format == 1:
+                own, kind = format_1.shape_of(own), format_1.InstanceConverter
         is_flat = sum(each.kind == "record" for each in own.walk()) == 1
         strict = None if is_flat and active.arguments == own else strict_type(active.arguments)
-        result = Converter(operation.result_type, operation.result, active.result)
+        path = f"the result of {operation.name}()"
+        result = kind(operation.result_type, path, use, operation.result, active.result)
         return cls(operation, active.arguments, strict, result)
 
     def typed(self, given: Any) -> dict[str, Any]:
@@ -83,7 +87,7 @@ class _Callable:
             return _asdict(_convert(given, self.operation.arguments.struct, builtin_types=BYTES))
         except PLAIN_ERRORS:
             at = f"{self.operation.stored_name}({self._wrong_argument(given)})"
-            raise CommandError("bad-argument", f"{at} does not fit the schema; {_REMEDY}") from None
+            raise CommandError(BAD_ARGUMENT, f"{at} does not fit the schema; {_REMEDY}") from None
 
     def _wrong_argument(self, given: Any) -> str:
         if not isinstance(given, dict):
@@ -101,9 +105,9 @@ class _Callable:
 
 
 @implementer(
+    IClassMachine,
     interfaces.IGradualStateMachine,
     interfaces.IRevivedStateMachine,
-    interfaces.ISchemaStateMachine,
     interfaces.IWaitingStateMachine,
 )
 class ObjectMachine:
@@ -121,54 +125,117 @@ class ObjectMachine:
     def __init__(self, instance: Any) -> None:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
         self.plan = plan = plan_of(type(instance))
+        class_checks.check_instance(plan, instance)
         self.schema, self.active_schema = plan.schema.encode(), b""
+        self.compatible_schema = plan.schema.in_format(1).encode()
+        self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.context: Context | None = None
         self.changes = ChangeLog()
         self._instance = instance
+        self._attributes: dict[str, Any] | None = getattr(instance, "__dict__", None)
         self._state = State(plan, instance)
         self._stored_names = {each.name: each.stored_name for each in plan.fields}
         operations = plan.operations.values()
         self._queries = {
             each.stored_name: _Callable.of(each) for each in operations if not each.is_command
         }
+        self._has_erased = False
+        self._unreadable = ""
+        self._logged: set[str] = set()
         self._follow(plan.schema)
+
+    # Schemas.
 
     def check_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
         self.plan.abilities.check_replays(Schema.decode(schema), self.plan.name)
 
+    def check_start(self, schema: bytes) -> None:
+        """See `IClassMachine`."""
+        last = Schema.decode(schema) if schema else self.plan.schema
+        class_checks.check_retired(self.plan, type(self._instance), last)
+        if self._unreadable and last.format > 1:
+            raise self._unreadable_error(self._unreadable)
+
+    def _unreadable_error(self, problem: str) -> BadConfiguration:
+        return BadConfiguration(
+            f"{self.plan.name} cannot read the stored data: {problem}. Run the former code, or "
+            "undo the change of that validator or hook. To add one, first correct the stored "
+            "values with a command, and take a snapshot on each node (raft snapshot)"
+        )
+
+    def ignores_schema(self, schema: bytes) -> bool:
+        """See `IClassMachine`.
+
+        txraft 0.1 wrote `Literal[True]` into schemas, and all its nodes stopped there because they
+        could not read it. So no command was ever applied under such a schema.
+        """
+        found = Schema.decode(schema)
+        values = (value for shape in found.shapes() for value in shape.values)
+        return found.format == 1 and any(isinstance(each, bool) for each in values)
+
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
+        before, is_first = self.active, not self.active_schema
         self._follow(Schema.decode(schema))
         self._state.put_back_fields()
-        self._state.follow(self.active, resets=not self.active_schema)
+        self._state.follow(self.active, resets=is_first)
         self.active_schema = schema
+        self._has_erased = not is_first and not before.state.keys() <= self.active.state.keys()
+
+    def switched(self, context: Context) -> None:
+        """See `IClassMachine`."""
+        if self._has_erased and self.active.format > 1:
+            self.changes.reset(context.index, self.changes.history)
 
     def _follow(self, active: Schema) -> None:
         self.active = active
         self._commands = {
-            each.stored_name: _Callable.of(each, active.commands[each.stored_name])
+            each.stored_name: _Callable.of(each, active)
             for each in self.plan.operations.values()
             if each.is_command and each.stored_name in active.commands
         }
+        self._run_command = self._run
+        if active.format == 1 and self.plan.repaired_cells:
+            self._run_command = self._run_without_super
+        elif active.format > 1 and self._attributes is not None:
+            self._run_command = self._run_guarding_attributes
+
+    # Commands and queries.
 
     def apply(self, command: Value, context: Context) -> Value:
         """Run a command as a whole or not at all."""
         state, (method, given) = self._state, _named(command, self._commands, "command")
         if state.has_assignments():
             self._undo_assignments()
-        self.context, state.undo = context, []
+        self.context, state.undo, outer = context, [], decimal.getcontext()
+        decimal.setcontext(DECIMALS.copy())
         try:
-            result = self._run(method, given)
-            keys = state.commit()
-        except BaseException:
+            result = self._run_command(method, given)
+            keys, effects = state.commit()
+        except BaseException as error:
             state.roll_back()
+            self._explain(error)
             raise
         finally:
             self.context = state.undo = None
+            decimal.setcontext(outer)
         if keys:
             self.changes.add(context.index, keys)
+        if effects:
+            self.record_effects(context.index, effects, self.active.format > 1)
         return result
+
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """Undo the changes of a block within a command if it raises."""
+        savepoint = self._state.savepoint() if self.active.format > 1 else None
+        try:
+            yield
+        except BaseException:
+            if savepoint is not None:
+                self._state.roll_back(savepoint)
+            raise
 
     def query(self, query: Value) -> Value:
         """Answer a query, or tell what has changed."""
@@ -181,7 +248,11 @@ class ObjectMachine:
         if self._state.has_assignments():
             self._undo_assignments()
         try:
-            result = self._run(method, given)
+            with decimal.localcontext(DECIMALS):
+                result = self._run(method, given)
+        except BadValue as error:
+            self._explain(error)
+            raise
         finally:
             assigned = self._state.has_assignments() and self._state.put_back_fields()
         if assigned:
@@ -189,8 +260,7 @@ class ObjectMachine:
         return result
 
     def _run(self, method: _Callable, given: Any) -> Value:
-        outer, state = decimal.getcontext(), self._state
-        decimal.setcontext(DECIMALS.copy())
+        state = self._state
         state.last_row = NO_ROW
         try:
             result = method.operation.function(self._instance, **method.typed(given))
@@ -200,17 +270,51 @@ class ObjectMachine:
                 plain = method.result.checked(result)[0]
             return plain  # type: ignore[no-any-return]
         except Refusal as refusal:
-            raise self._as_error(refusal) from None
-        finally:
-            decimal.setcontext(outer)
+            known = self.plan.refusal_type(type(refusal))
+            shape = self.active.refusals.get(known.stored_name, known.fields.shape)
+            detail = known.detail(refusal, shape, self.active.format)
+            raise CommandError(known.stored_name, detail) from None
 
-    def _as_error(self, refusal: Refusal) -> CommandError:
-        known = self.plan.refusal_type(type(refusal))
-        shape = self.active.refusals.get(known.stored_name, known.fields.shape)
-        plain = projected(known.plain(refusal), shape)
-        from_plain(plain, known.fields.struct)
-        # Fields may stand in another order in newer code.
-        return CommandError(known.stored_name, msgspec.json.encode(_sorted(plain)).decode())
+    def _run_without_super(self, method: _Callable, given: Any) -> Value:
+        with format_1.without_super(self.plan.repaired_cells):
+            return self._run(method, given)
+
+    def _run_guarding_attributes(self, method: _Callable, given: Any) -> Value:
+        """Run a command of an object without slots, and refuse state outside its fields."""
+        self._drop_cached_properties()
+        attributes, plan, kind = vars(self._instance), self.plan, type(self._instance)
+        before = dict(attributes)
+        try:
+            result = self._run(method, given)
+        finally:
+            self._drop_cached_properties()
+            assigned = sorted(
+                name
+                for name, value in attributes.items()
+                if before.get(name, MISSING) is not value and name not in self._stored_names
+                if class_checks.looks_like_state(plan, kind, name)
+            )
+            for name in assigned:
+                del attributes[name]
+            attributes.update((name, before[name]) for name in assigned if name in before)
+        if assigned:
+            raise BadValue(f"{plan.name}.{assigned[0]} {class_checks.NO_FIELD}")
+        return result
+
+    @cached_property
+    def _cached_properties(self) -> list[str]:
+        members = (each for kind in type(self._instance).__mro__ for each in vars(kind).items())
+        return [name for name, member in members if isinstance(member, cached_property)]
+
+    def _drop_cached_properties(self) -> None:
+        for name in self._cached_properties:
+            vars(self._instance).pop(name, None)
+
+    def _explain(self, error: BaseException) -> None:
+        """Log why a value was refused: the caller learns only the class of the exception."""
+        if type(error) is BadValue and str(error) not in self._logged and len(self._logged) < 100:
+            self._logged.add(str(error))
+            _log.warn("A call has failed and changed nothing: {error}", error=str(error))
 
     def _undo_assignments(self) -> None:
         _log.error(
@@ -218,6 +322,8 @@ class ObjectMachine:
             fields=", ".join(self._state.put_back_fields()),
             name=self.plan.name,
         )
+
+    # Changes.
 
     def awaits(self, query: Value) -> Collection[str]:
         """See `IWaitingStateMachine`."""
@@ -233,6 +339,8 @@ class ObjectMachine:
     def revived(self, context: Context) -> None:
         """See `IRevivedStateMachine`."""
         self.changes.reset(context.index, context.random.getrandbits(48))
+
+    # Snapshots.
 
     def snapshot(self) -> Iterator[bytes]:
         """See `IStateMachine`."""
@@ -250,20 +358,47 @@ class ObjectMachine:
             pass
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        """See `IGradualStateMachine`; raise `BadConfiguration` for a schema that does not fit."""
+        """See `IGradualStateMachine`; raise `BadConfiguration` for a state that does not fit."""
         slices: Iterator[list[Any]] = unpacked(chunks)
-        head: list[Any] = next(slices, [None])
-        if head[0] != FORMAT:
-            raise ValueError("it is no snapshot of a replicated class")
-        schema, revision, history = msgspec.msgpack.decode(head[1], type=tuple[bytes, int, int])
-        if schema:
-            self.check_schema(schema)
-        self._state.put_back_fields()
-        yield from self._state.clearing()
-        self._follow(Schema.decode(schema) if schema else self.plan.schema)
-        self.active_schema = schema
-        yield from self._state.filling(self.active, slices)
+        schema, revision, history = _head(slices)
+        stored = Schema.decode(schema) if schema else self.plan.schema
+        try:
+            self.plan.abilities.check_replays(stored, self.plan.name)
+        except BadConfiguration as error:
+            if self.active_schema and stored.replays(self.active):
+                raise NewerState(str(error)) from error
+            raise
+        content = yield from self._state.reading(stored, slices)
+        # txraft 0.1 took such a backup, and its log must replay alike.
+        is_checked = (schema and stored.format > 1) or (
+            self.active_schema and self.active.format > 1
+        )
+        if content.problem and is_checked:
+            raise self._unreadable_error(content.problem)
+        self._follow(stored)
+        self.active_schema, self._unreadable = schema, content.problem
+        former = self._state.replace(stored, content)
+        self._drop_cached_properties()
         self.changes.reset(revision, history)
+        for rows in former:
+            yield from rows.dropping()
+
+    def schema_in(self, chunks: Iterator[bytes]) -> bytes:
+        """See `IClassMachine`."""
+        return _head(unpacked(chunks))[0]
+
+    def is_covered(self, schema: bytes) -> bool:
+        """See `IClassMachine`."""
+        found, active = Schema.decode(schema), self.active
+        return bool(self.active_schema) and found.format <= active.format and active.replays(found)
+
+
+def _head(slices: Iterator[list[Any]]) -> tuple[bytes, int, int]:
+    """Return the schema, the revision and the history at the beginning of a snapshot."""
+    head: list[Any] = next(slices, [None])
+    if len(head) != 2 or head[0] != FORMAT:
+        raise ValueError("it is no snapshot of a replicated class")
+    return msgspec.msgpack.decode(head[1], type=tuple[bytes, int, int])
 
 
 def _named(request: Any, known: dict[str, _Callable], what: str) -> tuple[_Callable, Any]:
@@ -279,9 +414,3 @@ def _position(query: Any) -> tuple[int, int] | None:
         case [changes.QUERY, int(revision), int(history)]:
             return revision, history
     return None
-
-
-def _sorted(plain: Any) -> Any:
-    if isinstance(plain, dict):
-        return {key: _sorted(plain[key]) for key in sorted(plain, key=repr)}
-    return [_sorted(each) for each in plain] if isinstance(plain, list | tuple) else plain

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial, update_wrapper
+from types import CellType, FunctionType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from twisted.internet.defer import Deferred
@@ -22,8 +23,9 @@ class Refusal(Refused):
     """The base of the exceptions with which a method refuses a call; nothing has changed then.
 
     Make a subclass an attrs class or a dataclass to give it fields. A proxy raises it with the same
-    class and values. Define or import it in the module of the replicated class, so that the schema
-    guards it.
+    class and values. Of any other subclass it keeps the `args` as strings, and the attributes that
+    are plain values or annotated parameters of `__init__`. Define or import it in the module of the
+    replicated class, so that the schema guards it.
     """
 
     def __str__(self) -> str:
@@ -46,16 +48,35 @@ class ReturnsCoroutines(Remote):
 
 
 class Method(Generic[P, R]):
-    """A method that `command` or `query` has marked."""
+    """A method that `command` or `query` has marked.
+
+    Attributes:
+        repaired_cells: the cells through which `super()` found a class that attrs has replaced,
+            each with that class.
+    """
 
     def __init__(self, function: Callable[Concatenate[Any, P], R], is_command: bool) -> None:
         self.function: Any = function
         self.is_command = is_command
         self.name = ""
+        self.repaired_cells: list[tuple[CellType, type]] = []
+        self._owner: type | None = None
         update_wrapper(self, function)  # type: ignore[arg-type]
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self.name = name
+        replaced, self._owner, self.name = self._owner, owner, name
+        if replaced is None or replaced.__name__ != owner.__name__ or replaced in owner.__mro__:
+            return
+        # attrs has made the class anew. It repairs `super()` only in the functions that it sees.
+        seen = [cell for each in vars(owner).values() for cell in _cells(_function_of(each))]
+        function = self.function
+        while function is not None:
+            for cell in _cells(function):
+                if cell == CellType(replaced):
+                    cell.cell_contents = owner
+                    if not any(cell is each for each in seen):
+                        self.repaired_cells.append((cell, replaced))
+            function = getattr(function, "__wrapped__", None)
 
     @overload
     def __get__(self, instance: None, owner: type, /) -> Self: ...
@@ -80,9 +101,26 @@ class Method(Generic[P, R]):
 
     def _call_here(self, instance: Any, /, *args: object, **named: object) -> Any:
         machine = instance._machine
-        if self.is_command and machine is not None and machine.context is None:
+        if not self.is_command or machine is None:
+            return self.function(instance, *args, **named)
+        if machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
-        return self.function(instance, *args, **named)
+        with machine.savepoint():
+            return self.function(instance, *args, **named)
+
+
+def _function_of(member: object) -> object:
+    if isinstance(member, classmethod | staticmethod):
+        return member.__func__
+    return member.fget if isinstance(member, property) else member
+
+
+def _cells(function: object) -> list[CellType]:
+    """Return the cell through which a function's `super()` finds its class, if it has one."""
+    if not isinstance(function, FunctionType):
+        return []
+    cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+    return [cell for name, cell in cells if name == "__class__"]
 
 
 def command(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:

@@ -29,6 +29,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.interfaces import Value
+from raft.objects.calls import Call
 from raft.objects.changes import QUERY, Change
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
 from raft.objects.plan import Operation, Plan, plan_of
@@ -106,9 +107,16 @@ class _Proxy(Remote):
         other._connect(self._via, timeout)
         return other
 
-    def _send(self, operation: Operation, args: Any, named: Any) -> Any:
-        request = operation.request(args, named)
-        return (self._write if operation.is_command else self._read)(request, *self._options)
+    def _operation(self, name: str) -> Operation:
+        if (operation := self._plan.operations.get(name)) is None:
+            raise BadConfiguration(
+                f"{self._plan.name}.{name} overrides a command or query without being one; write "
+                "@command or @query above it"
+            )
+        return operation
+
+    def _send(self, operation: Operation, call: Call) -> Any:
+        return (self._write if operation.is_command else self._read)(call.request, *self._options)
 
     def _change_request(self, after: Change | None) -> Any:
         if after is None:
@@ -171,16 +179,22 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
         self._connect(via, None)
 
     def _call(self, name: str, /, *args: object, **named: object) -> Deferred[Any]:
-        operation = self._plan.operations[name]
+        operation = self._operation(name)
         try:
-            sent: Deferred[Any] = self._send(operation, args, named)
+            return self._sent(operation, operation.encoder.call(args, named))
         except BadCommand as error:
             return fail(error)
-        return sent.addCallbacks(_typed, self._failed, (operation,))
 
-    def _failed(self, failure: Failure) -> Failure:
-        error = failure.value
-        return Failure(self._plan.typed(error)) if isinstance(error, CommandError) else failure
+    def _sent(self, operation: Operation, call: Call) -> Deferred[Any]:
+        sent: Deferred[Any] = self._send(operation, call)
+        return sent.addCallbacks(_typed, self._failed, (operation,), errbackArgs=(operation, call))
+
+    def _failed(self, failure: Failure, operation: Operation, call: Call) -> Any:
+        if not isinstance(error := failure.value, CommandError):
+            return failure
+        if call.try_another_form(error):
+            return self._sent(operation, call)
+        return Failure(self._plan.typed(error))
 
     def next_change(self, after: Change | None = None) -> Deferred[Change]:
         """Fire with what has changed after `after`; without it, at once with the present revision.
@@ -203,12 +217,15 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
         self._connect(via, None)
 
     async def _call(self, name: str, /, *args: object, **named: object) -> Any:
-        operation = self._plan.operations[name]
-        try:
-            sent: Awaitable[Any] = self._send(operation, args, named)
-            return _typed(await sent, operation)
-        except CommandError as error:
-            raise self._plan.typed(error) from None
+        operation = self._operation(name)
+        call = operation.encoder.call(args, named)
+        while True:
+            try:
+                sent: Awaitable[Any] = self._send(operation, call)
+                return _typed(await sent, operation)
+            except CommandError as error:
+                if not call.try_another_form(error):
+                    raise self._plan.typed(error) from None
 
     async def next_change(self, after: Change | None = None) -> Change:
         """Return what has changed after `after`; without it, at once the present revision.
@@ -230,11 +247,14 @@ class BlockingProxy(_Proxy):
         self._connect(via, None)
 
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
-        operation = self._plan.operations[name]
-        try:
-            return _typed(self._send(operation, args, named), operation)
-        except CommandError as error:
-            raise self._plan.typed(error) from None
+        operation = self._operation(name)
+        call = operation.encoder.call(args, named)
+        while True:
+            try:
+                return _typed(self._send(operation, call), operation)
+            except CommandError as error:
+                if not call.try_another_form(error):
+                    raise self._plan.typed(error) from None
 
     def next_change(self, after: Change | None = None) -> Change:
         """Return what has changed after `after`; without it, at once the present revision.

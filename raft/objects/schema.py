@@ -12,9 +12,11 @@ import msgspec
 from msgspec import Struct
 
 from raft.errors import BadConfiguration
+from raft.objects import format_1
 from raft.objects.shapes import PLAIN_ERRORS, Field, Shape, differences, field_differences
 
-FORMAT: Final = 1
+FORMAT: Final = 2
+"""The format also decides how commands behave; see `raft.objects.format_1`."""
 
 
 class Signature(Struct, frozen=True):
@@ -46,9 +48,32 @@ class Schema(Struct, frozen=True):
             raise BadConfiguration(
                 f"the stored schema is of no replicated class: {error}"
             ) from error
-        if found.format != FORMAT:
+        if not 1 <= found.format <= FORMAT:
             raise BadConfiguration(f"the stored schema has format {found.format}: upgrade txraft")
         return found
+
+    def in_format(self, format: int) -> Schema:
+        """Return the schema as an earlier format has it."""
+        if format >= self.format:
+            return self
+        shape_of = format_1.shape_of
+        return Schema(
+            format,
+            self.version,
+            {name: format_1.field_of(each) for name, each in self.state.items()},
+            {
+                name: Signature(shape_of(each.arguments), shape_of(each.result))
+                for name, each in self.commands.items()
+            },
+            {name: shape_of(each) for name, each in self.refusals.items()},
+        )
+
+    def shapes(self) -> Iterator[Shape]:
+        """Yield all shapes in the schema."""
+        outermost = [*(each.shape for each in self.state.values()), *self.refusals.values()]
+        for each in self.commands.values():
+            outermost += each.arguments, each.result
+        return (shape for each in outermost for shape in each.walk())
 
     def without(self, names: frozenset[str]) -> Schema:
         """Return the schema without some fields, commands and refusals."""
@@ -63,13 +88,21 @@ class Schema(Struct, frozen=True):
 
     def check_replays(self, stored: Schema, class_name: str) -> None:
         """Raise `BadConfiguration` unless code with this schema can behave as `stored` says."""
-        if found := list(self._differences(stored)):
+        if found := list(self._differences_from(stored)):
             raise BadConfiguration(
                 f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the former "
                 "code, or undo that change. A class may gain commands, enum members, and fields "
                 "and arguments with defaults. To rename or remove something, see `renamed` and "
-                "`retired` of raft.objects.Replicated"
+                "`retired` of raft.objects.Replicated. The code of what was retired can be "
+                "deleted once each node has taken a snapshot after the switch (raft snapshot)"
             )
+
+    def replays(self, stored: Schema) -> bool:
+        """Tell whether code with this schema can behave as `stored` says."""
+        return not any(self._differences_from(stored))
+
+    def _differences_from(self, stored: Schema) -> Iterator[str]:
+        return self.in_format(stored.format)._differences(stored.in_format(self.format))
 
     def _differences(self, stored: Schema) -> Iterator[str]:
         if stored.version > self.version:

@@ -7,11 +7,12 @@ form, which `msgspec.to_builtins` gives: a record is a dict, and a date or a Dec
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Iterator, Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
-from typing import Annotated, Any, Final, Literal, Union
+from typing import Annotated, Any, Final, Literal, NamedTuple, Union, get_type_hints
 from uuid import UUID
 
 import msgspec
@@ -45,6 +46,9 @@ BYTES: Final = (bytes,)
 to_plain: Final = partial(msgspec.to_builtins, builtin_types=BYTES)
 from_plain: Final = partial(msgspec.convert, builtin_types=BYTES)
 
+NOT_FINITE: Final = ("$inf", "$-inf", "$nan")
+"""What a default has in the place of the floats that JSON lacks."""
+
 PLAIN_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 """What the conversion or encoding of a wrong value raises."""
 
@@ -58,13 +62,17 @@ class Shape(Struct, frozen=True, omit_defaults=True):
         fields: of a record.
         values: of an enum or a Literal.
         limits: the constraints of `msgspec.Meta`.
+        names: the members of an enum, with their values.
+        aliases: further names of those members.
     """
 
     kind: str
     items: tuple[Shape, ...] = ()
     fields: dict[str, Field] = {}
-    values: tuple[int | str | None, ...] = ()
+    values: tuple[bool | int | str | None, ...] = ()
     limits: dict[str, Any] = {}
+    names: dict[str, int | str] = {}
+    aliases: dict[str, int | str] = {}
 
     def __str__(self) -> str:
         inside = [*map(str, self.items), *self.fields, *map(repr, self.values)]
@@ -85,6 +93,40 @@ class Field(Struct, frozen=True):
     default: Any = UNSET
 
 
+class Record(NamedTuple):
+    """Named values, such as the arguments of a method; `struct` is a msgspec class of them."""
+
+    struct: Any
+    shape: Shape
+
+
+def hints_of(of: Any, path: str) -> dict[str, Any]:
+    """Return the annotations of a class or function; raise `BadConfiguration` if one is unknown."""
+    try:
+        return get_type_hints(of, include_extras=True)
+    except (NameError, TypeError, AttributeError) as error:
+        raise BadConfiguration(
+            f"{path}: an annotation cannot be resolved ({error}); define or import its types at "
+            "the top level of the module"
+        ) from error
+
+
+def record_of(
+    name: str, named: Mapping[str, tuple[Any, Any]], path: str, is_strict: bool
+) -> Record:
+    """Describe values by their annotations and defaults."""
+    fields = {
+        each: field_of(shape_of(hint, f"{path}.{each}"), default, f"{path}.{each}")
+        for each, (hint, default) in named.items()
+    }
+    try:
+        specs: list[Any] = [(each, *rest) for each, rest in named.items()]
+        struct = msgspec.defstruct(name, specs, kw_only=True, forbid_unknown_fields=is_strict)
+    except TypeError as error:
+        raise BadConfiguration(f"{path}: a default must be immutable, such as a tuple") from error
+    return Record(struct, Shape("record", fields=fields))
+
+
 def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
     """Return the shape of an annotation; what `is_stored` must be immutable.
 
@@ -96,7 +138,17 @@ def shape_of(annotation: object, path: str, is_stored: bool = False) -> Shape:
         msgspec.msgpack.Decoder(annotation)
     except (TypeError, NameError) as error:
         raise BadConfiguration(f"{path}: {error}") from error
+    except NotImplementedError as error:
+        raise BadConfiguration(
+            f"{path}: a class in this annotation has a default that takes self, which cannot be "
+            "stored; give that field a constant default, or none"
+        ) from error
     return _shape(info, path, is_stored, ())
+
+
+def scalar_type(info: Any) -> type:
+    """Return the class of a scalar that `msgspec.inspect` has described."""
+    return _SCALARS[_KIND_OF[type(info)]][1] or type(None)
 
 
 def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Shape:
@@ -120,7 +172,7 @@ def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Sh
         case types.LiteralType():
             return Shape("enum", values=tuple(sorted(info.values, key=repr)))
         case types.EnumType() if not issubclass(info.cls, enum.Flag):
-            return Shape("enum", values=tuple(sorted((one.value for one in info.cls), key=repr)))
+            return _enum(info.cls)
         case types.ListType() | types.VarTupleType():
             return holding("list", info.item_type)
         case types.TupleType():
@@ -138,6 +190,13 @@ def _shape(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Sh
             )
     name = getattr(getattr(info, "cls", None), "__name__", type(info).__name__.removesuffix("Type"))
     raise BadConfiguration(f"{path}: {name} is not supported; {_SUPPORTED}")
+
+
+def _enum(kind: type[enum.Enum]) -> Shape:
+    names = {each.name: each.value for each in kind}
+    aliases = {name: each.value for name, each in kind.__members__.items() if name not in names}
+    values = tuple(sorted(names.values(), key=repr))
+    return Shape("enum", values=values, names=names, aliases=aliases)
 
 
 def _record(info: Any, path: str, is_stored: bool, outer: tuple[type, ...]) -> Shape:
@@ -187,14 +246,20 @@ def field_of(shape: Shape, default: object, path: str) -> Field:
     if default is msgspec.NODEFAULT:
         return Field(shape)
     try:
-        from_plain(to_plain(default), strict_type(shape))
-        return Field(shape, _as_json(default))
+        plain = projected(to_plain(default), shape)
+        from_plain(plain, strict_type(shape))
+        return Field(shape, msgspec.json.decode(msgspec.json.encode(spelled_out(plain, "$"))))
     except PLAIN_ERRORS as error:
         raise BadConfiguration(f"{path}: the default {default!r} is no {shape}") from error
 
 
-def _as_json(value: object) -> Any:
-    return msgspec.json.decode(msgspec.json.encode(value))
+def spelled_out(plain: Any, prefix: str = "") -> Any:
+    """Return a plain value with strings for the floats that JSON would turn into null."""
+    if isinstance(plain, dict):
+        return {key: spelled_out(each, prefix) for key, each in plain.items()}
+    if isinstance(plain, list | tuple):
+        return [spelled_out(each, prefix) for each in plain]
+    return f"{prefix}{plain}" if isinstance(plain, float) and not math.isfinite(plain) else plain
 
 
 def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
@@ -210,6 +275,7 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
     for value in stored.values:
         if value not in own.values:
             yield f"{path} has lost the value {value!r}"
+    yield from _member_differences(stored, own, path)
     for before, now in zip(stored.items, own.items, strict=True):
         yield from differences(before, now, path)
     for name, field in stored.fields.items():
@@ -220,6 +286,20 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
     for name, field in own.fields.items():
         if name not in stored.fields and field.default is UNSET:
             yield f"{path}.{name} is new and has no default"
+
+
+def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
+    """Yield the enum members whose stored values would get another meaning."""
+    members = own.names | own.aliases
+    for name, value in (stored.names | stored.aliases).items() if members else ():
+        if members.get(name, value) != value:
+            yield (
+                f"{path}: the member {name} had the value {value!r}, and has {members[name]!r} "
+                "(with auto(), add members at the end)"
+            )
+    for name, value in stored.names.items() if members else ():
+        if name not in members and value in own.values:
+            yield f"{path}: the member {name} is gone (to rename it, keep {name} as an alias)"
 
 
 def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
@@ -233,43 +313,28 @@ def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
             yield f"{path} had the default {stored.default!r}, and has {now}"
 
 
-def projected(value: Any, shape: Shape, drops_defaults: bool = False) -> Any:
-    """Return a plain value without the fields that `shape` lacks, or that have their default."""
-
-    def inner(each: Any, of: Shape) -> Any:
-        return projected(each, of, drops_defaults)
-
+def projected(value: Any, shape: Shape) -> Any:
+    """Return a plain value without the fields that `shape` lacks."""
     is_map, is_array = isinstance(value, dict), isinstance(value, list | tuple)
     match shape.kind:
         case "record" if is_map:
             return {
-                name: inner(value[name], field.shape)
+                name: projected(value[name], field.shape)
                 for name, field in shape.fields.items()
-                if name in value and not (drops_defaults and _is_default(value[name], field))
+                if name in value
             }
         case "dict" if is_map:
-            return {key: inner(each, shape.items[1]) for key, each in value.items()}
+            return {key: projected(each, shape.items[1]) for key, each in value.items()}
         case "list" if is_array:
-            return [inner(each, shape.items[0]) for each in value]
+            return [projected(each, shape.items[0]) for each in value]
         case "table" if is_array:
-            return [[key, inner(row, shape.items[1])] for key, row in value]
+            return [[key, projected(row, shape.items[1])] for key, row in value]
         case "tuple" if is_array and len(value) == len(shape.items):
-            return [inner(each, of) for each, of in zip(value, shape.items, strict=True)]
+            return [projected(each, of) for each, of in zip(value, shape.items, strict=True)]
         case "union" if is_map or is_array:
             kinds = ("record", "dict") if is_map else ("list", "tuple")
-            return next((inner(value, of) for of in shape.items if of.kind in kinds), value)
+            return next((projected(value, of) for of in shape.items if of.kind in kinds), value)
     return value
-
-
-def _is_default(value: object, field: Field) -> bool:
-    encode = partial(msgspec.json.encode, order="sorted")
-    # JSON has one spelling for None and for the floats that are no numbers.
-    if field.default is UNSET or (field.default is None and value is not None):
-        return False
-    try:
-        return encode(value) == encode(field.default)
-    except TypeError:
-        return False
 
 
 def strict_type(shape: Shape) -> Any:

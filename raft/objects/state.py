@@ -11,57 +11,50 @@ the encoded pair of some keys and their rows. The last one is `["$end"]`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from operator import attrgetter, is_not
+from collections.abc import Iterable, Iterator
+from operator import attrgetter, is_not, itemgetter
 from typing import Any, Final
 
 import msgspec
+from attrs import Factory, define
 
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed
 from raft.objects.changes import Key
+from raft.objects.format_1 import InstanceConverter
+from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import BYTES, Shape, from_plain, projected, strict_type, to_plain
+from raft.objects.shapes import to_plain
 from raft.objects.table import LEAF_ROWS, MISSING, SortedRows, Storage, Table
+from raft.objects.values import BadValue, Converter, Use
+from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
 END: Final = "$end"
 SLICE_BYTES: Final = 256 << 10
 NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
+Savepoint = tuple[int, tuple[Any, ...]]
+"""The length of the undo log, and the values of all fields."""
+
 _assign: Final = object.__setattr__
-_to_builtins: Final = msgspec.to_builtins
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw]).decode
 _decode_rows: Final = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
+_NAME_AND_KEY: Final = itemgetter(0, 1)
 
 
-class Converter:
-    """Checks and encodes the values of one annotation, under the schema in force.
-
-    Attributes:
-        rules: equal for two converters that treat each value alike.
-    """
-
-    def __init__(self, annotation: Any, own: Shape, active: Shape | None = None) -> None:
-        self.rules = annotation, None if active == own else active
-        self.decode = msgspec.msgpack.Decoder(annotation).decode
-        self._older = None if active is None or active == own else (active, strict_type(active))
-
-    def encode(self, value: object) -> bytes:
-        """Return the bytes of a value that was checked before."""
-        plain = to_plain(value)
-        return _encode(plain if self._older is None else projected(plain, self._older[0]))
-
-    def checked(self, value: object) -> tuple[Any, bytes, Any]:
-        """Return a value's plain form, its bytes, and what they decode to; or raise."""
-        plain = _to_builtins(value, builtin_types=BYTES)
-        if self._older is not None:
-            plain = projected(plain, self._older[0])
-            from_plain(plain, self._older[1])
-        content = _encode(plain)
-        return plain, content, self.decode(content)
+def converters_of(field: StateField, active: Schema, owner: str) -> list[Converter]:
+    """Return the converter of a field, or those of a table's keys and rows."""
+    own = field.field.shape
+    shape = active.state.get(field.stored_name, field.field).shape
+    kind = Converter if active.format > 1 else InstanceConverter
+    shapes = zip(own.items, shape.items, strict=True) if field.is_table else [(own, shape)]
+    return [
+        kind(annotation, f"{owner}.{field.name}", Use.STORED, *pair)
+        for annotation, pair in zip(field.types, shapes, strict=True)
+    ]
 
 
 class TableStorage(Storage):
@@ -69,43 +62,59 @@ class TableStorage(Storage):
 
     Attributes:
         is_active: whether the schema in force has the table. If not, its changes are undone.
+        values: the converter of the rows.
     """
 
-    def __init__(self, field: StateField, state: State) -> None:
+    def __init__(self, field: StateField, state: State, plan: Plan) -> None:
         super().__init__()
-        self.field, self._state = field, state
-        self.is_active = True
-        key_type = field.types[0]
+        self.field, self._state, self._owner = field, state, plan.name
+        key_type, key_shape = field.types[0], field.field.shape.items[0]
         self.decode_keys = msgspec.msgpack.Decoder(tuple[key_type, ...]).decode  # type: ignore[valid-type]
-        self._has_times = any("time" in each.kind for each in field.field.shape.items[0].walk())
-        self.follow(field.field.shape)
+        self._has_times = any("time" in each.kind for each in key_shape.walk())
+        self._comparable = comparable(key_shape, f"{plan.name}.{field.name}")
+        self._ordered_type = {"str": str, "int": int}.get(key_shape.kind)
+        self.follow(plan.schema)
 
-    def follow(self, active: Shape) -> None:
-        """Encode as the shape `active` says."""
-        self._keys, self._values = map(
-            Converter, self.field.types, self.field.field.shape.items, active.items
-        )
-        self._has_text_keys = self.field.types[0] is str and active.items[0].kind == "str"
-        self.decode = self._values.decode  # type: ignore[assignment,method-assign]
+    def follow(self, active: Schema) -> None:
+        """Encode as the schema `active` says."""
+        self.is_active = self.field.stored_name in active.state
+        self._checks_keys = active.format > 1
+        self._keys, self.values = converters_of(self.field, active, self._owner)
+        self._has_text_keys = self.field.types[0] is str
+        self.decode = self.values.decode  # type: ignore[assignment,method-assign]
+
+    def find(self, key: Any) -> Any:
+        """See `Storage`; as in a dict, a key of another type has no row."""
+        if type(key) is not self._ordered_type and self._checks_keys:
+            try:
+                key = self._comparable(key)
+            except BadValue:
+                return MISSING
+        return self.rows.get(key)
+
+    def bound(self, key: Any) -> Any:
+        """See `Storage`."""
+        is_ordered = type(key) is self._ordered_type or not self._checks_keys
+        return key if is_ordered else self._comparable(key)
 
     def put(self, key: Any, value: Any) -> None:
         """See `Storage`; it records what was there."""
         undo = self._state.undo
         if undo is None:
             raise TypeError(f"{self.field.name} can be changed only by a command")
-        if value is not MISSING:
-            key, value = self.encoded(key, value)
+        key, value = (self.bound(key), value) if value is MISSING else self.encoded(key, value)
         key, before = self.rows.exchange(key, value)
-        undo.append((self, key, before))
+        undo.append((self, key, before, value))
 
     def encoded(self, key: Any, value: Any) -> tuple[Any, bytes]:
         """Return a key and a row as they are stored."""
         if not (self._has_text_keys and type(key) is str and key.isascii()):
-            given, key = key, self._keys.checked(key)[2]
+            given = self.bound(key)
+            key = self._keys.checked(given)[2]
             if key != given or (self._has_times and _is_naive(key)):
                 raise ValueError(f"{self.field.name}: the key {given!r} has no place in the order")
-        plain, content, _ = self._values.checked(value)
-        self._state.last_row = value, self._values.rules, plain
+        plain, content, _ = self.values.checked(value)
+        self._state.last_row = value, self.values.rules, plain
         # The encoder's own bytes have room to spare.
         return key, memoryview(content).tobytes()
 
@@ -126,18 +135,20 @@ class State:
     """The fields of one object.
 
     Attributes:
-        undo: while a command runs, the table, key and former row of each change; else None.
+        undo: while a command runs, the table, key, former row and new row of each change.
         last_row: the value, the converter's rules and the plain form of the row stored last.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
         """Take over the fields of `instance`; raise `BadConfiguration` unless they are defaults."""
-        self.undo: list[tuple[TableStorage, Any, Any]] | None = None
+        self.undo: list[tuple[TableStorage, Any, Any, Any]] | None = None
         self.last_row = NO_ROW
-        self._instance = instance
+        self._plan, self._instance = plan, instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
-            each.stored_name: TableStorage(each, self) for each in plan.fields if each.is_table
+            each.stored_name: TableStorage(each, self, plan)
+            for each in plan.fields
+            if each.is_table
         }
         self._names = [
             each.name for each in (*self._scalars, *(t.field for t in self._tables.values()))
@@ -147,10 +158,12 @@ class State:
         self._converters: dict[str, Converter] = {}
         self._contents: dict[int, tuple[Any, bytes]] = {}
         """By a field's position, a recent value with its bytes."""
-        self._active_names: set[str] = set()
+        self._active = plan.schema
         for each in plan.fields:
             found = getattr(instance, each.name)
-            if (list(found.items()) if isinstance(found, Table) else found) != each.default:
+            found = list(found.items()) if isinstance(found, Table) else found
+            # NaN differs from itself.
+            if found != each.default and repr(found) != repr(each.default):
                 raise BadConfiguration(
                     f"{plan.name}.{each.name} differs from its default; make the object without "
                     "arguments, and change it by commands"
@@ -158,85 +171,111 @@ class State:
         for storage in self._tables.values():
             getattr(instance, storage.field.name)._storage = storage
         self._values = self._read(instance)
-        self.follow(plan.schema, resets=True)
+        try:
+            self.follow(plan.schema, resets=True)
+        except BadValue as error:
+            raise BadConfiguration(f"a default cannot be stored: {error}") from error
 
     def follow(self, active: Schema, resets: bool = False) -> None:
         """Go on under the schema `active`. Only a field of both schemas keeps its content."""
-        kept = set() if resets else self._active_names & active.state.keys()
-        self._active_names, self._converters, self._contents = set(active.state), {}, {}
+        kept = set() if resets else self._active.state.keys() & active.state.keys()
+        self._active, self._converters, self._contents = active, {}, {}
         for each in self._scalars:
-            field = active.state.get(each.stored_name)
-            converter = Converter(each.types[0], each.field.shape, (field or each.field).shape)
-            if field is not None:
+            (converter,) = converters_of(each, active, self._plan.name)
+            if each.stored_name in active.state:
                 self._converters[each.stored_name] = converter
             if each.stored_name not in kept:
-                self._set(each.name, converter.checked(each.default)[2])
+                _assign(self._instance, each.name, converter.checked(each.default)[2])
         for name, storage in self._tables.items():
-            storage.is_active = name in active.state
-            storage.follow(active.state.get(name, storage.field.field).shape)
+            storage.follow(active)
             if name not in kept:
                 storage.reset()
         self._values = self._read(self._instance)
 
-    def _set(self, name: str, value: object) -> None:
-        _assign(self._instance, name, value)
-
-    def put_back_fields(self) -> list[str]:
+    def put_back_fields(self, values: tuple[Any, ...] | None = None) -> list[str]:
         """Undo assignments to fields since the last command; return the names of those fields."""
-        now = self._read(self._instance)
         changed = [
             (name, before)
-            for name, before, found in zip(self._names, self._values, now, strict=False)
-            if before is not found
+            for name, before in zip(self._names, values or self._values, strict=False)
+            if getattr(self._instance, name, MISSING) is not before
         ]
         for name, before in changed:
-            self._set(name, before)
+            _assign(self._instance, name, before)
         return [name for name, _ in changed]
 
     def has_assignments(self) -> bool:
-        """Tell whether a field was assigned since the last command."""
-        return any(map(is_not, self._values, self._read(self._instance)))
+        """Tell whether a field was assigned or deleted since the last command."""
+        try:
+            return any(map(is_not, self._values, self._read(self._instance)))
+        except AttributeError:
+            if self._active.format == 1:
+                raise
+            return True
 
-    def roll_back(self) -> None:
-        """Undo all of the running command."""
-        for storage, key, row in reversed(self.undo or ()):
+    def savepoint(self) -> Savepoint:
+        """Return the present point within a command."""
+        return len(self.undo or ()), self._read(self._instance)
+
+    def roll_back(self, savepoint: Savepoint | None = None) -> None:
+        """Undo the running command, or its part after a savepoint."""
+        undo, (kept, values) = self.undo or [], savepoint or (0, self._values)
+        while len(undo) > kept:
+            storage, key, row, _ = undo.pop()
             storage.rows.exchange(key, row)
-        self.put_back_fields()
+        if self._active.format == 1:
+            # This raises if the command has deleted a field.
+            self._read(self._instance)
+        self.put_back_fields(values)
 
-    def commit(self) -> list[Key]:
-        """Keep the changes of the running command; return their keys. It raises for a bad value."""
-        instance, keys, has_inactive = self._instance, [], False
-        for storage, key, _ in self.undo or ():
-            if storage.is_active:
-                keys.append((storage.field.name, key))
-            else:
+    def commit(self) -> tuple[list[Key], bytes]:
+        """Keep the changes of the running command; raise for a bad value.
+
+        Returns:
+            The changed keys, and canonical bytes for the new content of all that was written.
+        """
+        instance, keys, effects, has_inactive = self._instance, [], [], False
+        undo, values = self.undo or [], self._values
+        for storage, key, before, row in undo if len(undo) < 2 else _merged(undo):
+            if not storage.is_active:
                 has_inactive = True
-        values = self._values
+                continue
+            keys.append((storage.field.name, key))
+            if row is not MISSING:
+                effects.append((storage.field.stored_name, key, storage.values.canonical(row)))
+            elif before is not MISSING:
+                effects.append((storage.field.stored_name, key, b""))
         for at, found in enumerate(self._read(instance)):
             if found is not values[at]:
                 name = self._names[at]
-                stored, is_changed = self._checked_field(at, found)
+                stored, content = self._checked_field(at, found)
                 _assign(instance, name, stored)
-                if is_changed:
+                if content is not None:
                     keys.append((name, None))
+                    effects.append((self._scalars[at].stored_name, None, content))
+        # A command may go through a set, and so write the same rows in another order on each node.
+        effects.sort(key=_NAME_AND_KEY)
+        content = _encode(effects) if effects else b""
         self._values = self._read(instance)
-        for storage, key, row in reversed(self.undo or ()) if has_inactive else ():
+        for storage, key, row, _ in reversed(undo) if has_inactive else ():
             if not storage.is_active:
                 storage.rows.exchange(key, row)
-        return keys
+        return keys, content
 
-    def _checked_field(self, at: int, found: object) -> tuple[Any, bool]:
-        """Return what a field holds after an assignment, and whether that is a change."""
+    def _checked_field(self, at: int, found: object) -> tuple[Any, bytes | None]:
+        """Return what a field holds after an assignment, and its bytes if that is a change."""
         if at >= len(self._scalars):
             raise TypeError(f"{self._names[at]} cannot be replaced; use its clear() and update()")
         before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)
         if converter is None:
-            return before, False
+            return before, None
         _, content, stored = converter.checked(found)
+        if self._active.format == 1:
+            content = converter.encode(stored)
         known, former = self._contents.get(at, (MISSING, b""))
         self._contents[at] = stored, content
         # By bytes: whether two equal values are one object differs from node to node.
-        return stored, content != (former if known is before else converter.encode(before))
+        is_same = content == (former if known is before else converter.encode(before))
+        return stored, None if is_same else content
 
     def snapshot(self, head: list[Any]) -> Iterator[bytes]:
         """Return the slices of this moment."""
@@ -258,32 +297,76 @@ class State:
 
         return slices()
 
-    def clearing(self) -> Iterator[None]:
-        """Remove all rows, a leaf in each step."""
-        for storage in self._tables.values():
-            while storage.rows.count:
-                storage.rows.drop_leaf()
-                yield
+    def reading(self, active: Schema, slices: Iterator[list[Any]]) -> Steps[Content]:
+        """Read the slices behind the head, one in each step; raise ValueError if they are cut.
 
-    def filling(self, active: Schema, slices: Iterator[list[Any]]) -> Iterator[None]:
-        """Take the slices behind the head, one in each step; raise ValueError if they are cut."""
-        self.follow(active, resets=True)
-        for storage in self._tables.values():
-            if storage.is_active:
-                storage.rows = SortedRows()
-        names = {each.stored_name: each.name for each in self._scalars}
+        The present state stays as it is, because an application may read it meanwhile.
+        """
+        found = Content({name: SortedRows() for name in self._tables if name in active.state})
+        fields = {each.stored_name: each for each in self._plan.fields}
+        converters = {
+            name: converters_of(fields[name], active, self._plan.name)[-1] for name in active.state
+        }
         for name, *content in slices:
             if name == END:
-                self._values = self._read(self._instance)
-                return
-            if name in names:
-                self._set(names[name], self._converters[name].decode(content[0]))
+                return found
+            field, converter = fields[name], converters[name]
+            if field.is_table:
+                keys, encoded = _decode_pair(content[0])
+                rows = _decode_rows(encoded)
+                found.tables[name].extend(self._tables[name].decode_keys(keys), rows)
+                found.check(field, converter, rows)
             else:
-                storage = self._tables[name]
-                keys, rows = _decode_pair(content[0])
-                storage.rows.extend(storage.decode_keys(keys), _decode_rows(rows))
+                found.check(field, converter, content)
+                found.scalars[field.name] = converter.decode(content[0])
             yield
         raise ValueError("the snapshot is cut off")
+
+    def replace(self, active: Schema, content: Content) -> list[SortedRows]:
+        """Hold what `reading` has returned; return the former rows."""
+        former = [each.rows for each in self._tables.values()]
+        self.put_back_fields()
+        self.follow(active, resets=True)
+        for name, rows in content.tables.items():
+            self._tables[name].rows = rows
+        for name, value in content.scalars.items():
+            _assign(self._instance, name, value)
+        self._values = self._read(self._instance)
+        return former
+
+
+@define
+class Content:
+    """The fields in a snapshot.
+
+    Attributes:
+        problem: names a stored value that the validators or hooks of this code do not let through.
+    """
+
+    tables: dict[str, SortedRows]
+    scalars: dict[str, Any] = Factory(dict)
+    problem: str = ""
+
+    def check(self, field: StateField, converter: Converter, values: Iterable[bytes]) -> None:
+        """Look for a `problem` in the stored values of a field."""
+        try:
+            for each in values if converter.runs_code and not self.problem else ():
+                converter.check_stored(each)
+        except (MemoryError, RecursionError, OSError):
+            raise
+        except BadValue:
+            self.problem = f"__post_init__ changes a value that is stored in {field.name}"
+        except Exception as error:
+            self.problem = f"a value that is stored in {field.name} raises {type(error).__name__}"
+
+
+def _merged(undo: list[tuple[TableStorage, Any, Any, Any]]) -> list[tuple[Any, Any, Any, Any]]:
+    """Return one change for each row, from its first content to its last."""
+    changes: dict[tuple[TableStorage, Any], tuple[Any, Any, Any, Any]] = {}
+    for storage, key, before, row in undo:
+        first = changes.get((storage, key))
+        changes[storage, key] = storage, key, before if first is None else first[2], row
+    return list(changes.values())
 
 
 def _batches(all_keys: list[Any], all_rows: list[Any]) -> Iterator[tuple[list[Any], list[bytes]]]:

@@ -46,6 +46,7 @@ class SortedRows:
 
     def __init__(self) -> None:
         self.count = self.changes = 0
+        self._is_dropped = False
         self._leaves = [Leaf((), ())]
         self._bounds: list[Any] = []
         """For each leaf but the first, a key that is above all earlier leaves and not above it."""
@@ -125,6 +126,8 @@ class SortedRows:
                 number, at = self._place(key, bisect_left)
 
     def _place(self, key: Any, search: Any = bisect_right) -> tuple[int, int]:
+        if self._is_dropped:
+            raise RuntimeError("the table was replaced by a restore during the iteration")
         number = bisect_right(self._bounds, key)
         return number, search(self._leaves[number].keys, key)
 
@@ -145,15 +148,15 @@ class SortedRows:
         self.count += len(keys)
         self.changes += 1
 
-    def drop_leaf(self) -> None:
-        """Remove the last rows. Freeing a million at once would stop the node."""
-        leaf = self._leaves.pop()
-        self.count -= len(leaf.keys)
-        leaf.keys = leaf.rows = ()
+    def dropping(self) -> Iterator[None]:
+        """Free the rows, a leaf in each step. Freeing a million at once would stop the node."""
+        self._is_dropped, self.count = True, 0
         self.changes += 1
-        del self._bounds[-1:]
-        if not self._leaves:
-            self._leaves.append(Leaf((), ()))
+        while self._leaves:
+            leaf = self._leaves.pop()
+            leaf.keys = leaf.rows = ()
+            del self._bounds[-1:]
+            yield
 
 
 class Storage:
@@ -161,6 +164,14 @@ class Storage:
 
     def __init__(self) -> None:
         self.rows = SortedRows()
+
+    def find(self, key: Any) -> Any:
+        """Return the stored row of a key, or `MISSING`."""
+        return self.rows.get(key)
+
+    def bound(self, key: Any) -> Any:
+        """Return a key at which a range begins or ends, in the form that the rows have."""
+        return key
 
     def decode(self, row: Any) -> Any:
         """Return the value of a stored row."""
@@ -191,11 +202,11 @@ class Table(MutableMapping[K, V]):
         return self._storage.rows.count
 
     def __contains__(self, key: object) -> bool:
-        return self._storage.rows.get(key) is not MISSING
+        return self._storage.find(key) is not MISSING
 
     def __getitem__(self, key: K) -> V:
         storage = self._storage
-        if (row := storage.rows.get(key)) is MISSING:
+        if (row := storage.find(key)) is MISSING:
             raise KeyError(key)
         value: V = storage.decode(row)
         return value
@@ -223,7 +234,7 @@ class Table(MutableMapping[K, V]):
     def get(self, key: K, /, default: object = None) -> object:
         """Return the value of `key`, or `default`."""
         storage = self._storage
-        return default if (row := storage.rows.get(key)) is MISSING else storage.decode(row)
+        return default if (row := storage.find(key)) is MISSING else storage.decode(row)
 
     def items(self) -> ItemsView[K, V]:
         """Return a view of the keys with their values, in order."""
@@ -245,7 +256,8 @@ class Table(MutableMapping[K, V]):
 
         None leaves that side open. Use `itertools.islice` to take a page.
         """
-        storage, low, high = self._storage, _bound(start), _bound(end)
+        storage = self._storage
+        low, high = (MISSING if each is None else storage.bound(each) for each in (start, end))
         for key, row in storage.rows.backwards(high) if reverse else storage.rows.forwards(low):
             if (start is not None and key < low) if reverse else (end is not None and key >= high):
                 return
@@ -254,14 +266,11 @@ class Table(MutableMapping[K, V]):
     def starting_with(self, prefix: str | bytes | tuple[object, ...]) -> Iterator[tuple[K, V]]:
         """Yield the keys that begin with a string, bytes or a shorter tuple, with their values."""
         storage = self._storage
+        prefix = storage.bound(prefix)
         for key, row in storage.rows.forwards(prefix):
             if key[: len(prefix)] != prefix:
                 return
             yield key, storage.decode(row)
-
-
-def _bound(key: object) -> Any:
-    return MISSING if key is None else key
 
 
 class _Items(ItemsView[K, V]):

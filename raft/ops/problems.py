@@ -29,6 +29,7 @@ KINDS: Final = {
     "failed": ("critical", "{id} has stopped serving"),
     "diverged": ("critical", "{id} has wrong data"),
     "disputed": ("critical", "The nodes' data differ, and no majority is right"),
+    "changed-replay": ("critical", "The state of {id} changed when it was started"),
     "disk-full": ("critical", "The disk of {id} is full"),
     "quota-full": ("critical", "The state has reached its quota"),
     "held": ("critical", "{id} applies nothing: it runs with --hold"),
@@ -37,6 +38,9 @@ KINDS: Final = {
     "no-cluster": ("warning", "{id} belongs to no cluster yet"),
     "election": ("warning", "No leader: the nodes elect one"),
     "unreachable": ("warning", "{id} is unreachable"),
+    "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
+    "switch-paused": ("warning", "The switch is paused, because it was skipped"),
+    "engines": ("warning", "The nodes run different versions of SQLite"),
     "quota": ("warning", "The state nears its quota"),
     "low-memory": ("warning", "{id} is short of memory"),
     "slow-disk": ("warning", "The disk of {id} is slow"),
@@ -56,6 +60,7 @@ def problems(status: Facts) -> list[Problem]:
     if outside := _outside(status):
         return [outside]
     found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]
+    found += _of_code(status)
     if quota := quota_problem(status):
         found.append(quota)
     for member in status["members"]:
@@ -172,6 +177,31 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
             f"Since entry {status['disputed_index']:,}: {sides}. All go on, some wrongly.",
             ("Start the nodes that are down: their data may decide it.", ""),
             ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
+        )
+
+
+def _of_code(status: Facts) -> Iterator[Problem]:
+    if entries := status.get("changed_replay"):
+        yield _problem(
+            "changed-replay",
+            status["id"],
+            f"Its code replayed entries {entries[0]:,} to {entries[1]:,} to other results.",
+            ("If the state machine was changed by mistake, run the former code again.", ""),
+            ("Otherwise find out what is not deterministic: docs/howto/replay.md.", ""),
+        )
+    again = "Correct the state machine or the data, and then restart each node.", ""
+    if "ticks" in status.get("paused", ()):
+        yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
+    if "switch" in status.get("paused", ()):
+        yield _problem("switch-paused", "", "The nodes behave as the former version.", again)
+    engines = {each["id"]: each["engine"] for each in status["members"] if each.get("engine")}
+    if len(set(engines.values())) > 1:
+        named = ", ".join(f"{id} has {engine}" for id, engine in engines.items())
+        yield _problem(
+            "engines",
+            "",
+            f"{named}. The same statement may store different values.",
+            ("Finish the upgrade as docs/howto/sqlite.md describes it.", ""),
         )
 
 

@@ -45,7 +45,8 @@ class ReplayingReplica(Replica):
         self._encode_as_given = codec.encode_result
         super().__init__(machine, copy.copy(codec), slice_seconds=SLICE_SECONDS)
         self.codec.encode_result = self._encode_canonically
-        self._outcomes = outcomes = _ObservedOutcomes(self.codec, self.stops_on_error)
+        outcomes = _ObservedOutcomes(self.codec, self.stops_on_error)
+        outcomes.digest, self._outcomes = self._outcomes.digest, outcomes
         self.restorations = RestorationState(outcomes)
         self.results: list[Result] = []
         self.raised = outcomes.raised

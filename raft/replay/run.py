@@ -20,7 +20,7 @@ from raft.replay.replica import ReplayingReplica
 from raft.replay.report import Report
 from raft.replay.source import Source
 from raft.replay.states import NoHash, StateHash, hash_state
-from raft.replica import Result, schemas
+from raft.replica import Result
 from raft.runtime.scratch import make_scratch, remove_scratch
 
 READ_BYTES: Final = 256 << 10
@@ -186,9 +186,9 @@ class _Run:
                 replica.skips.expect(named)
         self._kept = {each.id: frozenset(each.results) for each in replica.sessions}
         if replica.schemas is not None:
-            records = log.records(log.survey.first_index, self._source.last_index + 1)
+            records = log.records(replica.last_applied + 1, self._source.last_index + 1)
             with _as_a_node():
-                schemas.check_log(replica.schemas, records)
+                replica.check_log(records, log.skips.values())
 
     def _stops(self) -> list[int]:
         """Return the entries after which there is something to compare, in order."""

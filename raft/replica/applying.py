@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 import struct
+from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from raft.codec import WIDE_BYTES, collector_paused, is_wide
@@ -21,6 +22,7 @@ from raft.formats.records import (
     VIEWED_BYTES,
     BadRecord,
     Kind,
+    Record,
     decode_configuration,
     decode_quota,
     decode_recovery,
@@ -29,11 +31,13 @@ from raft.formats.records import (
 from raft.interfaces import HIGHEST_INDEX
 from raft.replica import schemas
 from raft.replica.backups import RestorableReplica
+from raft.replica.checksums import MARKER
 from raft.replica.digest import BLOCK_ENTRIES
 from raft.replica.durable import NeedsNewBatch
 from raft.replica.outcomes import NOTHING, Result, repeated
 from raft.replica.runs import SESSION_COMMAND_AT, Records, run_at, session_run_at
 from raft.replica.sessions import Session
+from raft.replica.skips import SKIPPABLE, SWITCH, verb_of
 
 _CHECK_EVERY: Final = 64
 _KIND_AT: Final = HEADER_BYTES - 1
@@ -84,6 +88,16 @@ class ApplyingReplica(RestorableReplica):
         """The entry that `apply` is at. Another thread may ask while it runs."""
         # The hot paths advance `last_applied` only at the end of a run of commands.
         return max(self._context.index, self.last_applied, self._slice_first)
+
+    def check_log(self, records: Iterable[Record], skipped: Collection[int]) -> None:
+        """Raise `BadConfiguration` if the schemas show that the machine cannot go on from here.
+
+        `records` are the stored entries that follow, and `skipped` those that the log skips.
+        """
+        if self.schemas is not None:
+            last = schemas.check_log(self.schemas, records, skipped)
+            if self.class_machine is not None:
+                self.class_machine.check_start(last)
 
     def end_slice(self) -> None:
         """Let `apply` return after the entry that it is at. Another thread may call this."""
@@ -376,14 +390,33 @@ class ApplyingReplica(RestorableReplica):
         index, kind = self.last_applied + 1, records[offset + _KIND_AT]
         if kind == Kind.SESSION_COMMAND:
             offset = self._apply_session_commands(records, offset, index + 1, results)
-        elif kind == Kind.COMMAND:
-            offset = self._apply_other(records, offset, results)
+        elif kind in SKIPPABLE:
+            offset = self._apply_skipped(records, offset, results)
         else:
-            # Only commands are skipped: the same on every server, even if another kind is named.
+            # An entry of another kind is applied on every server, even if the log names it.
             offset = self._apply_run(records, offset, index + 1, results)
         if self.last_applied == index:
             self.skips.pass_by(index)
         return offset
+
+    def _apply_skipped(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+        """Apply an entry outside a session without calling the machine."""
+        length, index, term, time_us, kind = _unpack_header(records, offset)
+        payload = bytes(self._payload(records, offset))
+        if kind == Kind.COMMAND:
+            self.skips.withheld.add(verb_of(payload))
+        elif kind == Kind.RESTORE:
+            self._work.drop()
+            self.restorations.current = None
+        elif kind == Kind.RECOVERY:
+            self.recovery = decode_recovery(payload)
+        else:
+            self.skips.withheld.add(SWITCH)
+        outcome = self.skips.refused(self._outcomes, index)
+        if results is not None:
+            results.append(outcome)
+        self._advance(index + 1, term, max(time_us, self.last_time_us))
+        return offset + HEADER_BYTES + int(length)
 
     def _advance(self, following: int, term: int, time_us: int) -> None:
         """Note that entries below `following` are applied, the last one of `term` at `time_us`."""
@@ -398,29 +431,23 @@ class ApplyingReplica(RestorableReplica):
         payload, now_us = bytes(self._payload(records, offset)), max(time_us, self.last_time_us)
         offset += HEADER_BYTES + length
         outcome = NOTHING
-        if kind == Kind.COMMAND:
-            # A skipped one; others are applied in the hot path.
-            outcome = self.skips.refused(self._outcomes, index)
-        elif kind == Kind.NO_OP:
+        if kind == Kind.NO_OP:
             # A leader begins its term with a number that nobody could guess: the source of random
             # values, the same on every server. The date comes with it.
             self._context.seed = payload or self._context.seed
             self.restorations.current = None
             self._outcomes.digest.begin_term(index)
         elif kind in _FACT_KINDS:
+            context = self._context
+            context.index, context.term = index, term
+            context.time_us, context.appended_us = now_us, time_us
             self._learn(kind, index, payload)
         elif kind == Kind.SKIP:
             outcome = self.skips.apply(self._outcomes, index, payload)
         elif kind == Kind.RESTORE:
             outcome = self._work.result()
         elif kind in _SESSION_KINDS:
-            try:
-                outcome = "", self.sessions.apply(kind, index, now_us, payload)
-                self._outcomes.digest.answered(index, outcome[1])
-                self._tell_ended(index)
-            except BadRecord:
-                # The entry is the same on every server, and so is this outcome.
-                outcome = self._outcomes.refused(BadCommand("the entry names no sessions"), index)
+            outcome = self._apply_to_sessions(kind, index, now_us, payload)
         else:
             raise InvariantViolated(
                 f"entry {index} is of kind {kind}, which this release does not know; it is never"
@@ -434,6 +461,19 @@ class ApplyingReplica(RestorableReplica):
         self._advance(index + 1, term, now_us)
         return offset
 
+    def _apply_to_sessions(self, kind: int, index: int, now_us: int, payload: bytes) -> Result:
+        if kind == Kind.KEEP_ALIVE and payload == MARKER:
+            # The node takes a view of the state as of this very entry.
+            self.marked_index, self._slice_ends = index, True
+        try:
+            answer = self.sessions.apply(kind, index, now_us, payload)
+        except BadRecord:
+            # The entry is the same on every server, and so is this outcome.
+            return self._outcomes.refused(BadCommand("the entry names no sessions"), index)
+        self._outcomes.digest.answered(index, answer)
+        self._tell_ended(index)
+        return "", answer
+
     def _learn(self, kind: int, index: int, payload: bytes) -> None:
         """Take in a fact of the cluster: it was checked before it was appended."""
         try:
@@ -443,7 +483,7 @@ class ApplyingReplica(RestorableReplica):
             elif kind == Kind.VERSION:
                 self.versions.switch(decode_version(payload), index)
             elif kind == Kind.SCHEMA:
-                schemas.switch(self.schemas, payload, index)
+                schemas.switch(self.schemas, payload, self._context)
             elif kind == Kind.QUOTA:
                 # A backup may have brought back a version without quotas.
                 if self.quota is not None and self.quota.inherited_bytes is not None:

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from raft.errors import BadBackup, StateMachineFailed
+from raft.errors import BadBackup, RaftError, StateMachineFailed, cause_of
 from raft.formats.backup_file import BackupMeta
 from raft.interfaces import IRevivedStateMachine
-from raft.replica.outcomes import LOCAL_ERRORS, where
+from raft.internal_interfaces import NewerState
+from raft.replica.outcomes import LOCAL_ERRORS, skip_remedy, where
 from raft.replica.snapshot_format import Header, unwrap, wrap
 from raft.replica.snapshots import SnapshottingReplica
 from raft.replica.versions import SECTION as _VERSION_SECTION
@@ -56,8 +57,12 @@ class RestorableReplica(SnapshottingReplica):
             yield from _giving_up(before)
         except StateMachineFailed as failure:
             cause = failure.__cause__
-            if before is None or cause is None or isinstance(cause, LOCAL_ERRORS):
-                raise
+            if before is None or cause is None or isinstance(cause, (*LOCAL_ERRORS, NewerState)):
+                index = self.last_applied + 1
+                reason = cause_of(cause) if isinstance(cause, RaftError) else cause_of(failure)
+                raise StateMachineFailed(
+                    f"the restore at entry {index} failed: {reason}; {skip_remedy(index)}"
+                ) from failure
             # What the machine raises at these bytes it raises on every server: a result, as of a
             # command. The state must be as if nothing had been tried.
             self.versions.resume(active, "the state before the backup")
@@ -83,7 +88,7 @@ class RestorableReplica(SnapshottingReplica):
         except Exception as error:
             raise StateMachineFailed(
                 f"the machine failed in revived() at entry {index}: "
-                f"{type(error).__name__}, {where(error)}"
+                f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
             ) from error
 
     def _view_before(self) -> Iterator[bytes] | None:

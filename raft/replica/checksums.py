@@ -5,7 +5,17 @@ These interfaces are private: only built-in machines provide them.
 
 from __future__ import annotations
 
+from typing import Final
+
 from zope.interface import Attribute, Interface
+
+from raft.formats.records import encode_sessions
+
+MARKER: Final = encode_sessions([bytes(8) + b"checksum"])
+"""The payload of a KEEP_ALIVE entry at which all nodes compute a checksum.
+
+It names a session of entry 0, which cannot exist, so that older releases apply it without effect.
+"""
 
 
 class IChecksumView(Interface):

@@ -28,9 +28,14 @@ Format 2 tells for an entry:
     an error                  its code as bytes; b"COMMAND_ERROR:reason", b"COMMAND_FAILED:class"
     an ended session          b"evicted ", b"expired " or b"closed ", and its id
     other session entries     the answer as bytes
+    effects                   before the result of a replicated class's command: the CRC-32 of the
+                              keys and canonical bytes of all rows and fields that it has written
 
 Bytes longer than 64 are told as two checksums: their CRC-32, and that of the bytes replaced by the
 table. The table is all bytes in the order of their SHA-256.
+
+While a class's schema of format 1 is in force, nodes of txraft 0.1 may be members, and they know no
+effects. Effects then go into a checksum of their own, which only this node's checkpoint has.
 
 The digest is 0 before the first entry, and its origin is 0. After a snapshot without a digest it is
 0 and its origin is the snapshot's last entry; it then begins with 0 again at each no-op, whose
@@ -54,6 +59,8 @@ from raft.replica.error_facts import digest_text
 
 FORMAT: Final = 2
 """The format of digests; servers send it, and only digests of the same format are compared."""
+EFFECTS_FORMAT: Final = 3
+"""The number under which a snapshot has the checksum of the effects that are not in the digest."""
 BLOCK_ENTRIES: Final = 256
 """At each multiple of it the bytes of the entries themselves go into the digest.
 
@@ -153,6 +160,8 @@ class Digest:
             entry, because the restored snapshot had no digest: such digests begin again at every
             election, so that they can be compared after it.
         told: the part of the stream that is not in the digest yet.
+        local_effects: the CRC-32 of the effects that are not in the digest.
+        local_origin: 0, or the last entry of the snapshot that had no such checksum.
     """
 
     index: int = 0
@@ -160,11 +169,20 @@ class Digest:
     records_crc: int = 0
     origin: int = 0
     told: Told = field(factory=list)
+    local_effects: int = 0
+    local_origin: int = 0
     _blocks: deque[_Block] = field(factory=lambda: deque([_Block(0, 0)], maxlen=KEPT_BLOCKS))
 
     def answered(self, index: int, content: bytes) -> None:
         """Tell an encoded result; a boolean or an integer may go into `told` as it is instead."""
         self.told += (index, folded(content))
+
+    def changed(self, index: int, effects: bytes, is_shared: bool) -> None:
+        """Add what a command has written; see `IClassMachine.record_effects`."""
+        if is_shared:
+            self.told += (index, crc32(effects))
+        else:
+            self.local_effects = crc32(effects, self.local_effects)
 
     def refused(self, index: int, error: RaftError) -> None:
         """Tell the error of a command."""

@@ -136,6 +136,14 @@ def verified_machine(machine: object) -> IStateMachine:
     return IStateMachine(machine)
 
 
+def restores_gradually(machine: object) -> bool:
+    """Tell whether to call `restoring`: not if a subclass has replaced only `restore`."""
+    if not IGradualStateMachine.providedBy(machine):
+        return False
+    members = (vars(kind).keys() & {"restore", "restoring"} for kind in type(machine).__mro__)
+    return next(filter(None, members), None) != {"restore"}
+
+
 _taken: Final[dict[int, weakref.ref[object]]] = {}
 """The machines that serve a replica, or hold the state of one: by their identity."""
 

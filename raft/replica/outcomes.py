@@ -151,9 +151,7 @@ class Outcomes:
         return self.refused(CommandFailed(class_name(error)), index)
 
     def _remedy(self, error: BaseException, index: int) -> str:
-        every = (
-            f"if every server stops at it: run a release that can apply it, or raft skip {index}"
-        )
+        every = skip_remedy(index)
         if issubclass(type(error), MemoryError):
             return f"the process is out of memory: give it more and start it again; {every}"
         if isinstance(error, LOCAL_ERRORS) or not isinstance(error, Exception):
@@ -188,6 +186,11 @@ class Outcomes:
         if len(self._logged) < _LOGGED_LIMIT:
             self._logged.add(subject)
         return level
+
+
+def skip_remedy(index: int) -> str:
+    """Return what helps if no node gets past entry `index`."""
+    return f"if every server stops at it: run a release that can apply it, or raft skip {index}"
 
 
 def unencodable(result: object) -> Result:

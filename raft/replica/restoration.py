@@ -155,6 +155,10 @@ class RestorationState:
             return self.outcomes.refused(error, index)
         return "", _encode(index)
 
+    def content(self, end: int) -> Iterator[bytes]:
+        """Yield what the entries below `end` have brought of the backup that is being restored."""
+        return iter(()) if self.current is None else self._pieces(self.current, end)
+
     def _check_current(self, id: bytes) -> None:
         if self.current is None or self.current.id != id:
             raise RestoreAbandoned("a new leader was elected, or another backup is being restored")

@@ -6,13 +6,14 @@ in force. So a leader need not know which entries its predecessor has appended.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from hashlib import sha256
 
 from raft.errors import BadConfiguration, StateMachineFailed
 from raft.formats.records import Kind, Record, decode_schema, encode_schema
-from raft.interfaces import ISchemaStateMachine
-from raft.replica.outcomes import where
+from raft.interfaces import Context, ISchemaStateMachine
+from raft.internal_interfaces import IClassMachine
+from raft.replica.outcomes import skip_remedy, where
 
 
 def fingerprint(schema: bytes) -> str:
@@ -20,44 +21,55 @@ def fingerprint(schema: bytes) -> str:
     return sha256(schema).hexdigest()[:32] if schema else ""
 
 
-def switch_payload(machine: ISchemaStateMachine) -> bytes:
-    """Return the payload of the entry that brings the machine's own schema into force."""
-    return encode_schema(fingerprint(machine.active_schema), machine.schema)
+def switch_payload(machine: ISchemaStateMachine, schema: bytes = b"") -> bytes:
+    """Return the payload of the entry that brings `schema`, or the machine's own, into force."""
+    return encode_schema(fingerprint(machine.active_schema), schema or machine.schema)
 
 
-def switch(machine: ISchemaStateMachine | None, payload: bytes, index: int) -> None:
+def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context) -> None:
     """Apply a SCHEMA entry; raise `StateMachineFailed` if this node's code cannot."""
-    replaced, schema = decode_schema(payload)
+    (replaced, schema), index = decode_schema(payload), context.index
     if machine is None:
         raise StateMachineFailed(
             f"entry {index} is a schema, and this node's machine has none: check node.machine"
         )
-    if replaced != fingerprint(machine.active_schema):
-        return
     try:
+        if replaced != fingerprint(machine.active_schema) or _is_ignored(machine, replaced, schema):
+            return
         machine.check_schema(schema)
         machine.switch_schema(schema)
+        if IClassMachine.providedBy(machine):
+            IClassMachine(machine).switched(context)
     except BadConfiguration as error:
-        raise StateMachineFailed(f"entry {index}: {error}") from error
+        raise StateMachineFailed(f"at entry {index}, {error}; {skip_remedy(index)}") from error
     except Exception as error:
         raise StateMachineFailed(
             f"the machine did not switch its schema at entry {index}: "
-            f"{type(error).__name__}, {where(error)}"
+            f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
         ) from error
 
 
-def check_log(machine: ISchemaStateMachine, records: Iterable[Record]) -> None:
-    """Raise `BadConfiguration` unless the machine's code can replay a whole stored log.
+def _is_ignored(machine: ISchemaStateMachine, replaced: str, schema: bytes) -> bool:
+    is_class = IClassMachine.providedBy(machine)
+    return bool(replaced) and is_class and IClassMachine(machine).ignores_schema(schema)
 
-    Entries before the snapshot count too, because a new member may get them from this node.
+
+def check_log(
+    machine: ISchemaStateMachine, records: Iterable[Record], skipped: Collection[int] = ()
+) -> bytes:
+    """Return the last schema that the entries behind the machine's state bring into force.
+
+    Raises:
+        BadConfiguration: the machine's code cannot replay them, or cannot run its own schema.
     """
-    is_blank = False
+    machine.check_schema(machine.schema)
+    is_blank, last = False, machine.active_schema
     for record in records:
         is_blank = is_blank or record.index == 1
         if record.kind == Kind.SCHEMA:
             replaced, schema = decode_schema(record.payload)
-            if replaced or is_blank:
-                _check(machine, schema, record.index)
+            if (replaced or is_blank) and record.index not in skipped:
+                last = _checked(machine, replaced, schema, record.index) or last
             is_blank = False
         elif record.kind == Kind.RESTORE:
             is_blank = False
@@ -66,10 +78,14 @@ def check_log(machine: ISchemaStateMachine, records: Iterable[Record]) -> None:
                 f"entry {record.index} of the log is a command of another state machine; run that "
                 "machine, or give this one a new data directory"
             )
+    return last
 
 
-def _check(machine: ISchemaStateMachine, schema: bytes, index: int) -> None:
+def _checked(machine: ISchemaStateMachine, replaced: str, schema: bytes, index: int) -> bytes:
     try:
+        if _is_ignored(machine, replaced, schema):
+            return b""
         machine.check_schema(schema)
     except BadConfiguration as error:
         raise BadConfiguration(f"entry {index} of the log: {error}") from error
+    return schema

@@ -11,18 +11,23 @@ same log gives the same state rests on two things:
 - a server that executed an entry which the log then skips has another state than the others. It
   stops when it learns of it. So `done`, the entries that were not executed here, is part of the
   replicated state: of snapshots, and of the notes of a machine that is durable by itself.
+
+The leader appends ticks and switches by itself, and would repeat one that was skipped. So a node
+that has skipped one asks leaders to withhold it, until the node is started again with other code.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Final
+from zlib import crc32
 
 import msgspec
 from attrs import Factory, define
 
+from raft.codec import UNREADABLE
 from raft.errors import BadCommand, CommandFailed, StateMachineFailed
-from raft.formats.records import BadRecord, decode_skip
+from raft.formats.records import BadRecord, Kind, decode_skip
 from raft.replica.outcomes import NOTHING, Outcomes, Result
 
 SECTION: Final = ("skips", 1)
@@ -33,10 +38,30 @@ NEVER: Final = 1 << 63
 """Above every index."""
 SKIPPED: Final = "Skipped"
 """The exception that a skipped command's `CommandFailed` names."""
+SKIPPABLE: Final = frozenset(
+    {Kind.COMMAND, Kind.SESSION_COMMAND, Kind.VERSION, Kind.SCHEMA, Kind.RESTORE, Kind.RECOVERY}
+)
+"""The kinds of entries that run the application's code."""
+SWITCH: Final = "switch"
+"""Stands in `Skips.withheld` for the switch to another version or schema."""
 
 _decoder: msgspec.msgpack.Decoder[list[int]] = msgspec.msgpack.Decoder(
     list[Annotated[int, msgspec.Meta(ge=1, le=NEVER - 1)]]
 )
+
+
+def verb_of(payload: bytes) -> str:
+    """Return a name that the ticks of a machine share, whatever dates and keys they carry."""
+    try:
+        command = msgspec.msgpack.decode(payload)
+    except UNREADABLE:
+        command = None
+    if isinstance(command, dict):
+        command = command.get("type", sorted(map(str, command)))
+    elif isinstance(command, list):
+        command = command[0] if command else None
+    verb = command if isinstance(command, str | list) else type(command).__name__
+    return f"{crc32(repr(verb).encode()):08x}"
 
 
 @define(eq=False)
@@ -47,11 +72,13 @@ class Skips:
         done: the skipped entries at or below `last_applied`: part of the replicated state.
         expected: the skipped entries above it, as committed entries say.
         next: the first of the expected ones, or NEVER.
+        withheld: `SWITCH`, and the verbs of the commands, that were first skipped in this process.
     """
 
     done: set[int] = Factory(set)
     expected: set[int] = Factory(set)
     next: int = NEVER
+    withheld: set[str] = Factory(set)
 
     def expect(self, index: int) -> None:
         """Do not execute entry `index`, which is not applied yet: a committed entry names it."""

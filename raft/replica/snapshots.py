@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
-from raft.errors import InvariantViolated, NotFound, RaftError, StateMachineFailed
+from raft.errors import InvariantViolated, NotFound, RaftError, Refused, StateMachineFailed
 from raft.formats.backup_file import BackupMeta
 from raft.formats.records import BadRecord, decode_recovery, encode_recovery
 from raft.interfaces import IGradualStateMachine, SnapshotMeta
-from raft.replica.digest import FORMAT
+from raft.replica.digest import EFFECTS_FORMAT, FORMAT
+from raft.replica.machine import restores_gradually
 from raft.replica.outcomes import where
 from raft.replica.skips import SECTION as _SKIPS_SECTION
 from raft.replica.snapshot_format import Content, Header, unwrap, wrap
@@ -60,6 +61,8 @@ class SnapshottingReplica(ReplicaState):
             self._context.seed,
             digests={FORMAT: (digest.value, digest.origin)},
         )
+        if self.class_machine is not None:
+            header.digests[EFFECTS_FORMAT] = digest.local_effects, digest.local_origin
         chunks = self.machine.snapshot()
         sections: list[Iterator[bytes]] = []
         if not self.sessions.is_untouched:
@@ -120,7 +123,9 @@ class SnapshottingReplica(ReplicaState):
 
     def _resume_digest(self, index: int, header: Header) -> None:
         value, origin = header.digests.get(FORMAT, (None, 0))
-        self._outcomes.digest.resume(index, header.records_crc, value, origin)
+        digest = self._outcomes.digest
+        digest.resume(index, header.records_crc, value, origin)
+        digest.local_effects, digest.local_origin = header.digests.get(EFFECTS_FORMAT, (0, index))
 
     def _taking_in(
         self,
@@ -137,16 +142,16 @@ class SnapshottingReplica(ReplicaState):
             if self._notes is not None:
                 self._notes.forget()
             yield from self._filling_machine(content.rest())
-        except RaftError:
-            raise
         except Exception as error:
+            if isinstance(error, RaftError) and not (machine_only and isinstance(error, Refused)):
+                raise
             raise StateMachineFailed(
                 f"{what} was refused: {type(error).__name__}, {where(error)}"
             ) from error
         return content
 
     def _filling_machine(self, chunks: Iterator[bytes]) -> Generator[None, None, None]:
-        if IGradualStateMachine.providedBy(self.machine):
+        if restores_gradually(self.machine):
             for _ in IGradualStateMachine(self.machine).restoring(chunks):
                 yield
         else:

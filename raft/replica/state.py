@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from hashlib import sha256
 from typing import Final
 
 from raft.clock import elapsed_seconds
 from raft.codec import PLAIN, Codec
 from raft.core.configuration import Configuration
 from raft.errors import NodeFailed
+from raft.formats.checkpoint import Checkpoint
 from raft.formats.records import RecoveryNote
 from raft.interfaces import (
     IBatchStateMachine,
@@ -17,6 +19,7 @@ from raft.interfaces import (
     IQuotaStateMachine,
     ISchemaStateMachine,
 )
+from raft.internal_interfaces import IClassMachine
 from raft.replica.digest import Digest
 from raft.replica.durable import MachineNotes, progress_of
 from raft.replica.machine import CommandContext, adapted, give_back, take, verified_machine
@@ -45,6 +48,8 @@ class ReplicaState:
         last_applied_term: the term of that entry.
         last_time_us: the cluster's time as of that entry, in microseconds.
         schemas: the machine again, if it has a schema; else None.
+        class_machine: the machine again, if it runs a replicated class; else None.
+        marked_index: the last entry that has asked for a checksum of the state, or 0.
         quota: the machine again, if it has a quota; else None.
         batching: the machine again, if it has a fast path for runs of commands; else None.
         encoded: the machine again, if it keeps values encoded; else None.
@@ -83,6 +88,8 @@ class ReplicaState:
         """
         self.machine = machine = verified_machine(adapted(machine))
         self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
+        self.class_machine: IClassMachine | None = IClassMachine(machine, None)
+        self.marked_index = 0
         self.quota: IQuotaStateMachine | None = IQuotaStateMachine(machine, None)
         self.batching: IBatchStateMachine | None = (
             IBatchStateMachine(machine, None) if codec.keeps_nothing else None
@@ -108,6 +115,8 @@ class ReplicaState:
         self._context = CommandContext(seed)
         self.stops_on_error = bool(getattr(machine, "stop_on_error", False))
         self._outcomes = Outcomes(codec, self.stops_on_error)
+        if self.class_machine is not None:
+            self.class_machine.record_effects = self._outcomes.digest.changed
         self._ended: list[bytes] = []
         """The sessions that ended at the entry that is being applied, and why."""
         self.sessions = Sessions(self._session_ended)
@@ -149,7 +158,7 @@ class ReplicaState:
 
         Servers with the same `last_applied` have the same digest, or one of them has
         diverged (or has a digest of another `origin`, see `raft.replica.digest`). Of the sessions
-        it covers each end. It does not cover the machine's state.
+        it covers each end. Of the machine's state it covers what a replicated class has written.
         """
         digest = self._outcomes.digest
         return digest.value ^ (digest.records_crc << 32 | digest.records_crc)
@@ -158,6 +167,19 @@ class ReplicaState:
     def rolling(self) -> Digest:
         """The digest that is compared with other servers; to be read only."""
         return self._outcomes.digest
+
+    def checkpoint(self) -> Checkpoint | None:
+        """Return what a replay up to the last applied entry must lead to, if that is known."""
+        is_unsettled = self._failure is not None or self.is_restoring or self.is_diverged
+        if is_unsettled or self.is_durable or not self.last_applied:
+            return None
+        digest, salt = self._outcomes.digest, self._context.seed
+        value, effects = (
+            sha256(b"%s%d" % (salt, each)).digest()[:8]
+            for each in (digest.value, digest.local_effects)
+        )
+        entry = self.last_applied, self.last_applied_term, len(self.skips.done)
+        return Checkpoint(*entry, digest.origin, value, digest.local_origin, effects)
 
     def _session_ended(self, reason: bytes, session: bytes) -> None:
         self._ended.append(b"%s %s" % (reason, session))

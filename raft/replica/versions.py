@@ -15,10 +15,10 @@ import msgspec
 from attrs import define
 
 from raft.codec import UNREADABLE
-from raft.errors import BadConfiguration, RaftError, StateMachineFailed
+from raft.errors import BadConfiguration, NodeFailed, StateMachineFailed
 from raft.formats.records import HIGHEST_VERSION
 from raft.interfaces import IVersionedStateMachine
-from raft.replica.outcomes import where
+from raft.replica.outcomes import skip_remedy, where
 
 SECTION: Final = ("version", 1)
 """The section of a snapshot that names the version in force; left out if that is 1."""
@@ -99,12 +99,12 @@ class Versions:
         try:
             if self.machine is not None:
                 self.machine.switch(version)
-        except RaftError:
+        except NodeFailed:
             raise
         except Exception as error:
             raise StateMachineFailed(
                 f"the machine did not switch to version {version} at entry {index}: "
-                f"{type(error).__name__}, {where(error)}"
+                f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
             ) from error
         self._set(version)
 

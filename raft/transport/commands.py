@@ -213,6 +213,10 @@ class Hello(Question):
     - `address`: where other servers dial the speaker.
     - `oldest_machine`, `newest_machine`: the versions that its state machine supports; 1 if
       missing. `schema`: the fingerprint of that machine's schema, if it has one.
+    - `release`: the version of txraft; 0.1.0 if missing. `engine`: the version of SQLite, if that
+      is the state machine.
+    - `withheld`: what the speaker has skipped since its start, and asks leaders not to append
+      again: `switch`, or the CRC-32 of a tick's first word, with a blank between them.
     - `life_count`, `lives`: how often the speaker was started from its directory, and the random
       names of the last 16 starts, the newest first, with a blank between them.
     - `term`: the last one that is durable at the speaker.
@@ -246,6 +250,9 @@ class Hello(Question):
         (b"oldest_machine", _OPTIONAL_INTEGER),
         (b"newest_machine", _OPTIONAL_INTEGER),
         (b"schema", _OPTIONAL_UNICODE),
+        (b"release", _OPTIONAL_UNICODE),
+        (b"engine", _OPTIONAL_UNICODE),
+        (b"withheld", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
         (b"term", _OPTIONAL_INTEGER),
@@ -263,6 +270,9 @@ class Hello(Question):
         (b"oldest_machine", _OPTIONAL_INTEGER),
         (b"newest_machine", _OPTIONAL_INTEGER),
         (b"schema", _OPTIONAL_UNICODE),
+        (b"release", _OPTIONAL_UNICODE),
+        (b"engine", _OPTIONAL_UNICODE),
+        (b"withheld", _OPTIONAL_UNICODE),
         (b"life_count", _OPTIONAL_INTEGER),
         (b"lives", _OPTIONAL_UNICODE),
         (b"excluded_index", _OPTIONAL_INTEGER),

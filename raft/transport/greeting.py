@@ -61,6 +61,12 @@ class Identity:
     """Whether it sends and takes `Report`."""
     schema: str = ""
     """The fingerprint of its machine's schema, if that has one."""
+    release: str = ""
+    """The version of txraft; 0.1.0 names none."""
+    engine: str = ""
+    """The library that executes its machine's commands, with its version."""
+    withheld: tuple[str, ...] = ()
+    """What it asks leaders not to append; see `raft.replica.skips`."""
 
 
 @frozen
@@ -93,6 +99,9 @@ class Greeting:
     is_new: bool = False
     reports: bool = False
     schema: str = ""
+    release: str = ""
+    engine: str = ""
+    withheld: tuple[str, ...] = ()
 
 
 def encode_greeting(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
@@ -158,12 +167,18 @@ def _names(identity: Identity) -> list[tuple[bytes, bytes]]:
 
 
 def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
-    """Return the pairs of the machine's schema and versions; none for version 1 alone."""
+    """Return the pairs that describe the node's code; none for what is empty, or version 1."""
     oldest, newest = identity.versions
-    schema = [(b"schema", identity.schema.encode())] if identity.schema else []
+    texts = {
+        b"schema": identity.schema,
+        b"release": identity.release,
+        b"engine": identity.engine,
+        b"withheld": " ".join(identity.withheld),
+    }
+    pairs = [(key, text.encode()) for key, text in texts.items() if text]
     if newest == 1:
-        return schema
-    return [*schema, (b"oldest_machine", b"%d" % oldest), (b"newest_machine", b"%d" % newest)]
+        return pairs
+    return [*pairs, (b"oldest_machine", b"%d" % oldest), (b"newest_machine", b"%d" % newest)]
 
 
 def _lives(identity: Identity) -> list[tuple[bytes, bytes]]:
@@ -218,6 +233,9 @@ def read_greeting(box: Box) -> Greeting:
         box.get(b"is_new") == b"True",
         box.get(b"reports") == b"True",
         _text(box, b"schema") if b"schema" in box else "",
+        _text(box, b"release") if b"release" in box else "",
+        _text(box, b"engine") if b"engine" in box else "",
+        tuple(_text(box, b"withheld").split()) if b"withheld" in box else (),
     )
 
 

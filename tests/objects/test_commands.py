@@ -149,11 +149,10 @@ def test_an_observer_hears_each_turn_s_keys_once(
     assert heard == [Change(3, (("stock", "tea"), ("total", None), ("orders", ("ada", 1))))]
     node.machine.restore(iter([node.snapshot()]))
     clock.advance(0)
-    shop.add("many", 1)
-    shop.add("many", changes.KEPT_KEYS)
-    shop.take(["many"] * changes.KEPT_KEYS)
+    for number in range(changes.KEPT_KEYS // 2 + 1):
+        shop.add(f"item {number}")
     clock.advance(0)
-    assert heard[1:] == [Change(3, None), Change(7, None)]
+    assert heard[1:] == [Change(3, None), Change(5005, None)]
     shop.add("tea")
     stop()
     clock.advance(0)

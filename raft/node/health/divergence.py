@@ -217,7 +217,7 @@ class DivergenceWatch:
             return
         self.due_index = 0
         if message.diverged:
-            self._accuse(sender, message.index, is_exact=True)
+            self.accuse(sender, message.index, is_exact=True)
             return
         narrowing = self.narrowing
         if narrowing is not None:
@@ -280,7 +280,7 @@ class DivergenceWatch:
             self._agree(index, sides[mine])
             for value, servers in sides.items():
                 for server in servers if value != right else ():
-                    self._accuse(server, index, is_exact=False)
+                    self.accuse(server, index, is_exact=False)
         else:
             self._begin_narrowing(index, mine, right, sides[right])
 
@@ -348,7 +348,8 @@ class DivergenceWatch:
         sides = tuple(side for side in named if side)
         self.dispute = evolve(dispute, sides=sides) if len(sides) > 1 else None
 
-    def _accuse(self, server: str, index: int, is_exact: bool) -> None:
+    def accuse(self, server: str, index: int, is_exact: bool) -> None:
+        """Record that another server has diverged, at entry `index` or before it."""
         incarnation = self._member(server)
         if incarnation is None:
             return

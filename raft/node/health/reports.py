@@ -59,6 +59,15 @@ class Condition(msgspec.Struct, frozen=True):
     quota_bytes: int | None = None
 
 
+class RowsReport(msgspec.Struct, frozen=True):
+    """A node's last checksum of its rows, or index 0; see `raft.node.health.row_checks`."""
+
+    index: int = 0
+    checksum: int = 0
+    is_copied: bool = False
+    is_computing: bool = False
+
+
 class NodeReport(msgspec.Struct, frozen=True):
     """One message. Only a leader's has `behind`, `away` and `load`."""
 
@@ -72,6 +81,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     """For each member: how many committed entries it lacks, and the age of the oldest."""
     away: tuple[str, ...] = ()
     load: Load = Load()
+    rows: RowsReport | None = None
 
 
 _decode: Final = msgspec.msgpack.Decoder(NodeReport).decode

@@ -88,9 +88,9 @@ def entry_of(record: Record, codec: Codec) -> dict[str, object]:
     }
 
 
-def stored_records(storage: IStorage, recovered: Recovered) -> Iterator[Record]:
-    """Yield all entries of a log that was just recovered. It blocks."""
-    index = recovered.first_index
+def stored_records(storage: IStorage, recovered: Recovered, index: int) -> Iterator[Record]:
+    """Yield the entries from `index` on of a log that was just recovered. It blocks."""
+    index = max(index, recovered.first_index)
     end = recovered.runs[-1].end if recovered.runs else index
     while index < end:
         index, records = storage.read(index, end, READ_BYTES)

@@ -7,20 +7,32 @@ the switch once every member is connected and can the version, and lets no serve
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from attrs import define
 from twisted.logger import Logger
 
+from raft.codec import UNREADABLE
 from raft.core import events as ev
 from raft.core import membership
 from raft.core.roles import Leader
-from raft.errors import BadBackup, RaftError
+from raft.errors import (
+    BadBackup,
+    BadConfiguration,
+    NotAppended,
+    RaftError,
+    StateMachineFailed,
+    cause_of,
+)
 from raft.formats.backup_file import BackupMeta
 from raft.formats.records import Kind, encode_version
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Outcome, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
-from raft.replica.schemas import switch_payload
+from raft.replica.backups import machine_chunks
+from raft.replica.schemas import fingerprint, switch_payload
+from raft.replica.skips import SWITCH
 from raft.transport.greeting import Greeting
 from raft.transport.peer.network import PeerNetwork
 
@@ -71,6 +83,12 @@ class MachineVersions:
         return [id for id in ids if (self.span_of(id) or (0, 0))[1] < newest]
 
     @property
+    def has_switch(self) -> bool:
+        """Whether this node's code has a version or a schema that is not in force."""
+        versions = self.context.replica.versions
+        return versions.newest > versions.active or self._has_new_schema
+
+    @property
     def _has_new_schema(self) -> bool:
         machine = self.context.replica.schemas
         return machine is not None and machine.active_schema not in (b"", machine.schema)
@@ -81,6 +99,28 @@ class MachineVersions:
         own = self.network.identity.schema
         others = sorted(self.context.server.configuration.ids - {self.context.id})
         return [id for id in others if getattr(self.network.greeting_of(id), "schema", "") != own]
+
+    def greetings(self) -> dict[str, Greeting]:
+        """Return the handshakes of the other members that are connected, by id."""
+        others = sorted(self.context.server.configuration.ids - {self.context.id})
+        return {id: found for id in others if (found := self.network.greeting_of(id)) is not None}
+
+    def withheld(self) -> set[str]:
+        """Return what this node or another member has skipped since its start."""
+        others = (each.withheld for each in self.greetings().values())
+        return self.context.replica.skips.withheld.union(*others)
+
+    def first_schema(self) -> bytes:
+        """Return the first schema of the cluster; raise `NotAppended` if a member has another."""
+        replica, own = self.context.replica, self.network.identity.schema
+        compatible = replica.class_machine.compatible_schema if replica.class_machine else b""
+        found = {id: each.schema for id, each in self.greetings().items() if each.schema != own}
+        if others := [id for id in found if not compatible or found[id] != fingerprint(compatible)]:
+            raise NotAppended(
+                f"{self.context.id} and {', '.join(others)} run code with different schemas; a new "
+                "cluster takes its first command once all nodes run the same code"
+            )
+        return compatible if found else b""
 
     def objection(self, greeting: Greeting) -> str | None:
         """Return why a server is not let in because of its machine, or None.
@@ -118,6 +158,33 @@ class MachineVersions:
                     f"{newest}: run a release there that can"
                 )
 
+    def check_backup_schema(self, content: Iterator[bytes]) -> None:
+        """Raise `BadBackup` unless every member is known to read the schema of a backup.
+
+        A member that cannot would refuse the backup while the others take it.
+        """
+        replica, fitting = self.context.replica, {self.network.identity.schema}
+        if (machine := replica.class_machine) is not None:
+            try:
+                schema = machine.schema_in(machine_chunks(content))
+                machine.check_schema(schema or machine.schema)
+            except (BadConfiguration, StateMachineFailed, *UNREADABLE) as error:
+                raise BadBackup(cause_of(error).partition(". Run the former")[0]) from error
+            if schema and machine.is_covered(schema):
+                return
+            fitting.add(fingerprint(schema))
+        elif replica.schemas is None:
+            return
+        found = self.greetings()
+        doubtful = [id for id, each in found.items() if each.schema not in fitting]
+        if machine is not None and machine.active_schema:
+            doubtful += self.context.server.configuration.ids - {self.context.id, *found}
+        if doubtful:
+            raise BadBackup(
+                f"it may have another schema than {', '.join(sorted(doubtful))} can read; run the "
+                f"code of {self.context.id} on every member, and restore when all of them are up"
+            )
+
     def follow(self) -> None:
         """At the end of a leader's turn: judge newcomers, append the switch if it is time."""
         server = self.context.server
@@ -126,6 +193,8 @@ class MachineVersions:
         if server.configuration.target:
             self._judge_newcomers(server.configuration.newcomers)
         versions = self.context.replica.versions
+        if not self.has_switch or SWITCH in self.withheld():
+            return
         if versions.newest > versions.active:
             version = self._next()
             if version > versions.active:

@@ -6,6 +6,7 @@ What is too much is refused here, before it costs anything: see `raft.node.bound
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 from attrs import Factory, define, field
@@ -23,6 +24,7 @@ from raft.errors import (
     StorageFull,
 )
 from raft.formats.records import NO_OP_PAYLOAD, Kind
+from raft.interfaces import ISchemaStateMachine
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Answers, nobody
 from raft.node.requests.backlog import Backlog
@@ -54,6 +56,8 @@ class PendingRequests:
     long_queries: LongQueries = field(init=False)
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
+    first_schema: Callable[[], bytes] = bytes
+    """Returns the schema for a new cluster, or nothing for the machine's own; it may refuse."""
     _schema_term: int = field(default=0, init=False)
     """The term in which a first schema is in flight, or 0."""
     _lingering: Any = field(default=None, init=False)
@@ -190,7 +194,7 @@ class PendingRequests:
             return []
         machine = context.replica.schemas
         if leads and machine is not None and not machine.active_schema:
-            queued = self._after_first_schema(switch_payload(machine), queued)
+            queued = self._after_first_schema(machine, queued)
         events: list[ev.Event] = []
         for group in groups_of(queued):
             number = self.core.next_number()
@@ -198,12 +202,17 @@ class PendingRequests:
             events.append(ev.Propose(number, group.count, group.size_bytes))
         return events
 
-    def _after_first_schema(self, payload: bytes, queued: list[Batch]) -> list[Batch]:
+    def _after_first_schema(self, machine: ISchemaStateMachine, queued: list[Batch]) -> list[Batch]:
         """Put the machine's schema before the first commands of this term."""
         term = self.context.server.current_term
         first = next((batch for batch in queued if batch.kind in _COMMAND_KINDS), None)
         if first is None or self._schema_term == term:
             return queued
+        try:
+            payload = switch_payload(machine, self.first_schema())
+        except NotAppended as error:
+            self._refuse([batch for batch in queued if batch.kind in _COMMAND_KINDS], error)
+            return [batch for batch in queued if batch.kind not in _COMMAND_KINDS]
         self._schema_term = term
 
         def answer(_: object) -> None:

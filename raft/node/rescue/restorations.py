@@ -6,7 +6,7 @@ silent for too long, an entry gives it up, and snapshots may be taken again.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import define
@@ -29,6 +29,7 @@ from raft.formats.backup_file import BackupMeta, decode_meta
 from raft.formats.records import Kind, decode
 from raft.node.context import NodeContext, Serving
 from raft.node.log.node_log import NodeLog
+from raft.node.members.machine_versions import MachineVersions
 from raft.node.requests.answers import Outcome, error_of
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
@@ -68,8 +69,7 @@ class Restorations:
     log: NodeLog
     pending: PendingRequests
     codec: Codec
-    check_version: Callable[[BackupMeta], None]
-    """Raises `BadBackup` if a member cannot read the backup."""
+    versions: MachineVersions
     _current: Current | None = None
 
     def begin(self, id: bytes, meta_bytes: bytes, replace: bool) -> None:
@@ -89,7 +89,7 @@ class Restorations:
             raise refusal(server, Refusal.NOT_LEADER)
         meta = decode_meta(meta_bytes)
         replica.check_backup(meta)
-        self.check_version(meta)
+        self.versions.check_backup(meta)
         current = self._of_this_term()
         if current is not None and current.id != id:
             raise RestoreInProgress(f"a backup of cluster {current.meta.cluster_id}")
@@ -126,6 +126,7 @@ class Restorations:
         if len(digest) != 32:
             raise BadCommand(f"a digest of {len(digest)} bytes; give the 32 of SHA-256")
         current = self._of(id)
+        await self._check_members(current, timeout_seconds)
         step = End(id, size_bytes, digest, current.meta_bytes)
         try:
             outcome = await self._propose(current, step, timeout_seconds)
@@ -141,6 +142,19 @@ class Restorations:
             index=current.meta.index,
         )
         return int(self.codec.decode_result(outcome[1]))  # type: ignore[arg-type]
+
+    async def _check_members(self, current: Current, timeout_seconds: float) -> None:
+        """Give the restoration up, and raise `BadBackup`, if a member may not be able to end it."""
+        replica = self.context.replica
+        try:
+            self.versions.check_backup(current.meta)
+            content = replica.restorations.content(replica.last_applied + 1)
+            self.context.calls.run("check_schema", self.versions.check_backup_schema, content)
+        except BadBackup:
+            with suppress(RaftError):
+                await self._propose(current, GiveUp(current.id), timeout_seconds)
+                self._end(current)
+            raise
 
     def _end(self, current: Current) -> None:
         """Forget a restoration of which the log has the end; others are given up in time."""

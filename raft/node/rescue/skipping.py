@@ -6,8 +6,6 @@ on them: a server that executed the entry stops where the log skips it (`raft.re
 
 from __future__ import annotations
 
-from typing import Final
-
 from attrs import define
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -22,9 +20,7 @@ from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
-from raft.replica.skips import SKIPS_LIMIT
-
-_COMMANDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
+from raft.replica.skips import SKIPPABLE, SKIPS_LIMIT
 
 _log = Logger()
 
@@ -108,5 +104,8 @@ class Skipping:
             kind = self.log.record(index).kind
         except KeyError:
             raise NotFound(f"entry {index} is compacted into a snapshot") from None
-        if kind not in _COMMANDS:
-            raise Refused(f"entry {index} is no command but of kind {Kind(kind).name.lower()}")
+        if kind not in SKIPPABLE:
+            raise Refused(
+                f"entry {index} is no command but of kind {Kind(kind).name.lower()}, which runs "
+                "no code of the application and cannot be skipped"
+            )

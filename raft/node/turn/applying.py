@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from attrs import define
@@ -34,6 +35,7 @@ class Applying:
 
     Attributes:
         told_commit: up to where the log is committed, by the word of leaders.
+        marked: called when the last applied entry asks for a checksum of the state.
     """
 
     context: NodeContext
@@ -42,6 +44,7 @@ class Applying:
     snapshots: Snapshots
     staleness: Staleness
     told_commit: int = 0
+    marked: Callable[[], object] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end, records, its offset) of committed records that are partly applied."""
 
@@ -140,6 +143,8 @@ class Applying:
             )
             if applied.results:
                 writes.applied(applied.first_result, applied.results, context.clock())
+            if replica.marked_index == replica.last_applied >= following:
+                self.marked()
             if replica.last_applied + 1 < reached:
                 # Reading them again from the disk in each turn could take all of its time.
                 self._begun = (replica.last_applied + 1, reached, records, applied.offset)

@@ -35,9 +35,11 @@ from attrs import define, evolve, field, frozen
 from twisted.logger import Logger
 
 from raft.errors import BadConfiguration, StorageDamaged
+from raft.formats.checkpoint import Checkpoint
 from raft.formats.start_history import Lives
 from raft.storage.directory import rewriting, survivor
 from raft.storage.directory.bootstrap import forget_founding, is_derived
+from raft.storage.directory.checkpoint import read_checkpoint, write_checkpoint
 from raft.storage.directory.divergence import Divergence, read_divergence, write_divergence
 from raft.storage.directory.starts import PeerLives, begin_life, read_peers, write_peers
 from raft.storage.files import Files, RealFiles, failure, read_all, replace_file
@@ -275,6 +277,14 @@ class DataDirectory:
             StorageFailed, StorageFull: the disk refused.
         """
         write_divergence(self._files, self.path, found)
+
+    def checkpoint(self) -> Checkpoint | None:
+        """Return the checkpoint of the digest; None if it is missing or torn. Blocks."""
+        return read_checkpoint(self._files, self.path, self.identity.incarnation)
+
+    def write_checkpoint(self, checkpoint: Checkpoint, is_synced: bool) -> None:
+        """Overwrite the checkpoint of the digest. It blocks, and may raise OSError."""
+        write_checkpoint(self._files, self.path, self.identity.incarnation, checkpoint, is_synced)
 
     def release(self) -> None:
         """Let go of the lock; a second call does nothing."""

@@ -1,0 +1,23 @@
+"""A replica's digest at one entry, as `raft.storage.directory.checkpoint` stores it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Checkpoint(NamedTuple):
+    """What applying the log up to `last_index` has led to; see `raft.replica.digest`."""
+
+    last_index: int
+    term: int
+    skipped_count: int
+    origin: int
+    digest: bytes
+    effects_origin: int
+    effects: bytes
+
+    def contradicts(self, other: Checkpoint) -> bool:
+        """Tell whether two checkpoints of one entry show that the states differ."""
+        return (self.origin == other.origin and self.digest != other.digest) or (
+            self.effects_origin == other.effects_origin and self.effects != other.effects
+        )

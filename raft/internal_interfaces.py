@@ -1,0 +1,44 @@
+"""Interfaces between a node and txraft's own state machines. They are not public."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from zope.interface import Attribute
+
+from raft.errors import BadConfiguration
+from raft.interfaces import Context, ISchemaStateMachine
+
+
+class IClassMachine(ISchemaStateMachine):
+    """The state machine of a replicated class."""
+
+    compatible_schema: bytes = Attribute(
+        "The schema of this code as txraft 0.1 writes it, for a cluster with such members."
+    )
+    record_effects: Callable[[int, bytes, bool], None] = Attribute(
+        "Set by the replica. It gets the index of each entry that changes the state, canonical "
+        "bytes for those changes, and whether every member of the cluster records them."
+    )
+
+    def check_start(schema: bytes) -> None:
+        """Raise `BadConfiguration` if this code would lose or change stored values.
+
+        `schema` is the last one in the log. A node calls this after it has restored its snapshot.
+        """
+
+    def ignores_schema(schema: bytes) -> bool:
+        """Tell whether an entry that switches to `schema` has no effect on any node."""
+
+    def switched(context: Context) -> None:
+        """Finish the `switch_schema` that the entry of `context` has caused."""
+
+    def schema_in(chunks: Iterator[bytes]) -> bytes:
+        """Return the schema in a snapshot's first chunks; raise ValueError if there is none."""
+
+    def is_covered(schema: bytes) -> bool:
+        """Tell whether all code that can run `active_schema` can read a state of `schema`."""
+
+
+class NewerState(BadConfiguration):
+    """A state was written by a later release of this class, which other members may run."""

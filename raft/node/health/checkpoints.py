@@ -1,0 +1,133 @@
+"""Checkpoints of the digest: a running node writes them, and a start checks its replay by them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raft.errors import BadConfiguration
+from raft.formats.checkpoint import Checkpoint
+from raft.interfaces import IStorage, Recovered
+from raft.node.context import NodeContext
+from raft.node.log.entries import READ_BYTES
+from raft.node.watchdog.calls import MachineCalls
+from raft.replica import Replica
+from raft.storage.directory.data_directory import DataDirectory
+
+_log = Logger()
+
+PERIOD_SECONDS: Final = 1.0
+BURST: Final = 16
+"""After a quiet time this many checkpoints are written at once, so that a kill loses none."""
+
+_GUIDE: Final = "docs/howto/replay.md"
+
+
+def replay_to_checkpoint(
+    replica: Replica,
+    calls: MachineCalls,
+    storage: IStorage,
+    recovered: Recovered,
+    stored: Checkpoint | None,
+) -> tuple[int, int] | None:
+    """Apply the log up to the checkpoint, before the node takes part in its cluster.
+
+    Returns:
+        The first and the last entry of the replay if its digest differs and the node may start.
+
+    Raises:
+        BadConfiguration: the digest differs.
+        NodeFailed: the machine failed, or the log cannot be read.
+    """
+    first = replica.last_applied + 1
+    if stored is None or not _is_usable(stored, replica, recovered):
+        return None
+    last = stored.last_index
+    replica.restorations.read = storage.read
+    for named in recovered.skips.values():
+        if first <= named <= last:
+            replica.skips.expect(named)
+    while replica.last_applied < last:
+        _, records = storage.read(replica.last_applied + 1, last + 1, READ_BYTES)
+        offset = 0
+        while offset < len(records):
+            offset = calls.run("apply", replica.apply, records, offset).offset
+    replica.skips.withheld.clear()
+    if (own := replica.checkpoint()) is None or not own.contradicts(stored):
+        return None
+    cause = (
+        f"this code replays entries {first} to {last} of the log to other results or another state "
+        "than this node had: the state machine was changed without a new version, or it is not "
+        "deterministic"
+    )
+    if replica.class_machine is None and len(replica.configuration.voters) == 1:
+        _log.error(
+            "The state may be wrong, because {cause}; see {guide}", cause=cause, guide=_GUIDE
+        )
+        return first, last
+    raise BadConfiguration(
+        f"{cause}. The data is unchanged, so the former code starts again. `raft replay` finds the "
+        f"first command that differs; {_GUIDE} says how, and how to accept the new state"
+    )
+
+
+def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
+    """Tell whether the log still has the committed entries that led to a checkpoint."""
+    index = stored.last_index
+    if replica.is_durable or index <= replica.last_applied:
+        return False
+    # If a command was skipped after this node had applied it, the state is meant to change.
+    skipped = replica.skips.done | {each for each in recovered.skips.values() if each <= index}
+    term = next((run.term for run in recovered.runs if index < run.end), None)
+    return term == stored.term and len(skipped) == stored.skipped_count
+
+
+@define(eq=False)
+class CheckpointWriter:
+    """Keeps the checkpoint of a running node current, in a thread and without syncs.
+
+    A machine on disk gets none, because it does not replay its log.
+
+    Attributes:
+        due: the time from which on `write` has something to do, if entries were applied.
+        written_index: the entry of the last checkpoint.
+    """
+
+    context: NodeContext
+    directory: DataDirectory
+    in_thread: Callable[..., Deferred[object]]
+    due: float = 0.0
+    written_index: int = 0
+    _paid_until: float = float("-inf")
+    """Each write moves this on by a period, which limits their rate."""
+
+    def write(self, now: float) -> None:
+        """Begin to write a checkpoint of the present state."""
+        if (checkpoint := self.context.replica.checkpoint()) is None:
+            self.due = now + PERIOD_SECONDS
+            return
+        self._paid_until = max(self._paid_until, now - BURST * PERIOD_SECONDS) + PERIOD_SECONDS
+        self.due, self.written_index = float("inf"), checkpoint.last_index
+        self.in_thread(self.directory.write_checkpoint, checkpoint, False).addBoth(self._written)
+
+    def _written(self, result: object) -> None:
+        self.due, context = self._paid_until, self.context
+        if isinstance(result, Failure):
+            context.complaints.warn("The checkpoint was not written: {error}", error=result.value)
+        now = context.clock()
+        is_behind = context.replica.last_applied != self.written_index
+        if context.turns.is_open and is_behind and now >= self.due:
+            self.write(now)
+
+    def finish(self) -> None:
+        """Write the last checkpoint durably, once no thread writes another one. It blocks."""
+        if (checkpoint := self.context.replica.checkpoint()) is not None:
+            try:
+                self.directory.write_checkpoint(checkpoint, True)
+            except OSError as error:
+                _log.warn("The checkpoint was not written: {error}", error=error)

@@ -1,0 +1,154 @@
+"""Nodes of a SQLite database compare a checksum of all their rows.
+
+The digest covers results, and a statement can store other bytes on one node and still have the same
+result. So the leader appends a marker to the log, once an hour and after a node's start. Each node
+takes a read view at that entry, computes its checksum in a thread, and puts it into its reports.
+A node whose checksum differs from that of a majority has diverged.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from attrs import define
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from raft.core.outputs import Role
+from raft.formats.records import Kind
+from raft.node.context import NodeContext
+from raft.node.health.divergence import Dispute, DivergenceWatch, Judgement
+from raft.node.health.reports import Reports, RowsReport
+from raft.node.requests.answers import nobody
+from raft.node.requests.batches import Batch
+from raft.node.turn.turn import Turn
+from raft.replica.checksums import (
+    MARKER,
+    ChecksumAbandoned,
+    IChecksummedStateMachine,
+    IChecksumView,
+)
+
+_log = Logger()
+
+PERIOD_SECONDS: Final = 3600.0
+RETRY_SECONDS: Final = 5.0
+"""The first wait between two markers. It doubles while a node that has started gets no checksum."""
+
+
+@define(eq=False)
+class RowChecks:
+    """The checksums of one node, and their comparison.
+
+    Attributes:
+        own: what this node reports.
+        agreed_index: the last entry at which a majority had this node's checksum.
+        dispute: checksums that differ while none has a majority, or None.
+    """
+
+    context: NodeContext
+    turn: Turn
+    machine: IChecksummedStateMachine
+    reports: Reports
+    divergence: DivergenceWatch
+    own: RowsReport = RowsReport()
+    agreed_index: int = 0
+    dispute: Dispute | None = None
+    _view: IChecksumView | None = None
+    _marked_at: float = float("-inf")
+    _retry_seconds: float = RETRY_SECONDS
+    _confirmed_index: int = 0
+    """The last entry at which this node's checksum was confirmed, even if its state was copied."""
+
+    def marked(self) -> None:
+        """Begin a checksum: the last entry that was applied is a marker."""
+        context, index = self.context, self.context.replica.last_applied
+        self._marked_at = context.clock()
+        self.stop()
+        try:
+            self._view = view = context.calls.run("query", self.machine.checksum_view)
+        except Exception:
+            self._computed(Failure(), None, index)
+            return
+        if view is not None:
+            self.turn.snapshots.threads.call(view.checksum).addBoth(self._computed, view, index)
+
+    def _computed(self, result: object, view: IChecksumView | None, index: int) -> None:
+        if view is not self._view:
+            return
+        self.stop()
+        if isinstance(result, int):
+            is_copied = self.context.replica.copied_index > self._confirmed_index
+            self.own = RowsReport(index, result, is_copied)
+        elif isinstance(result, Failure) and not result.check(ChecksumAbandoned):
+            _log.error("The rows cannot be read for their checksum: {error}", error=result.value)
+
+    def stop(self) -> None:
+        """Give up the checksum that is being computed."""
+        view, self._view = self._view, None
+        if view is not None:
+            view.close()
+
+    def report(self) -> RowsReport:
+        """Return this node's part of a report."""
+        own = self.own
+        return RowsReport(own.index, own.checksum, own.is_copied, self._view is not None)
+
+    def check(self, now: float) -> None:
+        """Compare the members' checksums, and let a leader ask for new ones. Once a second."""
+        configuration = self.context.server.configuration
+        found = {
+            id: report.rows
+            for id, report in self.reports.newest.items()
+            if report.rows and id in configuration.ids and id not in self.divergence.diverged
+        }
+        found[self.context.id] = self.report()
+        if self.own.index:
+            self._compare({id: each for id, each in found.items() if each.index == self.own.index})
+        if self.context.server.role is Role.LEADER and self.context.turns.is_open:
+            self._ask([each for id, each in found.items() if self.reports.is_near(id)], now)
+
+    def _ask(self, found: list[RowsReport], now: float) -> None:
+        is_complete = len({each.index for each in found}) == 1 and found[0].index > 0
+        if is_complete:
+            self._retry_seconds = RETRY_SECONDS
+        if len(found) < 2 or any(each.is_computing for each in found):
+            return
+        if now >= self._marked_at + (PERIOD_SECONDS if is_complete else self._retry_seconds):
+            self._marked_at, self._retry_seconds = now, min(2 * self._retry_seconds, PERIOD_SECONDS)
+            deadline = now + self.context.settings.timeout_seconds
+            self.turn.pending.write(Batch([MARKER], deadline, nobody, Kind.KEEP_ALIVE))
+
+    def _compare(self, found: dict[str, RowsReport]) -> None:
+        configuration, index, own = self.context.server.configuration, self.own.index, self.own
+        sides: dict[int, list[str]] = defaultdict(list)
+        for id, each in sorted(found.items()):
+            sides[each.checksum].append(id)
+        # A node that got its rows from another one's snapshot is no independent witness.
+        witnesses = {at: [id for id in ids if not found[id].is_copied] for at, ids in sides.items()}
+        right = next((at for at in sides if configuration.majority(witnesses[at])), None)
+        if right is None and len(sides) > 1:
+            self._disputed(Dispute(index, tuple(map(tuple, sides.values()))))
+            return
+        if right is not None and right != own.checksum:
+            _log.critical("The rows of this node differ from those of a majority")
+            majority = tuple(sides[right])
+            self.divergence.set_aside(Judgement(index, False, index, own.checksum, right, majority))
+            return
+        if configuration.majority(sides[own.checksum]):
+            self.agreed_index, self.dispute = index, None
+        if right is not None or configuration.voters <= set(sides[own.checksum]):
+            self._confirmed_index = index
+        for id in found.keys() - set(sides[own.checksum]):
+            self.divergence.accuse(id, index, is_exact=False)
+
+    def _disputed(self, dispute: Dispute) -> None:
+        if self.dispute is None or self.dispute.sides != dispute.sides:
+            _log.critical(
+                "The rows of the nodes differ at entry {index}: {sides}. No side is a majority of "
+                "the voters yet. Compare their data, and remove those that are wrong",
+                index=dispute.index,
+                sides=" | ".join(", ".join(side) for side in dispute.sides),
+            )
+        self.dispute = dispute

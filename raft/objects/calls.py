@@ -1,0 +1,139 @@
+"""The arguments of a proxy's call, in a form that nodes with older or newer code accept.
+
+A method must get the values that its caller gave, so a call has all given arguments. But a node
+refuses an argument or field that its schema does not have yet. If the refused value is a default,
+the call is sent again without it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from inspect import Signature
+from typing import Any, Final
+
+from msgspec import UNSET
+
+from raft.errors import BadCommand, CommandError
+from raft.objects.shapes import PLAIN_ERRORS, Record, Shape, from_plain, to_plain
+from raft.objects.values import (
+    Use,
+    changed_by_post_init,
+    content_of,
+    encode_as_given,
+    flattener,
+    has_post_init,
+)
+
+BAD_ARGUMENT: Final = "bad-argument"
+_REFUSED_NAME: Final = re.compile(r"\w+\((\w+)\) does not fit")
+_LEFT_OUT: Final = object()
+
+
+class Call:
+    """One command or query.
+
+    Attributes:
+        request: the plain value to send.
+    """
+
+    __slots__ = ("_others", "request")
+
+    def __init__(self, request: list[Any], others: dict[str, list[Any]]) -> None:
+        self.request, self._others = request, others
+
+    def try_another_form(self, error: CommandError) -> bool:
+        """Change `request` after a node has refused an argument; return False if nothing helps."""
+        match = _REFUSED_NAME.match(error.detail) if error.reason == BAD_ARGUMENT else None
+        if match is None or not self._others.get(name := match[1]):
+            return False
+        arguments = {**self.request[1], name: self._others[name].pop(0)}
+        if arguments[name] is _LEFT_OUT:
+            del arguments[name]
+        self.request = [self.request[0], arguments]
+        return True
+
+
+class CallEncoder:
+    """Checks and encodes the calls of one method."""
+
+    def __init__(
+        self, names: tuple[str, str], is_command: bool, signature: Signature, arguments: Record
+    ) -> None:
+        """Take the method's names in the code and on the wire, and its parameters."""
+        (self._name, self._stored_name), self._is_command = names, is_command
+        self._signature, self._struct = signature, arguments.struct
+        hints = arguments.struct.__annotations__
+        self._full = {name: flattener(hint, name, Use.ARGUMENT) for name, hint in hints.items()}
+        self._short = {
+            name: flattener(hints[name], name, Use.ARGUMENT, drops_defaults=True)
+            for name, field in arguments.shape.fields.items()
+            if _has_defaults(field.shape)
+        }
+        self._with_hooks = [name for name, hint in hints.items() if has_post_init(hint)]
+        self._defaults = {
+            name: content_of(self._full[name](each.default))
+            for name, each in signature.parameters.items()
+            if each.default is not each.empty
+        }
+
+    def call(self, args: tuple[object, ...], named: Mapping[str, object]) -> Call:
+        """Return a call with these arguments; raise `BadCommand` for a bad one."""
+        given = dict(zip(self._full, args, strict=False), **named)
+        plain = self._checked(given, args, named)
+        others: dict[str, list[Any]] = {}
+        for name, shorten in self._short.items():
+            if name in given:
+                full, short = plain[name], to_plain(shorten(given[name]))
+                # The schema guards the defaults inside a command's arguments, and not a query's.
+                plain[name], others[name] = (short, [full]) if self._is_command else (full, [short])
+        for name, default in self._defaults.items():
+            if name in given and content_of(self._full[name](given[name])) == default:
+                others.setdefault(name, []).append(_LEFT_OUT)
+        return Call([self._stored_name, plain], others)
+
+    def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
+        """Return the request for arguments of which it is unknown whether the caller gave them."""
+        plain = self._checked(named, (), named)
+        for name, value in named.items() if self._is_command else ():
+            if content_of(plain[name]) == self._defaults.get(name):
+                del plain[name]
+            elif name in self._short:
+                plain[name] = to_plain(self._short[name](value))
+        return [self._stored_name, plain]
+
+    def _checked(
+        self, given: Mapping[str, object], args: tuple[object, ...], named: Mapping[str, object]
+    ) -> dict[str, Any]:
+        full = self._full
+        try:
+            if len(given) != len(args) + len(named) or not given.keys() <= full.keys():
+                self._signature.bind(*args, **named)
+            plain: dict[str, Any] = to_plain({at: full[at](each) for at, each in given.items()})
+            arrived = from_plain(plain, self._struct)
+            encode_as_given(plain)
+            for name in filter(given.__contains__, self._with_hooks):
+                self._check_hooks(name, given[name], getattr(arrived, name))
+        except PLAIN_ERRORS as error:
+            raise BadCommand(f"{self._name}(): {_blamed(given, error)}") from error
+        return plain
+
+    def _check_hooks(self, name: str, given: object, arrived: object) -> None:
+        # A record that was given as a dict has not met its hooks yet.
+        flatten = self._full[name]
+        if given != to_plain(given) and content_of(flatten(given)) != content_of(flatten(arrived)):
+            raise changed_by_post_init(name)
+
+
+def _has_defaults(shape: Shape) -> bool:
+    return any(each.default is not UNSET for part in shape.walk() for each in part.fields.values())
+
+
+def _blamed(given: Mapping[str, object], error: Exception) -> str:
+    for name, value in given.items():
+        try:
+            content_of(value)
+        except PLAIN_ERRORS as cause:
+            return f"{name}: {cause}"
+    text, _, path = str(error).partition(" - at `$.")
+    return f"{path.rstrip('`')}: {text}" if path else text.replace("Object ", "", 1)

@@ -1,0 +1,93 @@
+"""Checks that refuse a replicated class at the start, because it would lose state later."""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import Collection, Iterator
+from datetime import date, time, timedelta
+from decimal import Decimal
+from functools import cached_property
+from types import CodeType
+from typing import Any, Final
+
+from zope.interface import providedBy
+
+from raft.errors import BadConfiguration
+from raft.interfaces import IStateMachine
+from raft.objects.methods import Method
+from raft.objects.plan import Plan
+from raft.objects.schema import Schema
+from raft.objects.table import Table
+
+_CONTAINERS: Final = (dict, list, set, deque, bytearray, Table)
+_DATA: Final = (*_CONTAINERS, int, float, str, bytes, tuple, Decimal, date, time, timedelta)
+NO_FIELD: Final = (
+    "is no field, so no snapshot would hold it; write @attrs.define above the class, and give the "
+    "attribute an annotation and a default. If it is local to a node, let its name begin with _"
+)
+
+
+def check_instance(plan: Plan, instance: Any) -> None:
+    """Raise `BadConfiguration` for state outside the fields, and for interfaces without effect."""
+    for interface in providedBy(instance):
+        if interface.extends(IStateMachine):
+            raise BadConfiguration(
+                f"{plan.name} declares {interface.__name__}, which a node does not use in a "
+                "replicated class; remove it, or write a state machine by hand"
+            )
+    for name, value in getattr(instance, "__dict__", {}).items():
+        if isinstance(value, _DATA) and looks_like_state(plan, type(instance), name):
+            raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
+    for kind in type(instance).__mro__:
+        for name, value in vars(kind).items():
+            # A container with content, or with a name in capitals, is taken for a constant.
+            is_empty = isinstance(value, _CONTAINERS) and not value and not name.isupper()
+            if is_empty and not name.startswith("_"):
+                raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
+
+
+def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
+    """Tell whether an attribute is no field, and is not marked as local to a node either."""
+    if name.startswith("__") or (name.startswith("_") and plan.fields):
+        return False
+    is_cached = isinstance(getattr(kind, name, None), cached_property)
+    return not is_cached and all(each.name != name for each in plan.fields)
+
+
+def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
+    """Raise `BadConfiguration` if a new command uses a field that the same switch would erase."""
+    erased = [
+        each.name
+        for each in plan.fields
+        if each.stored_name in stored.state and each.stored_name not in plan.schema.state
+    ]
+    for each in plan.operations.values() if erased else ():
+        if each.stored_name in plan.schema.commands and each.stored_name not in stored.commands:
+            used = set(_names_used(kind, each.function, set()))
+            for name in filter(used.__contains__, erased):
+                raise BadConfiguration(
+                    f"{plan.name}.{name} is retired, and the new command {each.name} uses it; the "
+                    "switch would erase the field before that command can run. Move the data in "
+                    "one release, and retire the field in the next"
+                )
+
+
+def _names_used(kind: type, function: Any, seen: set[str]) -> Iterator[str]:
+    """Yield the attributes that a function and its helpers use, unless they ask for the version."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    names = _names_in(code) if code is not None else ()
+    for name in () if "active_version" in names else names:
+        if name not in seen:
+            seen.add(name)
+            yield name
+            member = inspect.getattr_static(kind, name, None)
+            if isinstance(member, Method):
+                yield from _names_used(kind, member.function, seen)
+            elif isinstance(member, property) or inspect.isfunction(member):
+                yield from _names_used(kind, getattr(member, "fget", member), seen)
+
+
+def _names_in(code: CodeType) -> Collection[str]:
+    inner = (each for each in code.co_consts if isinstance(each, CodeType))
+    return {*code.co_names, *(name for each in inner for name in _names_in(each))}

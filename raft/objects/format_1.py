@@ -1,0 +1,79 @@
+"""How replicated classes behave while a schema of format 1, which txraft 0.1 wrote, is in force.
+
+Old logs must replay to the same state, and old and new nodes must agree during an upgrade. So the
+faults of that format stay until the leader switches to format 2. The differences are:
+
+- Values are encoded by their instance instead of their annotation, and keys are not checked.
+- The schema has no names of enum members, and has null for a default that is not finite.
+- A command that another one calls is not undone by itself.
+- `super()` fails in a command, and so does every command after one that has deleted a field.
+- A command may assign attributes that are no fields.
+- A refusal without fields carries only its `args`.
+- The effects of commands are not part of the digest that nodes compare.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from types import CellType
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from raft.objects.shapes import NOT_FINITE, Field, Shape, from_plain, projected, to_plain
+from raft.objects.values import Converter, Use, encode_as_given, encode_sorted
+
+
+class InstanceConverter(Converter):
+    """A converter that encodes whatever the instance has."""
+
+    def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
+        super().__init__(annotation, path, use, shape_of(own), shape_of(active))
+
+    def checked(self, value: object) -> tuple[Any, bytes, Any]:
+        """See `Converter`."""
+        plain = to_plain(value)
+        if self._older is not None:
+            plain = projected(plain, self._active)
+            from_plain(plain, self._older)
+        content = encode_as_given(plain)
+        return plain, content, self.decode(content)
+
+    def canonical(self, content: bytes) -> bytes:
+        """See `Converter`."""
+        return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
+
+
+def shape_of(shape: Shape) -> Shape:
+    """Return a shape as format 1 has it."""
+    fields = {name: field_of(each) for name, each in shape.fields.items()}
+    items = tuple(map(shape_of, shape.items))
+    return replace(shape, items=items, fields=fields, names={}, aliases={})
+
+
+def field_of(field: Field) -> Field:
+    """Return a field as format 1 has it."""
+    return Field(shape_of(field.shape), _with_nulls(field.default))
+
+
+def _with_nulls(default: Any) -> Any:
+    if isinstance(default, dict):
+        return {name: _with_nulls(each) for name, each in default.items()}
+    if isinstance(default, list):
+        return list(map(_with_nulls, default))
+    return None if default in NOT_FINITE else default
+
+
+@contextmanager
+def without_super(cells: Sequence[tuple[CellType, type]]) -> Iterator[None]:
+    """Let `super()` in commands refer to the class that attrs has replaced, so that it fails."""
+    repaired = [cell.cell_contents for cell, _ in cells]
+    for cell, replaced in cells:
+        cell.cell_contents = replaced
+    try:
+        yield
+    finally:
+        for (cell, _), kind in zip(cells, repaired, strict=True):
+            cell.cell_contents = kind

@@ -1,0 +1,141 @@
+"""Refusals on their way from a node to a proxy: their values as JSON, and back."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final, get_origin, get_type_hints
+
+import attrs
+import msgspec
+from attrs import frozen
+
+from raft.errors import BadConfiguration
+from raft.objects.methods import Refusal
+from raft.objects.shapes import (
+    PLAIN_ERRORS,
+    Record,
+    Shape,
+    from_plain,
+    hints_of,
+    projected,
+    record_of,
+    shape_of,
+    spelled_out,
+    to_plain,
+)
+from raft.objects.values import Use, flattener
+
+_ATTRIBUTES: Final = "attributes"
+_PLAIN: Final = (type(None), bool, int, float, str)
+
+
+@frozen
+class RefusalType:
+    """A subclass of `Refusal`, with its fields; one without any has its `args` as strings."""
+
+    kind: type[Refusal]
+    stored_name: str
+    fields: Record
+
+    @classmethod
+    def of(cls, kind: Any, stored_name: str) -> RefusalType:
+        """Describe a refusal; raise `BadConfiguration` if a field has an unsupported type."""
+        named: dict[str, tuple[Any, Any]] = {"args": (tuple[str, ...], ())}
+        if _has_fields(kind):
+            hints, named = hints_of(kind, kind.__name__), {}
+            for each in inspect.signature(kind).parameters.values():
+                # A default that a factory makes counts as none.
+                is_made = "factory" in repr(each.default)
+                is_plain = each.default not in (each.empty, attrs.NOTHING) and not is_made
+                default = each.default if is_plain else msgspec.NODEFAULT
+                named[each.name] = hints.get(each.name, Any), default
+        return cls(kind, stored_name, record_of(kind.__name__, named, kind.__name__, False))
+
+    def detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
+        """Return the values of a refusal as JSON, as far as the schema in force has them."""
+        struct = self.fields.struct
+        if not _has_fields(self.kind):
+            plain: Any = {"args": [str(each) for each in refusal.args]} if refusal.args else {}
+        else:
+            plain = {name: getattr(refusal, name) for name in struct.__struct_fields__}
+            if format > 1:
+                plain = flattener(struct, self.kind.__name__, Use.RESULT)(struct(**plain))
+        plain = projected(to_plain(plain), shape)
+        from_plain(plain, struct)
+        if format > 1:
+            if not _has_fields(self.kind) and (attributes := dict(self._attributes(refusal))):
+                plain[_ATTRIBUTES] = attributes
+            plain = spelled_out(plain)
+        # Fields may stand in another order in newer code.
+        return msgspec.json.encode(_sorted(plain)).decode()
+
+    def _attributes(self, refusal: Refusal) -> Iterator[tuple[str, Any]]:
+        hints = self._parameters()
+        for name, value in vars(refusal).items():
+            if not name.startswith("_") and (name in hints or type(value) in _PLAIN):
+                with suppress(*PLAIN_ERRORS):
+                    flatten = flattener(hints.get(name, type(value)), name, Use.RESULT)
+                    msgspec.json.encode(plain := to_plain(flatten(value)))
+                    yield name, plain
+
+    def _parameters(self) -> dict[str, Any]:
+        """Return the annotations of `__init__` that have supported types."""
+        found = {}
+        with suppress(NameError, TypeError, AttributeError):
+            for name, hint in get_type_hints(self.kind.__init__).items():
+                with suppress(BadConfiguration):
+                    shape_of(hint, name)
+                    found[name] = hint
+        return found
+
+    def made(self, detail: str) -> Refusal:
+        """Return the refusal whose values are the JSON `detail`."""
+        decoded = msgspec.json.decode(detail, type=self.fields.struct, strict=False)
+        values = msgspec.structs.asdict(decoded)
+        if _has_fields(self.kind):
+            return self.kind(**values)
+        # The parameters of its `__init__` need not be its `args`.
+        refusal, hints = self.kind.__new__(self.kind), self._parameters()
+        refusal.args = values["args"]
+        for name, plain in msgspec.json.decode(detail).get(_ATTRIBUTES, {}).items():
+            with suppress(*PLAIN_ERRORS):
+                plain = msgspec.convert(plain, hints.get(name, Any), strict=not _is_special(plain))
+            vars(refusal)[name] = plain
+        return refusal
+
+
+def _is_special(plain: object) -> bool:
+    return plain in ("inf", "-inf", "nan")
+
+
+def _has_fields(kind: type) -> bool:
+    return attrs.has(kind) or dataclasses.is_dataclass(kind)
+
+
+def _sorted(plain: Any) -> Any:
+    if isinstance(plain, dict):
+        return {key: _sorted(plain[key]) for key in sorted(plain, key=repr)}
+    return [_sorted(each) for each in plain] if isinstance(plain, list | tuple) else plain
+
+
+def refusals_of(kind: type) -> list[type[Refusal]]:
+    """Return the refusals that the modules of a class and of its bases define or import."""
+    modules = [sys.modules.get(each.__module__) for each in kind.__mro__]
+    found = {
+        each: None
+        for module in modules
+        for each in list(getattr(module, "__dict__", {}).values())
+        if inspect.isclass(each) and get_origin(each) is None and issubclass(each, Refusal)
+    }
+    return [each for each in found if each is not Refusal]
+
+
+def subclasses(kind: type[Refusal] = Refusal) -> Iterator[type[Refusal]]:
+    """Yield all refusals that this process has defined."""
+    for each in kind.__subclasses__():
+        yield each
+        yield from subclasses(each)

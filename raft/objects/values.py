@@ -1,0 +1,353 @@
+"""Values of a replicated class in their plain form and as bytes, made by their annotation.
+
+The annotation alone decides which fields are written and how. So a cached property, the order of a
+class's fields, or an int in a float field cannot make the bytes of two nodes differ.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, time, timedelta
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect as types
+
+from raft.canonical import NAN
+from raft.objects.shapes import (
+    BYTES,
+    PLAIN_ERRORS,
+    Shape,
+    from_plain,
+    projected,
+    scalar_type,
+    strict_type,
+    to_plain,
+)
+
+Flatten = Callable[[Any], Any]
+"""Turns the records in a value into dicts, and its scalars into their annotated types."""
+
+_MINUTE: Final = timedelta(minutes=1)
+_to_builtins: Final = msgspec.to_builtins
+encode_as_given: Final = msgspec.msgpack.Encoder().encode
+encode_sorted: Final = msgspec.msgpack.Encoder(order="deterministic").encode
+
+
+class BadValue(TypeError):
+    """A value would not come back as it was given. The text names types, and never a value."""
+
+
+class Use(enum.Enum):
+    """What a value is for, which decides how far it may differ from its annotation."""
+
+    STORED = "It must come back equal."
+    ARGUMENT = "It may also be in its plain form, such as a string for a UUID."
+    RESULT = "It may also be of a subclass, which is cut to the annotated class."
+    ANSWER = "The result of a query, which only one node computes, may also be a set."
+
+
+def flattener(annotation: Any, path: str, use: Use, drops_defaults: bool = False) -> Flatten:
+    """Return the `Flatten` of an annotation; it raises `BadValue` with `path` in its text."""
+    return _Builder(use, drops_defaults).of(types.type_info(annotation), path)[1]
+
+
+class _Builder:
+    """Makes a `Flatten` for each part of an annotation, together with the types that it takes."""
+
+    def __init__(self, use: Use, drops_defaults: bool) -> None:
+        self._use, self._drops_defaults = use, drops_defaults
+
+    def of(self, info: Any, path: str) -> tuple[tuple[type, ...], Flatten]:
+        info = _bare(info)
+        match info:
+            case types.ListType() | types.VarTupleType():
+                return (tuple, list), self._sequence(info, path)
+            case types.TupleType():
+                return (tuple, list), self._tuple(info, path)
+            case types.DictType():
+                return (dict,), self._dict(info, path)
+            case types.UnionType():
+                return (), self._union(info, path)
+            case types.DataclassType() | types.StructType():
+                return (_class_of(info),), self._record(info, path)
+            case types.LiteralType():
+                kinds = tuple(dict.fromkeys(map(type, info.values)))
+                return kinds, self._literal(kinds, path)
+        kind = info.cls if isinstance(info, types.EnumType) else scalar_type(info)
+        return (kind,), self._scalar(kind, path)
+
+    def _unexpected(self, value: object, expected: str, path: str) -> object:
+        """Refuse a value of another type, or leave it to the decoder to accept or refuse."""
+        is_set = isinstance(value, set | frozenset)
+        if self._use is Use.STORED or (is_set and self._use is not Use.ANSWER):
+            remedy = "; a set has another order on each node, so sort it" if is_set else ""
+            raise BadValue(f"{path}: expected {expected}, got {type(value).__name__}{remedy}")
+        return value
+
+    def _scalar(self, kind: type, path: str) -> Flatten:
+        normal = _NORMAL.get(kind)
+
+        def flatten(value: Any) -> Any:
+            if type(value) is not kind:
+                try:
+                    converted = from_plain(to_plain(value), kind)
+                except PLAIN_ERRORS:
+                    return self._unexpected(value, kind.__name__, path)
+                # As in JSON, a number or a string stands for a Decimal.
+                if kind is not Decimal and converted != value:
+                    return self._unexpected(value, kind.__name__, path)
+                value = converted
+            return value if normal is None else normal(value, path)
+
+        return flatten
+
+    def _literal(self, kinds: tuple[type, ...], path: str) -> Flatten:
+        def flatten(value: Any) -> Any:
+            return value if isinstance(value, kinds) else self._unexpected(value, "a Literal", path)
+
+        return flatten
+
+    def _sequence(self, info: Any, path: str) -> Flatten:
+        item = self.of(info.item_type, path)[1]
+
+        def flatten(value: Any) -> Any:
+            if isinstance(value, tuple | list):
+                return list(map(item, value))
+            return self._unexpected(value, "a sequence", path)
+
+        return flatten
+
+    def _tuple(self, info: Any, path: str) -> Flatten:
+        items = [self.of(each, path)[1] for each in info.item_types]
+
+        def flatten(value: Any) -> Any:
+            if isinstance(value, tuple | list) and len(value) == len(items):
+                return tuple([item(each) for item, each in zip(items, value, strict=False)])
+            return self._unexpected(value, f"a tuple of {len(items)}", path)
+
+        return flatten
+
+    def _dict(self, info: Any, path: str) -> Flatten:
+        item = self.of(info.value_type, path)[1]
+
+        def flatten(value: Any) -> Any:
+            if isinstance(value, dict):
+                return {key: item(each) for key, each in value.items()}
+            return self._unexpected(value, "a dict", path)
+
+        return flatten
+
+    def _union(self, info: Any, path: str) -> Flatten:
+        members = [self.of(each, path) for each in info.types]
+        exact = {kind: member for kinds, member in members for kind in kinds}
+        expected = " or ".join(kind.__name__ for kind in exact)
+
+        def flatten(value: Any) -> Any:
+            if (member := exact.get(type(value))) is not None:
+                return member(value)
+            for kinds, member in members:
+                if isinstance(value, kinds):
+                    return member(value)
+            for _, member in members:
+                try:
+                    if (converted := member(value)) is not value:
+                        return converted
+                except BadValue:
+                    continue
+            return self._unexpected(value, expected, path)
+
+        return flatten
+
+    def _record(self, info: Any, path: str) -> Flatten:
+        kind, cuts = _class_of(info), self._use in (Use.RESULT, Use.ANSWER)
+        fields = []
+        for each in info.fields:
+            kinds, member = self.of(each.type, f"{path}.{each.name}")
+            # The hot path calls nothing for a scalar that has its annotated type already.
+            is_final = not hasattr(_bare(each.type), "fields") and len(kinds) == 1
+            final = kinds[0] if is_final and kinds[0] not in (*_NORMAL, dict) else None
+            fields.append((each.name, each.encode_name, final, member))
+
+        def flatten(value: Any) -> Any:
+            if type(value) is not kind:
+                if not isinstance(value, kind):
+                    return self._unexpected(value, kind.__name__, path)
+                if not cuts:
+                    raise BadValue(
+                        f"{path}: a {type(value).__name__} would come back as a {kind.__name__}; "
+                        f"give {kind.__name__} the fields of its subclasses, as optional ones"
+                    )
+            flat = {}
+            for name, stored_name, final, member in fields:
+                found = getattr(value, name)
+                flat[stored_name] = found if type(found) is final else member(found)
+            return flat
+
+        if not self._drops_defaults:
+            return flatten
+        defaults = {
+            each.encode_name: content_of(member(default))
+            for each, (*_, member) in zip(info.fields, fields, strict=True)
+            if (default := _default_of(each)) is not msgspec.NODEFAULT
+        }
+        return lambda value: _without_defaults(flatten(value), defaults)
+
+
+def _bare(info: Any) -> Any:
+    while isinstance(info, types.Metadata):
+        info = info.type
+    return info
+
+
+def _class_of(info: Any) -> type:
+    kind: type = getattr(info.cls, "__origin__", info.cls)
+    return kind
+
+
+def _default_of(field: Any) -> Any:
+    has_factory = field.default_factory is not msgspec.NODEFAULT
+    return field.default_factory() if has_factory else field.default
+
+
+def _without_defaults(flat: Any, defaults: dict[str, bytes]) -> Any:
+    if not isinstance(flat, dict):
+        return flat
+    return {
+        name: each
+        for name, each in flat.items()
+        if name not in defaults or content_of(each) != defaults[name]
+    }
+
+
+def content_of(flat: object) -> bytes:
+    """Return bytes that are equal only for the same value: 0.0 and -0.0 differ, and NaNs do not."""
+    return encode_as_given(to_plain(flat))
+
+
+def _normal_float(value: float, _: str) -> float:
+    # The sign of a NaN depends on the processor.
+    return NAN if math.isnan(value) else value
+
+
+def _normal_datetime(value: datetime, _: str) -> datetime:
+    # The text of a datetime has no seconds in its offset, which old dates of most zones need.
+    offset = value.utcoffset()
+    return value.astimezone(UTC) if offset and offset % _MINUTE else value
+
+
+def _normal_time(value: time, path: str) -> time:
+    if (offset := value.utcoffset()) and offset % _MINUTE:
+        raise BadValue(f"{path}: the offset of a time must be whole minutes")
+    return value
+
+
+_NORMAL: Final[dict[type, Callable[[Any, str], Any]]] = {
+    float: _normal_float,
+    datetime: _normal_datetime,
+    time: _normal_time,
+}
+
+
+def parts_of(annotation: Any) -> Iterator[Any]:
+    """Yield `msgspec.inspect`'s description of an annotation, and of all types inside it."""
+    waiting = [types.type_info(annotation)]
+    while waiting:
+        yield (info := _bare(waiting.pop()))
+        inner = (getattr(info, name, None) for name in ("item_type", "key_type", "value_type"))
+        waiting += [each for each in inner if each is not None]
+        waiting += [*getattr(info, "item_types", ()), *getattr(info, "types", ())]
+        waiting += [each.type for each in getattr(info, "fields", ())]
+
+
+def _classes(annotation: Any) -> list[type]:
+    return [_class_of(info) for info in parts_of(annotation) if hasattr(info, "fields")]
+
+
+def has_post_init(annotation: Any) -> bool:
+    """Tell whether decoding a value runs code of the application that may change it."""
+    hooks = ("__post_init__", "__attrs_post_init__")
+    return any(hasattr(kind, hook) for kind in _classes(annotation) for hook in hooks)
+
+
+def _has_validators(annotation: Any) -> bool:
+    kinds = _classes(annotation)
+    return any(each.validator for kind in kinds for each in getattr(kind, "__attrs_attrs__", ()))
+
+
+def changed_by_post_init(path: str) -> BadValue:
+    """Return the error for a value that changes each time it is decoded."""
+    return BadValue(
+        f"{path}: __post_init__ changes the value each time it is read; let it only check or "
+        "normalize the fields, and compute other values before you make the object"
+    )
+
+
+class Converter:
+    """Checks and encodes the values of one annotation, under the schema in force.
+
+    While an older schema is in force, a value loses the fields that this schema lacks.
+
+    Attributes:
+        rules: equal for two converters that give the same plain form for the same value.
+        runs_code: whether decoding runs validators or hooks of the application.
+    """
+
+    def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
+        """Convert values of the shape `own`, of which the schema in force has `active`."""
+        self.rules = annotation, None if active == own else active
+        self.decode = msgspec.msgpack.Decoder(annotation).decode
+        self._path, self._own, self._active = path, own, active
+        self._older = None if active == own else strict_type(active)
+        self._flatten = flattener(annotation, path, use)
+        self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
+        self._has_post_init = has_post_init(annotation)
+        self.runs_code = self._has_post_init or _has_validators(annotation)
+        # Only results have dicts, whose keys need not be strings; their bytes are not kept.
+        self._encode = encode_sorted if use is Use.STORED else encode_as_given
+
+    def encode(self, decoded: object) -> bytes:
+        """Return the canonical bytes of a value that `decode` has made."""
+        plain = to_plain(self._flatten_decoded(decoded))
+        return self._encode(plain if self._older is None else projected(plain, self._active))
+
+    def checked(self, value: object) -> tuple[Any, bytes, Any]:
+        """Return a value's plain form, its bytes, and what they decode to; or raise."""
+        plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
+        if self._older is not None:
+            plain = projected(plain, self._active)
+            from_plain(plain, self._older)
+        content = self._encode(plain)
+        decoded = self.decode(content)
+        if self._has_post_init and self.encode(decoded) != content:
+            self.check_stored(content)
+        return plain, content, decoded
+
+    def canonical(self, content: bytes) -> bytes:
+        """Return the canonical form of bytes that `checked` has made."""
+        return content
+
+    def check_stored(self, content: bytes) -> None:
+        """Raise if this code's validators refuse a stored value, or its hooks change it."""
+        decoded = self.decode(content)
+        if self._has_post_init and self.encode(decoded) != content:
+            # Earlier code may have stored fewer fields, or a number for a Decimal.
+            stored = projected(msgspec.msgpack.decode(content), self._own)
+            normal = to_plain(from_plain(stored, strict_type(self._own)))
+            if not _agree(stored, normal, to_plain(self._flatten_decoded(decoded))):
+                raise changed_by_post_init(self._path)
+
+
+def _agree(pattern: Any, first: Any, second: Any) -> bool:
+    """Tell whether two plain values are the same in the fields that `pattern` has."""
+    if isinstance(pattern, dict) and isinstance(second, dict):
+        shared = pattern.keys() & first.keys()
+        return all(
+            name in second and _agree(pattern[name], first[name], second[name]) for name in shared
+        )
+    if isinstance(pattern, list) and isinstance(second, list | tuple):
+        return len(pattern) == len(second) and all(map(_agree, pattern, first, second))
+    return encode_as_given(first) == encode_as_given(second)

@@ -1,0 +1,79 @@
+"""The file `checkpoint`: what this node's digest was at an entry that it has applied.
+
+A start replays the log up to that entry, and so learns whether the code still builds the same
+state. The file is overwritten in place and is synced only at a clean stop. It may therefore be old,
+torn or missing, and is then ignored. Its numbers are little-endian:
+
+    8 bytes   `RAFTCKP1`
+    u64       the entry's index
+    u64       the entry's term
+    u64       the number of entries that were skipped up to there
+    u64       the origin of the digest
+    8 bytes   a hash of the digest
+    u64       the origin of the checksum of effects that are not in the digest
+    8 bytes   a hash of that checksum
+    u32       the CRC-32 of the directory's incarnation and all of the above
+
+The hashes are salted with the random seed of the term, which stands only in the log. So the file
+tells nothing about the content of an encrypted directory.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from typing import Final
+from zlib import crc32
+
+from raft.formats.checkpoint import Checkpoint
+from raft.storage.files import Files, read_all, sync, write_all
+
+CHECKPOINT_NAME: Final = "checkpoint"
+
+_MAGIC: Final = b"RAFTCKP1"
+_BODY: Final = struct.Struct("<8sQQQQ8sQ8s")
+
+
+def encode_checkpoint(checkpoint: Checkpoint, incarnation: str) -> bytes:
+    """Return the file's bytes."""
+    body = _BODY.pack(_MAGIC, *checkpoint)
+    return body + crc32(incarnation.encode() + body).to_bytes(4, "little")
+
+
+def decode_checkpoint(content: bytes, incarnation: str) -> Checkpoint | None:
+    """Return the checkpoint in a file's bytes; None if they are torn, or of another directory."""
+    if len(content) < _BODY.size:
+        return None
+    found = Checkpoint(*_BODY.unpack_from(content)[1:])
+    return found if content.startswith(encode_checkpoint(found, incarnation)) else None
+
+
+def read_checkpoint(files: Files, path: str, incarnation: str) -> Checkpoint | None:
+    """Return the checkpoint of the directory `path`, or None if it has no usable one. Blocks."""
+    try:
+        fd = files.open(os.path.join(path, CHECKPOINT_NAME))
+        try:
+            return decode_checkpoint(read_all(files, fd, _BODY.size + 4, 0), incarnation)
+        finally:
+            files.close(fd)
+    except OSError:
+        return None
+
+
+def write_checkpoint(
+    files: Files, path: str, incarnation: str, checkpoint: Checkpoint, is_synced: bool
+) -> None:
+    """Overwrite the checkpoint of the directory `path`. It blocks, and may raise OSError."""
+    name = os.path.join(path, CHECKPOINT_NAME)
+    try:
+        fd = files.open(name)
+    except FileNotFoundError:
+        fd = files.open(name, create=True)
+    try:
+        write_all(files, fd, [encode_checkpoint(checkpoint, incarnation)], 0)
+        if is_synced:
+            sync(files, fd)
+    finally:
+        files.close(fd)
+    if is_synced:
+        files.sync_directory(path)
