@@ -43,14 +43,16 @@ core                errors
 numbering           errors
 security            errors
 interfaces          core errors numbering
+internal_interfaces errors interfaces
 codec               canonical errors interfaces scanning
 bulk                errors
 formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
+replica             internal_interfaces
 transport           clock codec core defaults errors formats interfaces numbering security runtime
 ordered             transport runtime
 machines            codec errors interfaces replica scanning
-objects             errors interfaces machines
+objects             canonical errors interfaces internal_interfaces machines scanning
 ops                 codec core errors interfaces numbering objects release transport security
 ops                 scanning
 storage             codec core defaults errors formats interfaces security
@@ -66,23 +68,23 @@ node.snapshots      codec core errors formats interfaces node.bounds node.contex
 node.snapshots      node.requests replica transport
 node.turn           core errors formats interfaces node.bounds node.context node.log
 node.turn           node.requests node.snapshots replica transport
-node.ticks          core errors interfaces node.context node.requests node.turn
+node.ticks          core errors interfaces node.context node.requests node.turn replica
 node.parked_queries errors interfaces node.context node.requests node.turn
+node.members        codec core errors formats node.context node.requests replica storage transport
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
-node.rescue         node.snapshots replica
+node.rescue         node.members node.snapshots replica
 node.callers        bulk
 node.callers        codec core errors formats interfaces node.context node.requests numbering
 node.callers        node.parked_queries node.watchdog transport security
-node.members        core errors formats node.context node.requests replica storage transport
 node.health         codec core errors formats interfaces node.context ops storage transport
-node.health         node.watchdog runtime
+node.health         node.log node.requests node.turn node.watchdog replica runtime
 node.client_service core interfaces node.callers node.members node.requests node.rescue
 node.client_service errors numbering security transport
 node.memory         core errors formats node.context node.requests ops
 node.self_check     core node.health node.memory node.turn transport
 node.status         node.self_check ops release
 node.status         core errors formats node.callers node.context node.health node.members
-node.status         node.turn replica transport
+node.status         node.ticks node.turn replica transport
 node.components     core errors interfaces node.callers node.client_service node.context
 node.components     node.health node.members node.parked_queries node.requests node.rescue
 node.components     node.self_check node.settings node.snapshots node.status node.ticks node.turn
@@ -91,7 +93,7 @@ node.peer_events    core node.components node.members transport
 node.assembly       core errors interfaces node.callers node.client_service node.components
 node.assembly       node.context node.health node.log node.members node.parked_queries
 node.assembly       node.peer_events node.rescue node.self_check node.settings node.status
-node.assembly       node.ticks node.turn replica storage transport
+node.assembly       node.ticks node.turn release replica storage transport
 node.service        clock codec core errors formats interfaces node.assembly node.callers
 node.service        node.components node.context node.health node.log node.members node.requests
 node.service        node.rescue node.settings node.status node.turn numbering ops replica runtime

@@ -182,7 +182,7 @@ class Replayed:
             yield f"The state after entry {report.equal_state_index} is the same too."
 
     def _difference_lines(self, found: Difference) -> Iterator[str]:
-        other = "the recording" if found.source == "recording" else "the node's snapshot"
+        other = "the recording" if found.source == "recording" else f"the node's {found.source}"
         if found.recorded is not None and found.replayed is not None:
             count = self.report.differing_results
             more = f"; {count} results differ in all" if count > 1 else ""
@@ -193,7 +193,7 @@ class Replayed:
             yield f"  replayed  {replayed}"
             return
         if found.kind == "digest":
-            yield f"The digest at entry {found.index} differs from {other}: a result differs."
+            yield f"The digest at entry {found.index} differs from {other}: a result or an effect differs."
         else:
             parts = (
                 ", ".join(found.parts) or "the bytes of snapshot(); --state-every 0 ignores them"

@@ -37,7 +37,7 @@ encode_as_given: Final = msgspec.msgpack.Encoder().encode
 encode_sorted: Final = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
-class BadValue(TypeError):
+class BadValue(TypeError, ValueError):
     """A value would not come back as it was given. The text names types, and never a value."""
 
 

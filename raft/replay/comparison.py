@@ -8,6 +8,7 @@ from typing import Literal
 from attrs import define, field, frozen
 
 from raft.errors import BadConfiguration
+from raft.formats.checkpoint import Checkpoint
 from raft.replay.recording import Entry, Recording, State
 from raft.replay.report import Difference, Report
 from raft.replay.source import Source
@@ -85,6 +86,13 @@ class SnapshotComparison:
         elif not is_comparable:
             return
         self.report.compared_snapshots.append(index)
+
+    def compare_checkpoint(self, own: Checkpoint | None, stored: Checkpoint) -> None:
+        """Compare the replay with the node's checkpoint, as a start of the node does."""
+        if own is None or (own.term, own.skipped_count) != (stored.term, stored.skipped_count):
+            return
+        if own.contradicts(stored):
+            self.report.add(Difference("digest", "checkpoint", own.last_index, self._equal_index))
 
 
 class RecordingComparison:

@@ -11,7 +11,7 @@ from raft.replica import Result
 
 @frozen
 class Difference:
-    """A place at which the replay departs from a recording, or from a snapshot of the node.
+    """A place at which the replay departs from a recording, or from what the node has stored.
 
     Attributes:
         kind: what differs: one result, the state, or the digest of all results so far.
@@ -25,7 +25,7 @@ class Difference:
     """
 
     kind: Literal["result", "state", "digest"]
-    source: Literal["recording", "snapshot"]
+    source: Literal["recording", "snapshot", "checkpoint"]
     index: int
     equal_index: int | None
     recorded: Result | None = None

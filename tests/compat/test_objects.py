@@ -93,7 +93,7 @@ def test_it_replays_to_the_same_outcomes_and_state(from_snapshot):
         assert applied(replica, record) == tuple(outcome)
     assert replica.digest == made["digest"]
     assert b"".join(replica.machine.snapshot()) == made["state"]
-    assert replica.machine.active_schema == replica.machine.schema
+    assert replica.machine.active_schema == replica.machine.compatible_schema
     assert dict(instance.rows) == {("é", n): msgspec.convert(ROW, Row) for n in (1, 2, 3)}
 
 

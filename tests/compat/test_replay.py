@@ -36,7 +36,8 @@ def data_of(machine: str, home: Path) -> Path:
     if machine == "coordination":
         log = [record for record, _ in coordination_log()["entries"]]
         return write_directory(home / machine, log, CoordinationMachine(), [len(log) // 2])
-    schema = Raw(Kind.SCHEMA, schemas.switch_payload(IStateMachine(Till())))
+    till = IStateMachine(Till())
+    schema = Raw(Kind.SCHEMA, schemas.switch_payload(till, till.compatible_schema))
     commands = {
         "Till": [schema, ["sell", {"item": "pen", "price": 5}], ["refund", {"item": "ink"}]],
         "Tally": [["add", "a", 1], ["echo", {"b": b"\xff"}], ["what"]],

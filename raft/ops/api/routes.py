@@ -149,7 +149,9 @@ def _method(operation: Operation) -> Route:
         if strict is not None:
             strict.decode(body)
         arguments = msgspec.json.decode(body, type=operation.arguments.struct)
-        return PLAIN.encode_result(operation.encoder.shortest_request(msgspec.structs.asdict(arguments)))
+        return PLAIN.encode_result(
+            operation.encoder.shortest_request(msgspec.structs.asdict(arguments))
+        )
 
     return Route(
         "write" if operation.is_command else "read",

@@ -9,6 +9,7 @@ from functools import partial
 from attrs import frozen
 
 from raft.errors import StorageDamaged
+from raft.formats.checkpoint import Checkpoint
 from raft.formats.records import Record, decode
 from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.directory.data_directory import DataDirectory
@@ -26,11 +27,13 @@ class StoppedLog:
         survey: of the directory.
         skips: from the index of each entry that skips another to the one that it names.
         snapshots: all files, also those that a start would pass over.
+        checkpoint: of the node's digest, if it has one.
     """
 
     survey: Survey
     skips: Mapping[int, int]
     snapshots: SnapshotFiles
+    checkpoint: Checkpoint | None
     _log: WriteAheadLog
 
     @property
@@ -58,7 +61,7 @@ def stopped_log(path: str, keys: Keyring = NO_KEYS) -> Iterator[StoppedLog]:
         log = WriteAheadLog(directory.path, files=directory.files, incarnation=incarnation)
         skips = log.recover().skips
         try:
-            yield StoppedLog(found, skips, _snapshots_of(directory), log)
+            yield StoppedLog(found, skips, _snapshots_of(directory), directory.checkpoint(), log)
         finally:
             log.stop()
 
