@@ -193,7 +193,7 @@ class Replayed:
             yield f"  replayed  {replayed}"
             return
         if found.kind == "digest":
-            yield f"The digest at entry {found.index} differs from {other}: a result or an effect differs."
+            yield f"The digest of results and effects at entry {found.index} differs from {other}."
         else:
             parts = (
                 ", ".join(found.parts) or "the bytes of snapshot(); --state-every 0 ignores them"

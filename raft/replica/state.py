@@ -89,7 +89,6 @@ class ReplicaState:
         self.machine = machine = verified_machine(adapted(machine))
         self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
         self.class_machine: IClassMachine | None = IClassMachine(machine, None)
-        self.marked_index = 0
         self.quota: IQuotaStateMachine | None = IQuotaStateMachine(machine, None)
         self.batching: IBatchStateMachine | None = (
             IBatchStateMachine(machine, None) if codec.keeps_nothing else None
@@ -101,14 +100,11 @@ class ReplicaState:
         self.codec = codec
         self._decode = codec.decode_trusted
         """Decodes the next command of the log."""
-        self.last_applied = 0
-        self.last_applied_term = 0
-        self.last_time_us = 0
+        self.last_applied = self.last_applied_term = self.last_time_us = 0
         self.configuration = Configuration()
         self.configuration_index = 0
         self.recovery: RecoveryNote | None = None
-        self.copied_index = 0
-        self.revived_index = 0
+        self.copied_index = self.revived_index = self.marked_index = 0
         self.is_diverged = False
         self._clock = clock
         self._slice_seconds = slice_seconds
