@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
-from functools import cached_property
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import msgspec
@@ -26,7 +25,7 @@ from raft.objects import changes, class_checks, format_1
 from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
-from raft.objects.plan import Operation, plan_of
+from raft.objects.plan import Operation, cached_names, plan_of
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
 from raft.objects.state import FORMAT, NO_ROW, State
@@ -132,7 +131,7 @@ class ObjectMachine:
         self.context: Context | None = None
         self.changes = ChangeLog()
         self._instance = instance
-        self._attributes: dict[str, Any] | None = getattr(instance, "__dict__", None)
+        self._cached_names = cached_names(type(instance))
         self._state = State(plan, instance)
         self._stored_names = {each.name: each.stored_name for each in plan.fields}
         operations = plan.operations.values()
@@ -180,6 +179,7 @@ class ObjectMachine:
         self._follow(Schema.decode(schema))
         self._state.put_back_fields()
         self._state.follow(self.active, resets=is_first)
+        self._drop_cached_properties()
         self.active_schema = schema
         self._has_erased = not is_first and not before.state.keys() <= self.active.state.keys()
 
@@ -198,7 +198,7 @@ class ObjectMachine:
         self._run_command = self._run
         if active.format == 1 and self.plan.repaired_cells:
             self._run_command = self._run_without_super
-        elif active.format > 1 and self._attributes is not None:
+        elif active.format > 1 and (self._cached_names or hasattr(self._instance, "__dict__")):
             self._run_command = self._run_guarding_attributes
 
     # Commands and queries.
@@ -280,9 +280,10 @@ class ObjectMachine:
             return self._run(method, given)
 
     def _run_guarding_attributes(self, method: _Callable, given: Any) -> Value:
-        """Run a command of an object without slots, and refuse state outside its fields."""
+        """Run a command, refuse state outside the fields, and let no cached property outlive it."""
         self._drop_cached_properties()
-        attributes, plan, kind = vars(self._instance), self.plan, type(self._instance)
+        attributes: dict[str, Any] = getattr(self._instance, "__dict__", {})
+        plan, kind = self.plan, type(self._instance)
         before = dict(attributes)
         try:
             result = self._run(method, given)
@@ -301,14 +302,10 @@ class ObjectMachine:
             raise BadValue(f"{plan.name}.{assigned[0]} {class_checks.NO_FIELD}")
         return result
 
-    @cached_property
-    def _cached_properties(self) -> list[str]:
-        members = (each for kind in type(self._instance).__mro__ for each in vars(kind).items())
-        return [name for name, member in members if isinstance(member, cached_property)]
-
     def _drop_cached_properties(self) -> None:
-        for name in self._cached_properties:
-            vars(self._instance).pop(name, None)
+        for name in self._cached_names:
+            with suppress(AttributeError):
+                object.__delattr__(self._instance, name)
 
     def _explain(self, error: BaseException) -> None:
         """Log why a value was refused: the caller learns only the class of the exception."""

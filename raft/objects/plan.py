@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator, Mapping
+from functools import cached_property
 from types import CellType
 from typing import Annotated, Any, Final, get_args, get_origin
 
@@ -166,19 +167,25 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
         raise BadConfiguration(f"{name}: version is {kind._version!r}; give an integer from 1 on")
 
 
+def cached_names(kind: type) -> list[str]:
+    """Return the names of a class's cached properties."""
+    fields, names = attrs.fields_dict(kind) if attrs.has(kind) else {}, []
+    for members in map(vars, kind.__mro__):
+        names += [name for name, each in members.items() if isinstance(each, cached_property)]
+        # attrs turns them into slots, which a generated `__getattr__` fills.
+        if "__getattr__" in members and "__attrs_attrs__" in members:
+            slots = members.get("__slots__", ())
+            names += [name for name in slots if name not in fields and not name.startswith("__")]
+    return names
+
+
 def _state_fields(kind: Any) -> Iterator[StateField]:
     hints = hints_of(kind, kind.__name__)
     declared = attrs.fields_dict(kind) if attrs.has(kind) else {}
     for name, hint in hints.items():
-        if name in declared or name.startswith("_") or "ClassVar" in str(hint):
-            continue
-        # attrs turns a cached property into a slot with an annotation.
-        if inspect.ismemberdescriptor(inspect.getattr_static(kind, name, None)):
-            raise BadConfiguration(
-                f"{kind.__name__}.{name}: a cached property would outlive changes of the state; "
-                "use @property"
-            )
-        raise BadConfiguration(f"{kind.__name__}.{name}: write @attrs.define above the class")
+        is_exempt = name in declared or name in cached_names(kind) or name.startswith("_")
+        if not is_exempt and "ClassVar" not in str(hint):
+            raise BadConfiguration(f"{kind.__name__}.{name}: write @attrs.define above the class")
     if "frozen" in kind.__setattr__.__name__:
         raise BadConfiguration(f"{kind.__name__}: commands change it; use @define, not @frozen")
     for name, each in declared.items():

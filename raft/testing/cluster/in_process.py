@@ -162,7 +162,12 @@ class InProcessCluster:
             open_directory=self._open_directory,
         )
         node.date = lambda: self._epoch + self.seconds
-        node.startService()
+        try:
+            node.startService()
+        except BaseException:
+            # The disk must serve the next attempt, as with the former code.
+            self._disks[id] = self._disks[id].crash()
+            raise
         self.nodes[id], self._computers[id] = node, computer
 
     def _open_directory(self, path: str, id: str, cluster_id: str) -> DataDirectory:

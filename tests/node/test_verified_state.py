@@ -1,0 +1,262 @@
+"""A start checks its replay, and nodes compare the effects of a class and the rows of SQLite."""
+
+from __future__ import annotations
+
+import itertools
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from attrs import Factory, define, field, frozen, validators
+from zope.interface import implementer
+
+from raft import IStateMachine
+from raft.errors import BadConfiguration, Diverged
+from raft.formats.checkpoint import Checkpoint
+from raft.machines.coordination import CoordinationMachine
+from raft.machines.sqlite import SQLiteDatabase
+from raft.node.health import row_checks
+from raft.objects import Replicated, Table, command, query
+from raft.storage.directory.checkpoint import decode_checkpoint, encode_checkpoint
+from raft.testing import InProcessCluster
+
+
+@frozen
+class Sale:
+    price: int
+
+
+@define
+class Till(Replicated):
+    total: int = 0
+    sales: Table[int, Sale] = Factory(Table)
+
+    @command
+    def sell(self, price: int) -> None:
+        self.total += price
+        self.sales[len(self.sales)] = Sale(price)
+
+    @command
+    def reset(self) -> None:
+        self.total = 0
+
+    @query
+    def takings(self) -> int:
+        return self.total
+
+
+@define
+class CappedTill(Till):
+    @command
+    def sell(self, price: int) -> None:
+        super().sell(min(price, 100))
+
+
+@frozen
+class SmallSale:
+    price: int = field(validator=validators.le(100))
+
+
+@define
+class StrictTill(Till):
+    sales: Table[int, SmallSale] = Factory(Table)
+
+
+@implementer(IStateMachine)
+class Adder:
+    step, total = 1, 0
+
+    def apply(self, command, context):
+        self.total += self.step
+        return self.total
+
+    def query(self, query):
+        return self.total
+
+    def snapshot(self):
+        return [b"%d" % self.total]
+
+    def restore(self, chunks):
+        self.total = int(b"".join(chunks))
+
+
+class Doubler(Adder):
+    step = 2
+
+
+class Deployment(InProcessCluster):
+    """A cluster whose nodes can be restarted with other code."""
+
+    def __init__(self, code, **options):
+        self.code = code
+        super().__init__(lambda: self.code(), **options)
+        self.caller = self.client(timeout_seconds=20)
+
+    def install(self, id, code=None, hold=False):
+        if id in self.nodes:
+            self.crash(id)
+        self.code, self._settings["hold"] = code or self.code, hold
+        self.restart(id)
+
+    def write(self, command):
+        result = self.run(self.caller.write(command))
+        self.advance(1.5)
+        return result
+
+    def read(self, query):
+        return self.run(self.caller.read(query))
+
+    @property
+    def follower(self):
+        return next(id for id in sorted(self.nodes) if id != self.leader)
+
+    def directory(self, id):
+        return Path(self._path, id)
+
+    def problems(self):
+        return [each["kind"] for each in self.nodes[self.leader].status()["problems"]]
+
+    def failures(self):
+        return {id: node.failure for id, node in self.nodes.items() if node.failure}
+
+
+SELL = ["sell", {"price": 250}]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("format", [1, 2])
+def test_code_that_replays_to_another_state_does_not_start(nodes, format):
+    with Deployment(Till, nodes=nodes) as cluster:
+        for node in cluster.nodes.values() if format == 1 else ():
+            node.pending.first_schema = lambda it=node.replica.machine: it.compatible_schema
+        cluster.write(SELL)
+        files = [each for each in cluster.directory("n1").iterdir() if each.name != "lock"]
+        before = [each.read_bytes() for each in files]
+        with pytest.raises(BadConfiguration, match=r"entries 1 to \d+ .*`raft replay`"):
+            cluster.install("n1", CappedTill)
+        assert [each.read_bytes() for each in files] == before
+        cluster.install("n1", Till)
+        assert cluster.nodes["n1"].replica.query(b"\x91\xa7takings") == ("", b"\xcc\xfa")
+
+
+def test_a_node_whose_effects_differ_is_set_aside():
+    with Deployment(Till) as cluster:
+        cluster.install(id := cluster.follower, CappedTill)
+        cluster.advance(2)
+        cluster.write(SELL)
+        cluster.advance(2)
+        assert {at: type(it) for at, it in cluster.failures().items()} == {id: Diverged}
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda it: it.write_bytes(it.read_bytes()[:-1])])
+def test_a_missing_or_torn_checkpoint_is_no_error(damage):
+    with Deployment(Till, nodes=1) as cluster:
+        cluster.write(SELL)
+        damage(cluster.directory("n1") / "checkpoint")
+        cluster.install("n1", CappedTill)
+        assert cluster.read(["takings"]) == 100
+
+
+def test_the_checkpoint_keeps_its_format():
+    content = bytes.fromhex(
+        "52414654434b503107000000000000000200000000000000010000000000000000000000000000003132333435363738030000000000000061626364656667680df3afac"
+    )
+    checkpoint = Checkpoint(7, 2, 1, 0, b"12345678", 3, b"abcdefgh")
+    assert encode_checkpoint(checkpoint, "00ff") == content
+    assert [decode_checkpoint(content, each) for each in ("00ff", "00fe")] == [checkpoint, None]
+
+
+def test_checkpoints_are_written_about_once_a_second_under_load(monkeypatch):
+    with Deployment(Adder, nodes=1) as cluster:
+        written, end = [], cluster.seconds + 10
+        kind = type(cluster.nodes["n1"].directory)
+        monkeypatch.setattr(kind, "write_checkpoint", lambda *given: written.append(given[1:]))
+        while cluster.seconds < end:
+            cluster.run(cluster.caller.write(1))
+            cluster.advance(0.02)
+        assert 10 <= len(written) <= 27
+        assert not any(is_synced for _, is_synced in written)
+        cluster.run(cluster.nodes["n1"].stopService())
+        assert written[-1] == (cluster.nodes["n1"].replica.checkpoint(), True)
+
+
+def test_a_hand_written_machine_starts_only_if_it_is_the_single_voter(logged_texts):
+    with Deployment(Adder, nodes=1) as cluster:
+        cluster.write(1)
+        cluster.install("n1", Doubler)
+        assert (cluster.read(0), cluster.problems()) == (2, ["changed-replay"])
+        assert any("The state may be wrong" in each for each in logged_texts)
+    with Deployment(Adder) as cluster:
+        cluster.write(1)
+        with pytest.raises(BadConfiguration, match="raft replay"):
+            cluster.install("n1", Doubler)
+
+
+def test_a_validator_that_refuses_a_row_of_the_snapshot_is_refused():
+    with Deployment(Till, nodes=1) as cluster:
+        cluster.write(SELL)
+        cluster.run(cluster.nodes["n1"].take_snapshot())
+        with pytest.raises(BadConfiguration, match="stored in sales raises ValidationError"):
+            cluster.install("n1", StrictTill)
+
+
+def test_a_subclass_of_a_built_in_machine_is_restored_by_its_own_method():
+    class Shop(CoordinationMachine):
+        def snapshot(self):
+            return itertools.chain([b"mine"], super().snapshot())
+
+        def restore(self, chunks):
+            super().restore(iter([b"".join(chunks).removeprefix(b"mine")]))
+
+    with Deployment(Shop, nodes=1) as cluster:
+        cluster.write(["set", "a", 1])
+        before = cluster.read(["get", "a"])
+        cluster.run(cluster.nodes["n1"].take_snapshot())
+        cluster.install("n1")
+        assert cluster.read(["get", "a"]) == before
+
+
+@pytest.fixture
+def databases(tmp_path):
+    paths = (str(tmp_path / str(number)) for number in itertools.count())
+    with Deployment(lambda: SQLiteDatabase(next(paths))) as cluster:
+        cluster.write(["execute", "CREATE TABLE t (a)"])
+        cluster.write(["execute", "INSERT INTO t VALUES (1)"])
+        cluster.advance(10)
+        yield cluster
+
+
+def tamper(node, value):
+    with closing(sqlite3.connect(node.replica.machine.path)) as database, database:
+        database.execute("UPDATE t SET a = ?", (value,))
+
+
+def test_a_node_whose_rows_differ_is_set_aside_within_the_period(databases, monkeypatch):
+    assert all(node.status()["rows_compared_index"] for node in databases.nodes.values())
+    monkeypatch.setattr(row_checks, "PERIOD_SECONDS", 60)
+    tamper(databases.nodes[id := databases.follower], 1.0)
+    databases.advance(30)
+    assert not databases.failures()
+    databases.advance(40)
+    assert {at: type(it) for at, it in databases.failures().items()} == {id: Diverged}
+    assert databases.problems() == ["diverged"]
+
+
+def test_rows_are_compared_after_a_start_and_a_tie_expels_nobody(databases):
+    for value, node in enumerate(databases.nodes.values()):
+        tamper(node, value)
+    machine = databases.nodes[id := databases.follower].replica.machine
+    databases.install(id, lambda: SQLiteDatabase(str(Path(machine.path).parent)))
+    databases.advance(15)
+    assert (databases.failures(), databases.problems()) == ({}, ["disputed"])
+
+
+def test_different_versions_of_sqlite_are_named(databases, logged_texts):
+    machine = databases.nodes[id := databases.follower].replica.machine
+    other = type("Other", (SQLiteDatabase,), {"engine": "SQLite 9.9"})
+    databases.install(id, lambda: other(str(Path(machine.path).parent)))
+    databases.advance(3)
+    (problem,) = databases.nodes[databases.leader].status()["problems"]
+    assert f"{id} has SQLite 9.9" in problem["effect"]
+    assert any(f"{id} runs SQLite 9.9" in each for each in logged_texts)

@@ -1,0 +1,19 @@
+"""Generated classes, values and edits; `tests/objects/generated/trial.py` has the rules."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.objects.generated.trial import run_seed, with_another_hash_seed
+
+pytestmark = [pytest.mark.slow, pytest.mark.deadline(120)]
+
+
+@pytest.mark.parametrize("first", [0, 10, 20])
+def test_a_class_equals_its_model_and_an_edit_is_refused_or_keeps_all_values(first):
+    counts = Counter()
+    hashes = [run_seed(seed, counts) for seed in range(first, first + 10)]
+    assert min(counts[each] for each in ("calls refused", "edits refused", "edits accepted")) > 0
+    assert with_another_hash_seed(range(first, first + 3)) == hashes[:3]

@@ -1,0 +1,325 @@
+"""A replicated class behaves like Python or is refused; under format 1 it behaves as it did."""
+
+from __future__ import annotations
+
+import math
+import sys
+from datetime import UTC, datetime
+from decimal import Decimal
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from raft.errors import BadCommand, BadConfiguration, CommandError
+from raft.interfaces import IStateMachine
+from raft.objects import BlockingProxy
+from raft.objects.values import BadValue
+from tests.objects.shop import Direct
+from tests.objects.test_schema import load
+
+IMPORTS = """
+import dataclasses, functools, math, raft
+from decimal import Decimal
+from zope.interface import implementer
+"""
+
+
+def node_of(source, format=2):
+    instance = load(IMPORTS + source).App()
+    return Direct(instance, IStateMachine(instance).compatible_schema if format == 1 else None)
+
+
+def proxy_of(source, node):
+    module = load(IMPORTS + source)
+    return type("Remote", (BlockingProxy, module.App), {})(node), module
+
+
+def storing(annotation, value, classes=""):
+    return (
+        f"{classes}\n@define\nclass App(Replicated):\n"
+        f"    rows: Table[int, {annotation}] = Factory(Table)\n"
+        f"    @command\n    def put(self) -> None: self.rows[1] = {value}\n"
+    )
+
+
+EVENTS = "@frozen\nclass Event:\n    by: str\n@frozen\nclass Paid(Event):\n    amount: int\n"
+TAXED = (
+    "@dataclasses.dataclass(frozen=True)\nclass Price:\n    cents: int\n"
+    "    def __post_init__(self): object.__setattr__(self, 'cents', self.cents * 2)\n"
+)
+
+
+@pytest.mark.parametrize(
+    ("source", "text"),
+    [
+        (storing("tuple[int, ...]", "{1}"), "App.rows: expected a sequence, got set.*sort it"),
+        (storing("Event", "Paid('a', 1)", EVENTS), "a Paid would come back as a Event"),
+        (storing("Price", "Price(1)", TAXED), "__post_init__ changes the value"),
+        (storing("str", "Decimal(1)"), "expected str, got Decimal"),
+        (storing("float", "2**53 + 1"), "expected float, got int"),
+    ],
+    ids=["set", "subclass", "hook", "str", "float"],
+)
+def test_a_value_that_would_come_back_changed_is_refused_from_the_switch_on(
+    source, text, logged_texts
+):
+    node = node_of(source, format=1)
+    node.write(["put"])
+    node.machine.switch_schema(node.machine.schema)
+    with pytest.raises(BadValue, match=text):
+        node.write(["put"])
+    assert any("App.rows" in each for each in logged_texts)
+
+
+BANK = """
+@define
+class Base(Replicated):
+    money: int = 0
+    @command
+    def pay(self) -> None:
+        self.money += 1
+        raise Refusal()
+    @command
+    def add(self) -> None:
+        self.money += 10
+@define
+class App(Base):
+    @command
+    def add(self) -> None:
+        super().add()
+    @command
+    def try_to_pay(self) -> None:
+        self.money += 100
+        try:
+            self.pay()
+        except Refusal:
+            pass
+    @command
+    def delete(self) -> None:
+        del self.money
+"""
+
+
+def outcomes(node, *names):
+    found = []
+    for name in names:
+        try:
+            node.write([name])
+            found.append(node.instance.money)
+        except (TypeError, AttributeError) as error:
+            found.append(type(error).__name__)
+    return found
+
+
+def test_inner_commands_super_and_del_change_their_outcomes_only_at_the_switch():
+    node, names = node_of(BANK, format=1), ("try_to_pay", "add", "delete", "try_to_pay")
+    assert outcomes(node, *names) == [101, "TypeError", "AttributeError", "AttributeError"]
+    node.machine.switch_schema(node.machine.schema)
+    assert outcomes(node, *names) == [201, 211, "AttributeError", 311]
+
+
+def test_super_that_attrs_has_repaired_works_under_format_1_too():
+    source = f"{BANK}    def helper(self):\n        return super().__repr__()\n"
+    assert outcomes(node_of(source, format=1), "add") == [10]
+
+
+@pytest.mark.parametrize(
+    ("source", "text"),
+    [
+        ("class App(Replicated):\n    def __init__(self): self._stock = {}", "_stock is no field"),
+        ("@define\nclass App(Replicated):\n    stock = {}", "App.stock is no field"),
+        (
+            "@implementer(raft.ITimedStateMachine)\n@define\nclass App(Replicated): ...",
+            "declares ITimedStateMachine",
+        ),
+        (
+            storing(
+                "Row", "", "@frozen\nclass Row:\n    a: int = Factory(id, takes_self=True)"
+            ).replace("= \n", "= 0\n"),
+            "App.rows: .*default that takes self",
+        ),
+        (
+            "@define\nclass App(Replicated):\n    a: Table[Literal[1, 'a'], int] = Factory(Table)",
+            "keys must have an order",
+        ),
+    ],
+    ids=["init", "class attribute", "ticks", "takes self", "mixed keys"],
+)
+def test_a_class_that_would_lose_state_is_refused_at_the_start(source, text):
+    with pytest.raises(BadConfiguration, match=text):
+        node_of(source)
+
+
+def test_a_cached_property_follows_the_state():
+    node = node_of(
+        "@define\nclass App(Replicated):\n    a: int = 0\n"
+        "    @functools.cached_property\n    def double(self) -> int: return 2 * self.a\n"
+        "    @command\n    def add(self) -> None: self.a += 1\n"
+    )
+    assert [node.write(["add"]) or node.instance.double for _ in "ab"] == [2, 4]
+
+
+def test_a_command_may_assign_only_fields_and_private_attributes():
+    node = node_of(
+        "@define(slots=False)\nclass App(Replicated):\n    a: int = 0\n"
+        "    @functools.cached_property\n    def double(self): return 2 * self.a\n"
+        "    @command\n    def set(self, name: str) -> int:\n"
+        "        self.a += 1\n        setattr(self, name, 1)\n        return self.double\n"
+    )
+    assert [node.write(["set", {"name": "_local"}]) for _ in "ab"] == [2, 4]
+    with pytest.raises(BadValue, match=r"App\.total is no field"):
+        node.write(["set", {"name": "total"}])
+    assert vars(node.instance) == {"a": 2, "_local": 1}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
+def test_aliases_of_tables_and_keys_are_looked_through():
+    source = "type Rows[V] = Table[Key, V]\n@define\nclass App(Replicated):\n"
+    source += "    rows: Rows[int] = Factory(Table)\n"
+    assert node_of(f"type Key = str\n{source}").machine.plan.fields[0].is_table
+    with pytest.raises(BadConfiguration, match="StrEnum"):
+        node_of(f"class Colour(enum.Enum):\n    RED = 1\ntype Key = Colour\n{source}")
+
+
+def test_a_key_that_cannot_be_compared_has_no_row_and_is_no_bound():
+    node = node_of(
+        "@define\nclass App(Replicated):\n"
+        "    rows: Table[tuple[datetime, float], int] = Factory(Table)\n"
+        "    @command\n    def put(self, at: datetime) -> None: self.rows[at, 1] = 5\n"
+    )
+    node.write(["put", {"at": "2026-10-25T01:00:00Z"}])
+    rows, at = node.instance.rows, datetime(2026, 10, 25, 1, tzinfo=UTC)
+    assert rows[at.astimezone(ZoneInfo("Europe/Berlin")), Decimal(1)] == 5
+    assert [key in rows for key in ((at, math.nan), (at, None), "a", (at,))] == [False] * 4
+    assert len(list(rows.range((at,), (at, math.inf)))) == 1
+    with pytest.raises(BadValue, match="NaN has no place"):
+        list(rows.range((at, math.nan)))
+
+
+CALLS = """
+@frozen
+class Rule:
+    most: float | None = math.inf
+@define
+class App(Replicated):
+    @command
+    def set(self, rule: Rule, most: float | None = math.inf) -> str:
+        return repr((rule.most, most))
+    @query
+    def get(self, rule: Rule, most: float | None = math.inf) -> str:
+        return repr((rule.most, most))
+"""
+
+
+@pytest.mark.parametrize("method", ["set", "get"])
+@pytest.mark.parametrize(
+    "nodes",
+    [CALLS, CALLS.replace(" = math.inf", ""), CALLS.replace("math.inf)", "0.0)")],
+    ids=["same", "no defaults", "another default"],
+)
+@pytest.mark.parametrize("given", [None, math.inf, -math.inf])
+def test_a_method_gets_the_arguments_that_the_caller_gave(method, nodes, given):
+    proxy, module = proxy_of(CALLS, node_of(nodes))
+    assert getattr(proxy, method)(module.Rule(given), given) == repr((given, given))
+
+
+def test_a_proxy_refuses_an_argument_that_would_arrive_changed():
+    source = f"{EVENTS}{TAXED}@define\nclass App(Replicated):\n    @command\n"
+    source += "    def put(self, a: Event | None = None, b: tuple[Price, ...] = ()) -> None: ...\n"
+    proxy, module = proxy_of(source, node_of(source))
+    for named in ({"a": module.Paid("a", 1)}, {"b": (module.Price(1),)}, {"b": set()}):
+        with pytest.raises(BadCommand, match=f"put\\(\\): {next(iter(named))}: "):
+            proxy.put(**named)
+    proxy.put({"by": "a"})
+
+
+def test_a_refusal_keeps_its_attributes_and_infinite_fields():
+    source = """
+class TooFew(Refusal):
+    def __init__(self, item: str, price: Decimal):
+        super().__init__(f"no {item}")
+        self.item, self.price, self.lock = item, price, object()
+@define
+class TooMuch(Refusal):
+    most: float
+@define
+class App(Replicated):
+    @command
+    def take(self, few: bool) -> None:
+        raise TooFew("tea", Decimal("1.50")) if few else TooMuch(math.inf)
+"""
+    proxy, module = proxy_of(source, node_of(source))
+    with pytest.raises(module.TooFew) as few:
+        proxy.take(True)
+    with pytest.raises(module.TooMuch) as much:
+        proxy.take(False)
+    assert (few.value.args, much.value.most) == (("no tea",), math.inf)
+    assert vars(few.value) == {"item": "tea", "price": Decimal("1.50")}
+    with pytest.raises(CommandError) as former:
+        node_of(source, format=1).write(["take", {"few": True}])
+    assert former.value.detail == '{"args":["no tea"]}'
+
+
+def test_a_command_that_is_overridden_without_its_decorator_is_named():
+    source = BANK.replace(
+        "    @command\n    def add(self) -> None:\n        super",
+        "    def add(self):\n        super",
+    )
+    with pytest.raises(BadConfiguration, match=r"App\.add overrides.*@command"):
+        proxy_of(source, node_of(source))[0].add()
+
+
+ROLES = storing("Role", "Role.A", "class Role(enum.Enum):\n    A = 1\n    B = 2\n")
+
+
+@pytest.mark.parametrize(
+    ("members", "text"),
+    [
+        ("A = 1; N = 2; B = 3", "the member B had the value 2, and has 3"),
+        ("A = 1; N = 2", "the member B is gone.*alias"),
+        ("A = 1; N = 2; B = 2", None),
+        ("N = 3; B = 2; A = 1", None),
+    ],
+)
+def test_stored_enum_members_keep_their_meaning(members, text):
+    check = node_of(ROLES.replace("A = 1\n    B = 2", members)).machine.check_schema
+    if text is None:
+        check(node_of(ROLES).machine.schema)
+    else:
+        with pytest.raises(BadConfiguration, match=text):
+            check(node_of(ROLES).machine.schema)
+
+
+def test_infinite_defaults_are_told_apart():
+    with pytest.raises(BadConfiguration, match="had the default"):
+        node_of(CALLS.replace("math.inf", "None")).machine.check_schema(
+            node_of(CALLS).machine.schema
+        )
+
+
+def effects_of(source, format):
+    node, found = node_of(source, format), []
+    node.machine.record_effects = lambda _, content, __: found.append(content)
+    node.write(["put"])
+    return found
+
+
+@pytest.mark.parametrize("format", [1, 2])
+def test_effects_do_not_depend_on_the_order_of_fields_or_of_writes(format):
+    row = "@frozen(kw_only=True)\nclass Row:\n    a: int\n    b: str\n"
+    first = storing("Row", "self.rows[2] = Row(a=1, b='x')", row)
+    second = first.replace("a: int\n    b: str", "b: str\n    a: int")
+    second = second.replace("rows[1] = self.rows[2]", "rows[2] = self.rows[1]")
+    assert effects_of(first, format) == effects_of(second, format) != []
+    assert effects_of(first, format) != effects_of(first.replace("a=1", "a=2"), format)
+
+
+def test_a_restore_shows_the_former_rows_until_it_has_all_new_ones():
+    node = node_of(storing("int", "0; self.rows.update((n, n) for n in range(1000))"))
+    node.write(["put"])
+    rows = iter(node.instance.rows)
+    next(rows)
+    steps = node.machine.restoring(iter([node.snapshot()]))
+    assert [len(node.instance.rows) for _ in steps][::3] == [1000] * 5
+    with pytest.raises(RuntimeError, match="replaced by a restore"):
+        next(rows)
