@@ -4,6 +4,9 @@
    clusters run at once and take turns; the ratio is the median of the rounds.
 2. The longest step of a snapshot and of a restore, in CPU time, with the collector running.
 3. The memory of a table, beside the same rows in a dict.
+
+With `--against COMMIT` it compares only the bookings a second with those of that commit. Each side
+has its own nodes and its own client process, and they take turns.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import gc
 import os
 import random
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -26,6 +30,7 @@ from types import SimpleNamespace
 import msgspec
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import react
+from twisted.internet.threads import deferToThread
 from zope.interface import implementer
 
 from raft import CommandError, IStateMachine, RaftClient
@@ -87,8 +92,8 @@ def by_hand(client):
     return book
 
 
-async def rate(book, prefix):
-    seats = iter(range(WRITES))
+async def rate(book, prefix, writes=WRITES):
+    seats = iter(range(writes))
 
     async def worker():
         for number in seats:
@@ -96,7 +101,7 @@ async def rate(book, prefix):
 
     begun = time.perf_counter()
     await gatherResults([Deferred.fromCoroutine(worker()) for _ in range(AT_ONCE)])
-    return WRITES / (time.perf_counter() - begun)
+    return writes / (time.perf_counter() - begun)
 
 
 async def throughput(rounds):
@@ -117,6 +122,40 @@ async def throughput(rounds):
     ratios = sorted(one / other for one, other in pairs[1:])
     print(f"bookings a second: {ours:,.0f}, by hand {theirs:,.0f}")
     print(f"ratio: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+
+
+async def take_turns(writes):
+    """Run one side of `against`: a turn of bookings for each line of input."""
+    os.environ["PYTHONPATH"] += os.pathsep + sys.path[0]
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = ProcessCluster(Path(directory, "nodes"), machine="hall:Hall")
+        try:
+            await cluster.start()
+            book = RemoteHall(RaftClient(cluster.addresses, timeout_seconds=60)).book
+            while prefix := await deferToThread(sys.stdin.readline):
+                print(await rate(book, prefix, writes), flush=True)
+        finally:
+            cluster.destroy()
+
+
+def against(commit, rounds):
+    def turn(side, number):
+        print(number, file=side.stdin, flush=True)
+        return float(side.stdout.readline())
+
+    with tempfile.TemporaryDirectory() as directory:
+        archive = subprocess.check_output(["git", "-C", HERE.parent, "archive", commit])
+        subprocess.run(["tar", "x", "-C", directory], input=archive, check=True)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        words = [sys.executable, __file__, "--turns", "5000"]
+        ours, theirs = (
+            subprocess.Popen(words, env={**os.environ, "PYTHONPATH": str(path)}, **pipes)
+            for path in (HERE.parent, directory)
+        )
+        with ours, theirs:
+            ratios = [turn(ours, each) / turn(theirs, each) for each in range(rounds + 1)][1:]
+    low, middle, high = statistics.quantiles(ratios)
+    print(f"bookings a second, times those of {commit}: {middle:.2f} ({low:.2f} to {high:.2f})")
 
 
 def filled(rows):
@@ -166,7 +205,15 @@ async def main(_):
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--against", metavar="COMMIT")
+    parser.add_argument("--turns", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args()
+    if options.turns:
+        await take_turns(options.turns)
+        return
+    if options.against:
+        against(options.against, options.rounds)
+        return
     if options.rounds:
         await throughput(options.rounds)
     if options.rows:

@@ -333,6 +333,7 @@ FORMATS = {
     "Encrypted files": "raft.formats.encryption",
     "rewrite.pending": "raft.storage.directory.rewriting",
     "survivor.pending": "raft.storage.directory.survivor",
+    "checkpoint": "raft.storage.directory.checkpoint",
     "diverged": "raft.storage.directory.divergence",
     "repair": "raft.storage.repair.execution",
     "Recordings of raft replay": "raft.replay.recording",

@@ -21,6 +21,7 @@ from raft.objects.values import (
     changed_by_post_init,
     content_of,
     encode_as_given,
+    final_type,
     flattener,
     has_post_init,
 )
@@ -65,6 +66,7 @@ class CallEncoder:
         self._signature, self._struct = signature, arguments.struct
         hints = arguments.struct.__annotations__
         self._full = {name: flattener(hint, name, Use.ARGUMENT) for name, hint in hints.items()}
+        self._final = {name: final_type(hint) for name, hint in hints.items()}
         self._short = {
             name: flattener(hints[name], name, Use.ARGUMENT, drops_defaults=True)
             for name, field in arguments.shape.fields.items()
@@ -82,6 +84,8 @@ class CallEncoder:
         given = dict(zip(self._full, args, strict=False), **named)
         plain = self._checked(given, args, named)
         others: dict[str, list[Any]] = {}
+        if not (self._short or self._defaults):
+            return Call([self._stored_name, plain], others)
         for name, shorten in self._short.items():
             if name in given:
                 full, short = plain[name], to_plain(shorten(given[name]))
@@ -105,15 +109,18 @@ class CallEncoder:
     def _checked(
         self, given: Mapping[str, object], args: tuple[object, ...], named: Mapping[str, object]
     ) -> dict[str, Any]:
-        full = self._full
+        full, final, flat = self._full, self._final, {}
         try:
-            if len(given) != len(args) + len(named) or not given.keys() <= full.keys():
+            if len(given) != len(args) + len(named) or (named and not named.keys() <= full.keys()):
                 self._signature.bind(*args, **named)
-            plain: dict[str, Any] = to_plain({at: full[at](each) for at, each in given.items()})
+            for name, value in given.items():
+                flat[name] = value if type(value) is final[name] else full[name](value)
+            plain: dict[str, Any] = to_plain(flat)
             arrived = from_plain(plain, self._struct)
             encode_as_given(plain)
-            for name in filter(given.__contains__, self._with_hooks):
-                self._check_hooks(name, given[name], getattr(arrived, name))
+            for name in self._with_hooks:
+                if name in given:
+                    self._check_hooks(name, given[name], getattr(arrived, name))
         except PLAIN_ERRORS as error:
             raise BadCommand(f"{self._name}(): {_blamed(given, error)}") from error
         return plain

@@ -31,6 +31,7 @@ class InstanceConverter(Converter):
 
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
+        self._needs_decoding = True
 
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
         """See `Converter`."""

@@ -12,7 +12,7 @@ the encoded pair of some keys and their rows. The last one is `["$end"]`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from operator import attrgetter, is_not, itemgetter
+from operator import attrgetter, is_not
 from typing import Any, Final
 
 import msgspec
@@ -42,7 +42,6 @@ _assign: Final = object.__setattr__
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_pair: Final = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw]).decode
 _decode_rows: Final = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
-_NAME_AND_KEY: Final = itemgetter(0, 1)
 
 
 def converters_of(field: StateField, active: Schema, owner: str) -> list[Converter]:
@@ -113,7 +112,7 @@ class TableStorage(Storage):
             key = self._keys.checked(given)[2]
             if key != given or (self._has_times and _is_naive(key)):
                 raise ValueError(f"{self.field.name}: the key {given!r} has no place in the order")
-        plain, content, _ = self.values.checked(value)
+        plain, content = self.values.checked_row(value)
         self._state.last_row = value, self.values.rules, plain
         # The encoder's own bytes have room to spare.
         return key, memoryview(content).tobytes()
@@ -253,7 +252,7 @@ class State:
                     keys.append((name, None))
                     effects.append((self._scalars[at].stored_name, None, content))
         # A command may go through a set, and so write the same rows in another order on each node.
-        effects.sort(key=_NAME_AND_KEY)
+        effects.sort()
         content = _encode(effects) if effects else b""
         self._values = self._read(instance)
         for storage, key, row, _ in reversed(undo) if has_inactive else ():

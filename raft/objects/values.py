@@ -9,9 +9,10 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 from msgspec import inspect as types
@@ -31,6 +32,16 @@ from raft.objects.shapes import (
 Flatten = Callable[[Any], Any]
 """Turns the records in a value into dicts, and its scalars into their annotated types."""
 
+_FINAL: Final[dict[type, type]] = {
+    types.NoneType: type(None),
+    types.BoolType: bool,
+    types.IntType: int,
+    types.StrType: str,
+    types.BytesType: bytes,
+    types.DecimalType: Decimal,
+    types.UUIDType: UUID,
+    types.DateType: date,
+}
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
 encode_as_given: Final = msgspec.msgpack.Encoder().encode
@@ -166,11 +177,8 @@ class _Builder:
         kind, cuts = _class_of(info), self._use in (Use.RESULT, Use.ANSWER)
         fields = []
         for each in info.fields:
-            kinds, member = self.of(each.type, f"{path}.{each.name}")
-            # The hot path calls nothing for a scalar that has its annotated type already.
-            is_final = not hasattr(_bare(each.type), "fields") and len(kinds) == 1
-            final = kinds[0] if is_final and kinds[0] not in (*_NORMAL, dict) else None
-            fields.append((each.name, each.encode_name, final, member))
+            member = self.of(each.type, f"{path}.{each.name}")[1]
+            fields.append((each.name, each.encode_name, _final_type(each.type), member))
 
         def flatten(value: Any) -> Any:
             if type(value) is not kind:
@@ -195,6 +203,15 @@ class _Builder:
             if (default := _default_of(each)) is not msgspec.NODEFAULT
         }
         return lambda value: _without_defaults(flatten(value), defaults)
+
+
+def final_type(annotation: Any) -> type | None:
+    """Return the annotated type if its instances need no `Flatten`, which saves a call."""
+    return _final_type(types.type_info(annotation))
+
+
+def _final_type(info: Any) -> type | None:
+    return _FINAL.get(type(_bare(info)))
 
 
 def _bare(info: Any) -> Any:
@@ -235,7 +252,7 @@ def _normal_float(value: float, _: str) -> float:
 
 def _normal_datetime(value: datetime, _: str) -> datetime:
     # The text of a datetime has no seconds in its offset, which old dates of most zones need.
-    offset = value.utcoffset()
+    offset = None if value.tzinfo is UTC else value.utcoffset()
     return value.astimezone(UTC) if offset and offset % _MINUTE else value
 
 
@@ -306,6 +323,11 @@ class Converter:
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_post_init = has_post_init(annotation)
         self.runs_code = self._has_post_init or _has_validators(annotation)
+        # Flattening a stored value has checked its types; the decoder checks all else.
+        is_limited = any(each.limits or each.values for each in own.walk())
+        is_flat = use is Use.STORED and not (self.runs_code or is_limited or active != own)
+        self._needs_decoding = not is_flat
+        self._final = None if is_limited or active != own else final_type(annotation)
         # Only results have dicts, whose keys need not be strings; their bytes are not kept.
         self._encode = encode_sorted if use is Use.STORED else encode_as_given
 
@@ -316,6 +338,9 @@ class Converter:
 
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
         """Return a value's plain form, its bytes, and what they decode to; or raise."""
+        if type(value) is self._final:
+            plain = _to_builtins(value, builtin_types=BYTES)
+            return plain, encode_as_given(plain), value
         plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
         if self._older is not None:
             plain = projected(plain, self._active)
@@ -325,6 +350,13 @@ class Converter:
         if self._has_post_init and self.encode(decoded) != content:
             self.check_stored(content)
         return plain, content, decoded
+
+    def checked_row(self, value: object) -> tuple[Any, bytes]:
+        """Return the plain form and the bytes that `checked` would."""
+        if self._needs_decoding:
+            return self.checked(value)[:2]
+        plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
+        return plain, encode_sorted(plain)
 
     def canonical(self, content: bytes) -> bytes:
         """Return the canonical form of bytes that `checked` has made."""

@@ -1,6 +1,7 @@
-"""A log and a snapshot of a replicated class, in their first format, give the same state.
+"""A log and a snapshot of a replicated class, in each format of its schema, give the same state.
 
-`objects-1.bin` was written by `python tests/compat/test_objects.py`. Never change it or `Stored`.
+`python tests/compat/test_objects.py` writes the file of the newest format. Never change a file, or
+`Stored`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from raft.interfaces import IStateMachine, SnapshotMeta
 from raft.objects import Refusal, Replicated, Table, command
 from raft.replica import Replica, schemas
 
-FILE = Path(__file__).with_name("objects-1.bin")
+FILES = {format: Path(__file__).with_name(f"objects-{format}.bin") for format in (1, 2)}
 ROW = {
     "price": "12.50",
     "at": "2030-01-02T03:04:05.000006+01:00",
@@ -80,12 +81,13 @@ def make():
         if index == 4:
             made["snapshot"] = b"".join(replica.snapshot()[1])
     made |= {"digest": replica.digest, "state": b"".join(replica.machine.snapshot())}
-    FILE.write_bytes(msgspec.msgpack.encode(made))
+    FILES[max(FILES)].write_bytes(msgspec.msgpack.encode(made))
 
 
 @pytest.mark.parametrize("from_snapshot", [False, True])
-def test_it_replays_to_the_same_outcomes_and_state(from_snapshot):
-    made, instance = msgspec.msgpack.decode(FILE.read_bytes()), Stored()
+@pytest.mark.parametrize("format", FILES)
+def test_it_replays_to_the_same_outcomes_and_state(format, from_snapshot):
+    made, instance = msgspec.msgpack.decode(FILES[format].read_bytes()), Stored()
     replica = Replica(IStateMachine(instance))
     if from_snapshot:
         replica.restore(SnapshotMeta(4, 1, Configuration(), 0, 0, "objects", 1), [made["snapshot"]])
@@ -93,7 +95,7 @@ def test_it_replays_to_the_same_outcomes_and_state(from_snapshot):
         assert applied(replica, record) == tuple(outcome)
     assert replica.digest == made["digest"]
     assert b"".join(replica.machine.snapshot()) == made["state"]
-    assert replica.machine.active_schema == replica.machine.compatible_schema
+    assert replica.machine.active_schema == replica.machine.plan.schema.in_format(format).encode()
     assert dict(instance.rows) == {("é", n): msgspec.convert(ROW, Row) for n in (1, 2, 3)}
 
 
