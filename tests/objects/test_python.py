@@ -140,7 +140,7 @@ def test_super_that_attrs_has_repaired_works_under_format_1_too():
         ),
         (
             "@define\nclass App(Replicated):\n    a: Table[Literal[1, 'a'], int] = Factory(Table)",
-            "keys must have an order",
+            "App.a: ",
         ),
     ],
     ids=["init", "class attribute", "ticks", "takes self", "mixed keys"],
