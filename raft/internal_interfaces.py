@@ -1,10 +1,10 @@
-"""Interfaces between a node and txraft's own state machines. They are not public."""
+"""Interfaces between the parts of txraft. They are not public."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from zope.interface import Attribute
+from zope.interface import Attribute, Interface
 
 from raft.errors import BadConfiguration
 from raft.interfaces import Context, ISchemaStateMachine
@@ -38,6 +38,13 @@ class IClassMachine(ISchemaStateMachine):
 
     def is_covered(schema: bytes) -> bool:
         """Tell whether all code that can run `active_schema` can read a state of `schema`."""
+
+
+class IUpgradeService(Interface):
+    """A node's answer to `FinalizeUpgrade`; a provider of `IClientService` may provide it."""
+
+    def finalize_upgrade(timeout_seconds: float) -> object:
+        """Switch to the new version or schema; return a Deferred of whether one was waiting."""
 
 
 class NewerState(BadConfiguration):

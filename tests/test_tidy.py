@@ -49,6 +49,7 @@ bulk                errors
 formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
 replica             internal_interfaces
+transport           internal_interfaces
 transport           clock codec core defaults errors formats interfaces numbering security runtime
 ordered             transport runtime
 machines            codec errors interfaces replica scanning
@@ -79,7 +80,7 @@ node.callers        node.parked_queries node.watchdog transport security
 node.health         codec core errors formats interfaces node.context ops storage transport
 node.health         node.log node.requests node.turn node.watchdog replica runtime
 node.client_service core interfaces node.callers node.members node.requests node.rescue
-node.client_service errors numbering security transport
+node.client_service errors internal_interfaces numbering security transport
 node.memory         core errors formats node.context node.requests ops
 node.self_check     core node.health node.memory node.turn transport
 node.status         node.self_check ops release
@@ -124,6 +125,7 @@ testing             node.turn numbering replica storage transport security
 chaos               aio blocking client codec config errors interfaces replica testing transport
 bench               client codec config errors node.service ops storage tap testing transport
 bench               runtime security
+cli                 ops
 cli                 blocking codec coordination core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
 cli                 machines replay replica runtime transport security

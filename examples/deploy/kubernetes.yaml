@@ -11,6 +11,7 @@ data:
     id = "@ID@"
     cluster = "orders"
     data_directory = "/var/lib/raft/data"
+    upgrades = "manual"
     [listen]
     peers = "tcp:7001"
     clients = "tcp:8001"
@@ -85,7 +86,7 @@ spec:
               topologyKey: kubernetes.io/hostname
       containers:
         - name: raft
-          image: registry.example/txraft:0.1.0
+          image: registry.example/txraft:0.2.0
           command:
             - sh
             - -ec

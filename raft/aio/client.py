@@ -237,6 +237,10 @@ class AsyncClient:
         """Let no server execute the command of entry `index`; see `RaftClient.skip`."""
         return await self._remote.call(lambda client: client.skip(index, timeout)).wait_async()
 
+    async def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> bool:
+        """Switch to the new version or schema; see `RaftClient.finalize_upgrade`."""
+        return await self._remote.call(lambda client: client.finalize_upgrade(timeout)).wait_async()
+
     # -- Sessions ------------------------------------------------------------------------
 
     @property

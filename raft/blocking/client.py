@@ -357,6 +357,11 @@ class BlockingClient:
         with self._time(timeout, "change") as remaining:
             return run(self._state.cluster.skip(remaining, index))
 
+    def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> bool:
+        """Switch to the new version or schema; see `RaftClient.finalize_upgrade`."""
+        with self._time(timeout, "change") as remaining:
+            return run(self._state.cluster.finalize_upgrade(remaining))
+
     # -- Sessions ------------------------------------------------------------------------
 
     @property

@@ -52,6 +52,7 @@ raft transfer node2
 raft snapshot
 raft snapshot node2
 raft version
+raft upgrade finalize
 raft backup monday.backup
 raft backup --verify monday.backup
 raft restore monday.backup

@@ -35,6 +35,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "transfer": ("raft.cli.nodes:transfer", "Hand the leadership to another node."),
     "snapshot": ("raft.cli.nodes:snapshot", "Let nodes take a snapshot."),
     "version": ("raft.cli.nodes:version", "Show the release of each node."),
+    "upgrade": ("raft.cli.upgrade:upgrade", "Finalize an upgrade, which ends the way back."),
     "backup": ("raft.cli.backup:backup", "Save the state of a running cluster to a file."),
     "restore": ("raft.cli.backup:restore", "Replace the state of a running cluster by a backup."),
     "recover": ("raft.cli.recover:recover", "Let one survivor go on after a lost majority."),

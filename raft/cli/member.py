@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from raft.client import RaftClient
 
 WAIT_SECONDS = 60.0
+CONNECT_SECONDS = 3.0
 
 Change = Callable[["RaftClient", float], Awaitable[None]]
 
@@ -46,8 +48,8 @@ def member() -> None:
     """Show and change the members of a running cluster."""
 
 
-def changed(cluster: Cluster, change: Change, wait_seconds: float) -> None:
-    """Carry out one change; say what a time-out means."""
+def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> None:
+    """Carry out one change, and see that the leader reaches `newcomer`; explain a timeout."""
 
     async def work(client: RaftClient) -> int:
         await change(client, wait_seconds)
@@ -60,6 +62,27 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float) -> None:
         if not error.appended:
             raise
         raise click.ClickException(f"{error} It may still go on: see raft member list.") from error
+    if newcomer:
+        _await_connection(cluster, newcomer)
+
+
+def _await_connection(cluster: Cluster, id: str) -> None:
+    """Raise unless the leader reaches a member. Adding a listed member changes nothing."""
+    deadline = time.monotonic() + CONNECT_SECONDS
+    with cluster.connect() as client:
+        while True:
+            status: Any = client.leader_status()
+            row: Any = next((each for each in status["members"] if each["id"] == id), {})
+            if row.get("connected"):
+                return
+            if row.get("refusal") or time.monotonic() >= deadline:
+                break
+            time.sleep(0.2)
+    cause = row.get("refusal") or f"no answer at {readable(row.get('peer_address', ''))}"
+    raise click.ClickException(
+        f"{id} is listed as a member, but the leader has no connection with it ({cause}). If it "
+        f"has lost its data, run `raft member remove {id}` first, and then add it again."
+    )
 
 
 def fields(id: str, peers: str, clients: str) -> dict[str, object]:
@@ -85,7 +108,8 @@ def _change(
         def called(cluster: Cluster, as_json: bool, wait_seconds: float, **given: Any) -> None:
             if asks:
                 consent.ask(cluster, given.pop("yes"), given.pop("name"), asks.format(**given))
-            changed(cluster, function(**given), wait_seconds)
+            newcomer = given["id"] if name not in ("remove", "move") else ""
+            changed(cluster, function(**given), wait_seconds, newcomer)
             tell(as_json, told.format(**given), change=name, id=given["id"])
 
         called.__doc__ = function.__doc__
@@ -253,7 +277,7 @@ def join(
 
     role = "a learner" if learner else "a voter"
     told = f"{node.node.id} is {role} of the cluster."
-    changed(cluster, change, wait_seconds)
+    changed(cluster, change, wait_seconds, node.node.id)
     tell(as_json, told, change="join", id=node.node.id)
 
 

@@ -11,31 +11,56 @@ from raft.cli.all_nodes import Row, gather, members_of
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.json_output import to_json
 from raft.cli.tables import print_table, say
+from raft.ops.problems import seen_from_outside, verdict
 from raft.transport.endpoints import readable
 
-NO_LEADER = 1
-REMARKED = ("diverged", "disputed", "held", "disk-full", "election", "removed", "no-cluster")
+FAILING = 1
+REMARKED = ("diverged", "disputed", "held", "election", "removed", "no-cluster")
 """Problems that `_remark` tells, also of nodes of older releases."""
 
 
 @click.command()
 @cluster_options
 def status(cluster: Cluster, as_json: bool) -> int:
-    """Show the leader, and how far each node has come.
+    """Show whether writes and reads work, how far each node has come, and what is wrong.
 
-    It asks the given nodes and every member that they know. The exit code is 0 if a leader
-    answered, else 1.
+    It asks the given nodes and every member that they know. The exit code is 0 if the leader
+    answered and writes work, or it runs with --hold; else 1.
     """
     rows = gather(cluster)
+    leader = _leader(rows)
     if as_json:
         click.echo(as_json_text(rows))
     else:
+        say(_verdict(rows), "green" if _writes_work(leader) else "red", bold=True)
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
         _remark(rows)
         _advise(rows)
         _name_strays(rows, cluster.context)
-    return 0 if any(row.leads for row in rows) else NO_LEADER
+    return 0 if _writes_work(leader) or leader.get("machine_held") else FAILING
+
+
+def _leader(rows: Sequence[Row]) -> dict[str, Any]:
+    """Return the status of the leader of the latest term; empty if no leader has answered."""
+    leaders = (row.status for row in rows if row.status and row.leads)
+    return max(leaders, key=lambda each: each.get("term", 0), default={})
+
+
+def _writes_work(leader: dict[str, Any]) -> bool:
+    # The status of txraft 0.1 has no verdict.
+    return bool(leader and leader.get("writes_work", not leader.get("storage_full")))
+
+
+def _reads_work(leader: dict[str, Any]) -> bool:
+    return bool(leader and leader.get("reads_work", True))
+
+
+def _verdict(rows: Sequence[Row]) -> str:
+    leader = _leader(rows)
+    if not any(row.status for row in rows):
+        return "No node has answered."
+    return verdict({"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
 
 
 def _remark(rows: Sequence[Row]) -> None:
@@ -50,7 +75,7 @@ def _remark(rows: Sequence[Row]) -> None:
     if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
         say(f"Nothing is applied on {', '.join(held)}: started with --hold.")
     for row in rows:
-        if (found := row.status or {}).get("storage_full"):
+        if (found := row.status or {}).get("storage_full") and "problems" not in found:
             where = found.get("data_directory", "its data directory")
             say(f"{row.id} has no room in {where}.", "red", bold=True)
     for row in rows:
@@ -78,7 +103,11 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
         for each in (row.status or {})["problems"]:
             if row is told[0] or each["node"] == row.id:
                 found.setdefault((each["kind"], each["node"]), each)
-    return sorted(found.values(), key=lambda each: each["level"] != "critical")
+    answered = {row.id for row in rows if row.status}
+    errors = {row.id: row.error for row in rows if row.id and not row.status}
+    leaders = {str(row.status.get("leader")) for row in rows if row.status}
+    silent = {} if _leader(rows) else {id: errors[id] for id in leaders & errors.keys()}
+    return seen_from_outside(list(found.values()), answered, silent)
 
 
 def _advise(rows: Sequence[Row]) -> None:
@@ -92,7 +121,7 @@ def _advise(rows: Sequence[Row]) -> None:
     for each in problems_in(rows):
         if each["kind"] not in REMARKED:
             colour = "red" if each["level"] == "critical" else "yellow"
-            say(f"{each['title']}. {each['effect']}", colour, bold=True)
+            say(f"{each['title']}. {each['effect']}".strip(), colour, bold=True)
             for step in each["remedy"]:
                 say(f"  {step['say']}")
                 if step["run"]:
@@ -100,21 +129,22 @@ def _advise(rows: Sequence[Row]) -> None:
 
 
 def as_json_text(rows: Sequence[Row]) -> str:
-    """Return what the nodes say as JSON: the leader's id or null, the nodes, the problems."""
+    """Return what the nodes say as JSON: the verdict, the leader, the nodes and the problems."""
     nodes = [
         {"address": row.address, **({"error": row.error} if row.error else {}), **row.status}
         if row.status
         else {"id": row.id or None, "address": row.address, "error": row.error}
         for row in rows
     ]
-    leader = next((row.id for row in rows if row.leads), None)
-    return to_json({"leader": leader, "nodes": nodes, "problems": problems_in(rows)}, indent=2)
+    leader = _leader(rows)
+    first = {"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)}
+    rest = {"leader": leader.get("id"), "nodes": nodes, "problems": problems_in(rows)}
+    return to_json(first | rest, indent=2)
 
 
 def _cells(row: Row) -> list[object]:
     if row.status is None:
-        why = row.error.removeprefix(f"{row.address} cannot be reached: ")
-        return [row.id or "?", "unreachable", *[""] * 5, why, readable(row.address)]
+        return [row.id or "?", "unreachable", *[""] * 5, row.error, readable(row.address)]
     columns = ("role", "term", "leader", "commit_index", "last_applied", "last_index")
     said = [row.status.get(column, "") for column in columns]
     return [row.id or "?", *said, _members_text(row), readable(row.address)]
@@ -131,6 +161,11 @@ def _switch_text(status: dict[str, Any]) -> str:
 
     What an older node does not tell, or tells in another form, is left out.
     """
+    if (status.get("upgrade"), status.get("upgrades")) == ("ready", "manual"):
+        return (
+            "An upgrade is waiting: all members run new code, and behave as the former version. "
+            "`raft upgrade finalize` makes the switch; until then you can go back."
+        )
     spans, waited = status.get("machine_versions"), status.get("switch_waits_for")
     active = status.get("machine_version")
     if not isinstance(spans, list) or not isinstance(waited, list) or not waited:

@@ -602,6 +602,17 @@ class RaftClient:
         """
         return self._start(timeout, self._cluster.skip, index, changes=True)
 
+    def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> Deferred[bool]:
+        """Switch to the version or schema that all members run; fires with whether one was waiting.
+
+        This is needed if a member has manual upgrades. Afterwards the former release cannot start.
+
+        Raises:
+            Refused: a member runs other code, or is not connected.
+            OutcomeUnknown, Timeout: the switch may still happen; it is safe to ask again.
+        """
+        return self._start(timeout, self._cluster.finalize_upgrade, changes=True)
+
     # -- Sessions ------------------------------------------------------------------------
 
     @property

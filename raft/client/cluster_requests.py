@@ -78,6 +78,10 @@ class ClusterRequests:
         """Let no server execute an entry; return the index of the entry that says so."""
         return int((await self._order(remaining, "Skip", index=index))["index"])
 
+    async def finalize_upgrade(self, remaining: Remaining) -> bool:
+        """Switch to the new version or schema; return whether one was waiting."""
+        return bool((await self._order(remaining, "FinalizeUpgrade"))["switched"])
+
     async def set_configuration(
         self,
         remaining: Remaining,

@@ -215,6 +215,7 @@ class NodeSearch(Generic[L]):
         """Take `step` at node after node, while its errors let it go on."""
         last: RaftError | None = None
         has_reason = False
+        unreachable: dict[str, RaftError] = {}
         reach = reach or self.links.reach
         while True:
             address = route.next()
@@ -233,8 +234,9 @@ class NodeSearch(Generic[L]):
                 # A node that is down explains less than the first error of this round.
                 if not has_reason or not isinstance(error, NotAppended):
                     self.trouble = last = error
-                has_reason = True
+                has_reason, unreachable[address] = True, error
                 continue
+            unreachable.pop(address, None)
             try:
                 return await step(link, max(remaining(), 0.001))
             except RaftError as error:
@@ -246,6 +248,11 @@ class NodeSearch(Generic[L]):
                 if isinstance(error, NotLeader) and error.address:
                     link.leads = has_reason = False
                     route.hint(error.address)
+                    for each, failure in unreachable.items():
+                        if is_same(each, error.address):
+                            # That another node leads explains less than why it cannot be reached.
+                            self.trouble = last = failure
+                            has_reason = True
 
     def _route(self, addresses: Iterable[str]) -> Route:
         return Route(addresses, canonical, self.members)

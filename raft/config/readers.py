@@ -86,6 +86,17 @@ def as_flag(value: object) -> bool:
     return value
 
 
+def as_one_of(*choices: str) -> Reader:
+    """Return the reader of one of some words."""
+
+    def read(value: object) -> object:
+        if value not in choices:
+            raise ValueError(f"expected {' or '.join(map(shown, choices))}, got {shown(value)}")
+        return value
+
+    return read
+
+
 def as_seconds(low: float, high: float) -> Reader:
     """Return the reader of a duration from `low` to `high`, in seconds."""
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
+from typing import Literal
 
 from attrs import frozen
 
@@ -21,6 +22,7 @@ from raft.config.readers import (
     as_flag,
     as_listening,
     as_name,
+    as_one_of,
     as_path,
     as_seconds,
     as_text,
@@ -139,6 +141,12 @@ class NodeTable:
         as_path,
         "A directory with the module of `machine`; a relative path starts at the file's directory.",
         default=Path(),
+    )
+    upgrades: Literal["automatic", "manual"] = config_key(
+        as_one_of("automatic", "manual"),
+        'When a new version or schema comes into force: `"automatic"` once all members support it, '
+        'or `"manual"` by `raft upgrade finalize`. Until then the former release can start again.',
+        default="automatic",
     )
 
 

@@ -22,21 +22,24 @@ from raft.node.client_service import ClientService, NodeApi
 from raft.node.components import Components
 from raft.node.context import NodeContext
 from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
+from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.health.log_repair import LogRepair
+from raft.node.health.outages import Outages
 from raft.node.health.row_checks import RowChecks
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import tell_start
+from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.log.entries import stored_records
 from raft.node.members.changes import Changes
 from raft.node.members.cloned_directories import ClonedDirectories
 from raft.node.members.connections import Connections
 from raft.node.members.founding import FoundingWatch, has_committed
-from raft.node.members.full_disk import FullDisk
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.known_starts import KnownStarts
 from raft.node.members.machine_versions import MachineVersions
+from raft.node.members.upgrades import Upgrades
 from raft.node.parked_queries import ParkedQueries
 from raft.node.peer_events import HandshakePolicy, PeerEvents
 from raft.node.rescue.backups import Backups
@@ -110,6 +113,7 @@ class Assembly:
         node.checkpoints = CheckpointWriter(node.context, directory, node.snapshots.threads.call)
         _follow_members(node, noted, self.diverged)
         _serve_callers(node, self.api, self.date)
+        _watch_service(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
         return recovered
 
@@ -195,7 +199,8 @@ def _follow_members(
     node.founding = FoundingWatch(context)
     node.clones = ClonedDirectories(node.clock, network)
     node.turn.heard = node.clones.heard
-    node.versions = MachineVersions(context, node.pending, network)
+    node.upgrades = Upgrades(context, network, node.waiters)
+    node.versions = MachineVersions(context, node.pending, network, node.upgrades)
     node.pending.first_schema = node.versions.first_schema
     node.divergence = DivergenceWatch(context, network, diverged)
     said = {each.id: each.peer_address for each in node.settings.first_members}
@@ -211,7 +216,6 @@ def _follow_members(
         node.take_cluster_id,
     )
     node.changes = Changes(context, node.pending.core, node.waiters, node.members.found)
-    node.full_disk = FullDisk(context, node.hand_over)
     node.slowness = SlownessWatch(context, node.serving, node.turn.log.saves.waiting)
     node.slow_calls = SlowCalls(context, network, node.slowness)
     node.self_check = SelfCheck(node.turn, network, node.slow_calls, node.hand_over)
@@ -228,7 +232,7 @@ def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) ->
     node.reads = LocalReads(context)
     node.ticks, node.parked = Ticks.of(node.turn, date), ParkedQueries.of(node.turn)
     if node.ticks is not None:
-        node.ticks.withheld = node.versions.withheld
+        node.ticks.withheld = node.upgrades.withheld
     node.forwarder = Forwarder(context, node.connections.client_address, node.tls)
     node.session_entries = SessionEntries(context, pending, node.forwarder, log.encoding.now_us)
     write_batch = partial(node.writes.write_numbered, node.forwarder)
@@ -261,6 +265,22 @@ def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) ->
         partial(_identity_for_clients, node),
         node.tls,
     )
+
+
+def _watch_service(node: Components) -> None:
+    """Make the components that tell whether clients are served, and act if they are not."""
+    context, tls = node.context, node.tls
+    client_port = ClientPortCheck(
+        context,
+        node.listener.counters,
+        lambda: node.client_service.requests.leader_requests,
+        lambda: node.forwarder.leader_address,
+        tls,
+    )
+    has_expired = bool if tls is None else tls.has_expired
+    outages = Outages(context, node.pending, node.self_check.reports, client_port, has_expired)
+    node.self_check.outages = outages
+    node.unfit_leader = UnfitLeader(context, outages.own_fault, outages.can_lead, node.hand_over)
 
 
 def _identity_for_clients(node: Components, identity: Identity) -> Identity:

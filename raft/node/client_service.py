@@ -21,6 +21,7 @@ from raft.interfaces import (
     Stated,
     StatedAnswer,
 )
+from raft.internal_interfaces import IUpgradeService
 from raft.node.callers.client_requests import ClientRequests
 from raft.node.callers.named_callers import NamedCaller
 from raft.node.callers.session_entries import SessionEntries
@@ -58,6 +59,9 @@ class NodeApi(Protocol):
     def skip(self, index: int, timeout: float) -> Deferred[int]:
         """Let no server execute the command of an entry."""
 
+    def finalize_upgrade(self, timeout: float) -> Deferred[bool]:
+        """Switch to the new version or schema."""
+
     def set_configuration(
         self,
         members: Sequence[Member],
@@ -70,7 +74,7 @@ class NodeApi(Protocol):
         """Add or update `members`, or make them the cluster."""
 
 
-@implementer(IClientService, IRescueService, IWaitService)
+@implementer(IClientService, IRescueService, IUpgradeService, IWaitService)
 @define(eq=False)
 class ClientService:
     """Stands between the client listener and one node."""
@@ -150,6 +154,7 @@ class ClientService:
         member of what has come here so far has no address for the client: it is better off with the
         word of another node.
         """
+        self.requests.leader_requests += 1
         leader, server = self.node.leader(), self.requests.context.server
         members = [each.client_address for each in server.configuration.members]
         if leader is None or server.configuration.member(leader) is None:
@@ -184,6 +189,10 @@ class ClientService:
     def skip(self, index: int, timeout_seconds: float) -> Deferred[int]:
         """Let no server execute the command of an entry."""
         return self.node.skip(index, timeout_seconds)
+
+    def finalize_upgrade(self, timeout_seconds: float) -> Deferred[bool]:
+        """Switch to the new version or schema."""
+        return self.node.finalize_upgrade(timeout_seconds)
 
     def begin_backup(self, timeout_seconds: float) -> Deferred[tuple[str, bytes]]:
         """Begin a backup of this node's state."""

@@ -28,14 +28,15 @@ from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
+from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.members.changes import Changes
 from raft.node.members.cloned_directories import ClonedDirectories
 from raft.node.members.connections import Connections
 from raft.node.members.founding import FoundingWatch
-from raft.node.members.full_disk import FullDisk
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.members.transfer import hand_over
+from raft.node.members.upgrades import Upgrades
 from raft.node.parked_queries import ParkedQueries
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
@@ -90,12 +91,13 @@ class Components:
     clones: ClonedDirectories
     changes: Changes
     versions: MachineVersions
+    upgrades: Upgrades
 
     # Health.
     divergence: DivergenceWatch
     checkpoints: CheckpointWriter
     changed_replay: tuple[int, int] | None = None
-    full_disk: FullDisk
+    unfit_leader: UnfitLeader
     slowness: SlownessWatch
     slow_calls: SlowCalls
     self_check: SelfCheck
@@ -152,7 +154,7 @@ class Components:
                 self.members.follow()
                 self.versions.follow()
                 self.self_check.memory.follow()
-                self.full_disk.follow()
+                self.unfit_leader.follow()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:
                 self.divergence.turned()
@@ -238,8 +240,7 @@ class Components:
         self.log_repair.stop()
         self.turn.stop()
         self.divergence.stop()
-        if self.self_check.rows is not None:
-            self.self_check.rows.stop()
+        self.self_check.stop()
         if self.parked is not None:
             self.parked.stop()
         self.backups.close()

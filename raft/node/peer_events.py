@@ -34,7 +34,7 @@ class HandshakePolicy:
             committed=has_committed(server),
             member_index=self.node.members.own_index,
             is_new=self.node.founding.is_open,
-            withheld=tuple(sorted(self.node.replica.skips.withheld, reverse=True)[:16]),
+            withheld=tuple(sorted(self.node.upgrades.own_withheld(), reverse=True)[:16]),
         )
 
     def rejection(self, greeting: Greeting) -> str | None:

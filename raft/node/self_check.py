@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred
 
 from raft.core.outputs import Role, RoleChanged
 from raft.node.health.figures import Figures, usual
+from raft.node.health.outages import Outages
 from raft.node.health.reports import Condition, NodeReport, Reports
 from raft.node.health.row_checks import RowChecks
 from raft.node.health.slow_calls import SlowCalls
@@ -41,7 +42,10 @@ class SelfCheck:
         due: the time of the next `run`.
         has_news: called when the status may have changed.
         rows: compares the rows of a SQLite database; None for other state machines.
+        outages: tells whether writes and reads work; it is set before the start.
     """
+
+    outages: Outages
 
     def __init__(
         self,
@@ -75,6 +79,12 @@ class SelfCheck:
         if self._context.settings.reports:
             self._plan(self._context.clock())
 
+    def stop(self) -> None:
+        """End the checks that are in progress."""
+        self.outages.client_port.stop()
+        if self.rows is not None:
+            self.rows.stop()
+
     def _plan(self, now: float) -> None:
         self._checked_at, self.due = now, now + CHECK_SECONDS
         # As a rule a heartbeat brings a turn before that.
@@ -103,11 +113,19 @@ class SelfCheck:
 
     def unready(self) -> str:
         """Return why the node does not serve clients as promised, or nothing."""
+        if own := self._own_unreadiness():
+            return own
+        outage = self.outages.current()
+        return "" if outage is None else f"writes fail: {outage.cause}"
+
+    def _own_unreadiness(self) -> str:
         context, server = self._context, self._context.server
         if context.settings.hold:
             return "it holds its machine"
         if context.storage.full:
             return f"there is no room in {context.settings.data_directory}"
+        if self.outages.has_expired():
+            return "its certificate has expired"
         if server.configuration.member(context.id) is None:
             return "it is no member of a cluster"
         if server.leader_id is None:
@@ -126,6 +144,8 @@ class SelfCheck:
         alarm.most_late = self._slowness.recent_stall = self._slowness.recent_lag = 0.0
         self._plan(now)
         reports.tick()
+        outages = self.outages
+        outages.client_port.check(now)
         unsaved = self._slowness.save_seconds(now)
         seen = (
             *(server.current_term, server.leader_id, server.commit_index, server.snapshot_index),
@@ -133,6 +153,7 @@ class SelfCheck:
             *(reports.network.counters.connected, reports.away()),
             self.slow_calls.last and self.slow_calls.recent,
             self.rows and self.rows.report(),
+            *(outages.current(), outages.has_expired(), outages.client_port.failure),
         )
         is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
         if is_new or reports.ticks >= self._reports_at:
@@ -156,16 +177,26 @@ class SelfCheck:
         )
         load = self.figures.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
         self.memory.check()
-        is_fit = not self.slow_leader.slowness(times=2) and not self.unready()
-        report = NodeReport(server.role.value, is_fit, self._condition(now), not server.leader_id)
-        if self.rows is not None:
-            report = replace(report, rows=self.rows.report())
+        self.outages.check(now, load.write_p50_seconds)
+        is_fit = not self.slow_leader.slowness(times=2) and not self._own_unreadiness()
+        report = NodeReport(
+            server.role.value,
+            is_fit,
+            self._condition(now),
+            asks=not server.leader_id,
+            rows=None if self.rows is None else self.rows.report(),
+            fault=self.outages.own_fault(),
+            leader_unreachable=self.outages.client_port.failure,
+            last_applied=self._context.replica.last_applied,
+        )
         if server.role is Role.LEADER:
-            report = self.reports.as_leader(replace(report, load=load))
+            report = self.reports.as_leader(
+                replace(report, load=load, outage=self.outages.current())
+            )
             self.slow_leader.judge()
         self.reports.send(report)
         lacking = [id for id, (entries, _) in report.behind.items() if entries]
-        return is_fit and set(lacking) <= set(report.away)
+        return is_fit and not report.outage and set(lacking) <= set(report.away)
 
     def _condition(self, now: float) -> Condition:
         context, snapshots, log = self._context, self._turn.snapshots, self._context.server.log

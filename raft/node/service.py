@@ -641,6 +641,19 @@ class RaftService(Service):
             timeout, lambda seconds: self.components.skipping.skip(index, seconds)
         )
 
+    def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> Deferred[bool]:
+        """Switch to the version or schema that all members run; fires with whether one was waiting.
+
+        Call it at the leader, if a member has manual upgrades (`NodeSettings.upgrades`). Afterwards
+        the former release cannot start.
+
+        Raises:
+            NotLeader, ElectionInProgress: this node does not lead; ask the leader.
+            Refused: a member runs other code, or is not connected.
+            Timeout: the switch may still happen; it is safe to ask again.
+        """
+        return self.serving.run(timeout, lambda seconds: self.components.upgrades.finalize(seconds))
+
     # -- Status --------------------------------------------------------------------------
 
     @property

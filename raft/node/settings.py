@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final, Literal, cast
 
 from attrs import evolve, field, frozen
 
@@ -60,6 +60,8 @@ class NodeSettings:
         http_hosts: more names and addresses under which `http_endpoint` answers, for probes and
             proxies. `*.example.com` stands for any first label, and `*` for every host.
         http_api: take writes and reads as JSON at `http_endpoint`.
+        upgrades: with `manual` on any member, a new version or schema comes into force only by
+            `RaftService.finalize_upgrade`. Until then the former release can start again.
     """
 
     id: str
@@ -88,6 +90,7 @@ class NodeSettings:
     slow_reactor_seconds: float | None = None
     http_hosts: tuple[str, ...] = field(default=(), kw_only=True)
     http_api: bool = field(default=False, kw_only=True)
+    upgrades: Literal["automatic", "manual"] = field(default="automatic", kw_only=True)
 
 
 def check_settings(settings: NodeSettings) -> None:
@@ -103,6 +106,8 @@ def check_settings(settings: NodeSettings) -> None:
     endpoints = (settings.peer_endpoint, settings.client_endpoint, settings.http_endpoint)
     for endpoint in filter(None, endpoints):
         _check_endpoint(settings, endpoint)
+    if settings.upgrades not in ("automatic", "manual"):
+        raise BadConfiguration(f'upgrades is {settings.upgrades!r}; give "automatic" or "manual"')
     if settings.http_api and not settings.http_endpoint:
         raise BadConfiguration("http_api needs an http_endpoint")
     try:

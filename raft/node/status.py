@@ -41,6 +41,10 @@ KEYS: Final[Mapping[str, str]] = {
     "version": "The release of txraft.",
     "cluster": "The cluster's name in this node's file.",
     "unready": "Why the node does not serve clients as promised, or empty.",
+    "writes_work": "Whether writes succeed, as far as this node knows from the leader.",
+    "reads_work": "Whether linearizable reads succeed.",
+    "outage": "Why writes fail, or null: `cause`, and `kind` (no-leader, held, expired, "
+    "client-port, members or slow).",
     "problems": "What is wrong, the worst first: `kind`, `node`, `level`, `title`, `effect`, and "
     "`remedy`, a list of steps with `say` and `run`.",
     "voters": "How many members vote; during a change, in the set with fewer to spare.",
@@ -75,7 +79,8 @@ KEYS: Final[Mapping[str, str]] = {
     "target": "The members after the change that is in progress.",
     "removed": "Whether this node was removed from the cluster.",
     "members": "A list with each member's `id`, `voter`, `role` (voter, joining or learner), "
-    "`peer_address`, `client_address`, `incarnation`, `connected`, `machine_versions`, `version` "
+    "`peer_address`, `client_address`, `incarnation`, `connected`, `refusal` (why the last "
+    "connection with it was refused, or empty), `machine_versions`, `version` "
     "(of txraft) and `engine` (the version of SQLite, if that is the state machine). On a "
     "leader also `match_index`, how far the member's log is known to match, and `pace`, how the "
     "leader sends to it. `state` is leader, follower, candidate, learner, joining, unreachable, "
@@ -90,6 +95,9 @@ KEYS: Final[Mapping[str, str]] = {
     "machine_version": "The version of the state machine in force.",
     "machine_versions": "The oldest and the newest version that this node supports.",
     "switch_waits_for": "Members that do not support the newest version, or are not connected.",
+    "upgrade": "`rolling` while the members run different code or one is missing, `ready` if a "
+    "switch can be made, or else empty.",
+    "upgrades": "`manual` if a switch waits for `raft upgrade finalize`, or else `automatic`.",
     "uptime_seconds": "The time since the node started.",
     "cluster_time": "The cluster's time at the last applied entry, in seconds.",
     "log_bytes": "The size of the log since its first entry.",
@@ -222,10 +230,16 @@ def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]
     # A voter that leaves in a joint change has no row, and still counts.
     leaving = configuration.outgoing - {row["id"] for row in rows}
     up |= {id for id in leaving if (id not in led.away if led else self_check.reports.is_near(id))}
+    outage, upgrades = self_check.outages.current(), parts.versions.upgrades
     sides = configuration.voters, configuration.outgoing or configuration.voters
     voters = min(sides, key=lambda side: len(side & up) - len(side) // 2)
     return {
         "version": VERSION,
+        "writes_work": outage is None,
+        "reads_work": outage is None or outage.reads_work,
+        "outage": None if outage is None else {"kind": outage.kind, "cause": outage.cause},
+        "upgrade": upgrades.state,
+        "upgrades": "manual" if upgrades.is_manual else "automatic",
         "cluster": parts.context.settings.cluster_name,
         "unready": "it was removed from the cluster"
         if parts.members.is_removed
@@ -402,8 +416,9 @@ def _compared(parts: Parts) -> dict[str, object]:
 
 
 def _paused(parts: Parts) -> list[str]:
+    upgrades = parts.versions.upgrades
     found = {
-        "switch": parts.versions.has_switch and SWITCH in parts.versions.withheld(),
+        "switch": upgrades.has_switch and SWITCH in upgrades.withheld(),
         "ticks": parts.ticks is not None and parts.ticks.is_paused,
     }
     return [name for name, is_paused in found.items() if is_paused]
@@ -435,7 +450,7 @@ def _members(parts: Parts) -> list[dict[str, object]]:
     context, server = parts.context, parts.context.server
     leader = server.state if isinstance(server.state, Leader) else None
     rows: list[dict[str, object]] = []
-    greetings = parts.versions.greetings()
+    greetings = parts.versions.upgrades.greetings()
     for member in server.configuration.members:
         row: dict[str, object] = {
             "id": member.id,
@@ -450,6 +465,7 @@ def _members(parts: Parts) -> list[dict[str, object]]:
         row["machine_versions"] = list(span) if span else None
         code = context.identity if member.id == context.id else greetings.get(member.id)
         row["version"] = (code.release or "0.1.0") if code else None
+        row["refusal"] = parts.network.refusal_of(member.id)
         row["engine"] = (code.engine or None) if code else None
         if leader is not None:
             progress = leader.progress.get(member.id)

@@ -19,11 +19,14 @@ from raft.node.turn.turn import Turn
 from raft.replica.skips import verb_of
 
 PATIENCE_SECONDS: Final = 1.0
-"""The time without a tick after an election, a stall or a failed tick.
+"""How long the leader serves clients before a tick that follows an election, a stall or a failure.
 
 Clients could not reach the log before it. They come first, so that an election or a slow call
-costs no lease.
+costs no lease. The free time between several stalls adds up.
 """
+
+SETTLE_SHARE: Final = 0.25
+"""The part of a stall's length that passes before a tick in any case, up to `PATIENCE_SECONDS`."""
 
 LONGEST_DELAY_SECONDS: Final = 30.0
 """If stalls follow each other without a break, the machine gets one tick in this time."""
@@ -74,9 +77,14 @@ class Ticks:
         elif self._looked_at < self._not_before:
             # One or two stalls never reach the limit, however long they are.
             self._delayed_seconds += min(now - self._looked_at, LONGEST_DELAY_SECONDS / 3)
-        self._term, self._looked_at = server.current_term, now
-        if is_new or has_stalled:
+        if is_new or (has_stalled and self._looked_at >= self._not_before):
             self._not_before = now + PATIENCE_SECONDS
+        elif has_stalled:
+            # A busy quorum holds writes up while this node takes its turns.
+            stalled = max(now - self._looked_at, now - quorum_contact(server, leader))
+            settled = now + min(SETTLE_SHARE * stalled, PATIENCE_SECONDS)
+            self._not_before = max(self._not_before + now - self._looked_at, settled)
+        self._term, self._looked_at = server.current_term, now
         is_due = now >= self._not_before or self._delayed_seconds >= LONGEST_DELAY_SECONDS
         if is_due and context.replica.last_applied_term == self._term and not self._is_under_way:
             self._delayed_seconds = 0.0

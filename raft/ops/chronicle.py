@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from raft.ops.problems import Facts, describe_call, problems, summary
+from raft.ops.problems import Facts, describe_call, problems, summary, verdict
 
 EVENT_SECONDS: Final = 3600.0
 MOST_EVENTS: Final = 500
@@ -181,6 +181,7 @@ class Chronicle:
                 key: status.get(key)
                 for key in ("id", "term", "voters", "voters_up", "voters_needed")
             },
+            "verdict": verdict(status),
             "summary": "" if found else summary(status),
             "problems": found,
             "members": members,

@@ -76,7 +76,7 @@ ROUTES = {
     "/": "the cluster's page for a browser, else this list",
     "/health": "200 while it serves and knows a leader, else 503",
     "/health/live": "200 unless it has failed and needs a restart, else 503",
-    "/health/ready": "200 while it serves, knows a leader and has caught up, else 503",
+    "/health/ready": "200 while writes and reads work and it has caught up, else 503",
     "/status": "what it knows of itself and its cluster, as JSON",
     "/metrics": "the same in numbers, for Prometheus",
     "/events": "what the page shows, as server-sent events: history, then state and event",
@@ -244,12 +244,16 @@ class _Pages(Resource):
         return self._verdict("live", f"it has failed: {failure}" if failure else "")
 
     def _ready(self) -> tuple[int, str, bytes]:
-        return self._verdict("ready", self._node.unready())
+        status = self._node.status()
+        first = {key: bool(status.get(key)) for key in ("writes_work", "reads_work")}
+        return self._verdict("ready", self._node.unready(), first)
 
-    def _verdict(self, word: str, reason: str) -> tuple[int, str, bytes]:
+    def _verdict(
+        self, word: str, reason: str, first: dict[str, bool] | None = None
+    ) -> tuple[int, str, bytes]:
         node = self._node
         answer = {"id": node.id, word: not reason, "leader": node.leader() or "", "reason": reason}
-        return (503 if reason else 200), JSON, as_json(answer)
+        return (503 if reason else 200), JSON, as_json({**(first or {}), **answer})
 
     def _health(self) -> tuple[int, str, bytes]:
         node = self._node

@@ -6,7 +6,7 @@ to be copied into a shell, so names and addresses in them are quoted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from shlex import quote
 from typing import Any, Final
 
@@ -21,11 +21,26 @@ SLOW_CALL_SECONDS: Final = 1.0
 QUOTA_WARNING_SHARE: Final = 0.75
 QUOTA_FULL_SHARE: Final = 0.95
 NEW_NODE: Final = "a new node (raft init --join) to take its place:"
+CLIENT_PORT_REMEDY: Final = (
+    "Open the leader's client port in the firewall, or correct its address (raft member move)."
+)
+PEER_PORT_REMEDY: Final = (
+    "The process runs. Check the network and the firewall between the nodes' peer addresses, and "
+    "see in the logs why connections fail."
+)
+_OUTAGE_REMEDIES: Final = {
+    "client-port": [(CLIENT_PORT_REMEDY, "")],
+    "slow": [("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1")],
+}
+"""The steps for the causes of an outage that no member's own problem explains."""
 GONE: Final = ("unreachable", "set-aside")
 
 KINDS: Final = {
     "no-majority": ("critical", "Writes and reads have stopped"),
     "founding": ("critical", "The new cluster waits for its first members"),
+    "refused": ("critical", "{id} is refused by the cluster"),
+    "outage": ("critical", "Writes and reads fail"),
+    "no-writes": ("critical", "Writes fail; reads work"),
     "failed": ("critical", "{id} has stopped serving"),
     "diverged": ("critical", "{id} has wrong data"),
     "disputed": ("critical", "The nodes' data differ, and no majority is right"),
@@ -38,6 +53,7 @@ KINDS: Final = {
     "no-cluster": ("warning", "{id} belongs to no cluster yet"),
     "election": ("warning", "No leader: the nodes elect one"),
     "unreachable": ("warning", "{id} is unreachable"),
+    "cut-off": ("warning", "{id} runs, and the other nodes do not reach it"),
     "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
     "switch-paused": ("warning", "The switch is paused, because it was skipped"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
@@ -71,13 +87,58 @@ def problems(status: Facts) -> list[Problem]:
     return sorted(found, key=lambda each: list(KINDS).index(each["kind"]))
 
 
+def seen_from_outside(
+    found: list[Problem], answered: Collection[str], silent_leaders: Mapping[str, str]
+) -> list[Problem]:
+    """Correct the nodes' problems by what a client that has asked all of them knows.
+
+    Args:
+        found: the problems that the nodes have named.
+        answered: the nodes that have answered the client, and so are running.
+        silent_leaders: a leader that its followers hear and the client does not, with the error.
+    """
+    refused = {each["node"] for each in found if each["kind"] == "refused"}
+    corrected = [
+        _problem(
+            "outage",
+            id,
+            f"{id} leads, and this command cannot reach it: {error}.",
+            (CLIENT_PORT_REMEDY, ""),
+            ("If it is stopped or busy, the others elect a new leader; ask again.", ""),
+        )
+        for id, error in silent_leaders.items()
+    ]
+    for each in found:
+        kind, id = each["kind"], each["node"]
+        if kind == "unreachable" and id in answered:
+            corrected.append(_problem("cut-off", id, each["effect"], (PEER_PORT_REMEDY, "")))
+        elif kind == "no-majority" and set(each.get("missing", "?")) <= set(answered):
+            corrected.append({**each, "remedy": [{"say": PEER_PORT_REMEDY, "run": ""}]})
+        elif not (kind == "no-cluster" and id in refused):
+            corrected.append(each)
+    return sorted(corrected, key=lambda each: each["level"] != "critical")
+
+
+def verdict(status: Facts) -> str:
+    """Say whether writes and reads work."""
+    if _writes_work(status):
+        return "Writes and reads work."
+    return "Writes fail; reads work." if status.get("reads_work") else "Writes and reads fail."
+
+
+def _writes_work(status: Facts) -> bool:
+    # The status of txraft 0.1 has no verdict.
+    if "writes_work" in status:
+        return bool(status["writes_work"])
+    return bool(status.get("leader")) and _spare(status) >= 0
+
+
 def summary(status: Facts) -> str:
     """Say what a healthy cluster can bear."""
     spare = _spare(status)
     if spare < 1:
         return "There is only one voter: if it stops, writes and reads stop."
-    nodes = "one node" if spare == 1 else f"{spare} nodes"
-    return f"Any {nodes} may fail, and writes and reads go on."
+    return f"Any {'one node' if spare == 1 else f'{spare} nodes'} may fail."
 
 
 def describe_call(call: Facts) -> str:
@@ -140,6 +201,10 @@ def _outside(status: Facts) -> Problem | None:
     if not status["members"]:
         join = "Let it join through any member:", _joined(status, id, id)
         return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
+    others = [each for each in status["members"] if each["id"] != id]
+    refusing = [each for each in others if each.get("refusal")]
+    if not status["leader"] and refusing and len(refusing) >= min(2, len(others)):
+        return _refused(status, id, refusing[0]["refusal"], "")
     if not status["leader"] and (awaited := status.get("founding_waits_for")):
         return _problem(
             "founding",
@@ -162,6 +227,10 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
             f"Writes and reads wait. {status['id']} says: {status['leaderless_reason']}.",
             ("Wait. If it lasts longer than 10 s, see what all nodes say:", ask),
         )
+    elif outage := status.get("outage"):
+        kind = "no-writes" if status["reads_work"] else "outage"
+        remedy = _OUTAGE_REMEDIES.get(outage["kind"], ())
+        yield _problem(kind, "", f"The cause: {outage['cause']}.", *remedy)
     elif status["voters"] == 2:
         yield _problem(
             "no-spare",
@@ -178,6 +247,26 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
             ("Start the nodes that are down: their data may decide it.", ""),
             ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
         )
+
+
+def _refused(status: Facts, id: str, reason: str, others: str) -> Problem:
+    if "certificate" in reason or "TLS" in reason:
+        remedy = [
+            ("Install a valid certificate; the node reads it by itself:", "raft certs show FILE")
+        ]
+    elif "join" in reason:
+        remedy = [
+            ("Remove it from the cluster, if it is a member:", f"raft member remove {quote(id)}"),
+            (
+                "Start it with an empty data directory and without [[members]], and let it join:",
+                _joined(status, id, id),
+            ),
+        ]
+    else:
+        remedy = []
+    return _problem(
+        "refused", id, f"It runs, and its connections are {reason}. {others}".strip(), *remedy
+    )
 
 
 def _of_code(status: Facts) -> Iterator[Problem]:
@@ -211,7 +300,7 @@ def _no_majority(status: Facts) -> Problem:
     start = _started(gone[0]) if gone else ""
     gone = gone or ["a voter that is being removed"]
     which = _names(gone, "or") if _spare(status) == -1 else f"{-_spare(status)} of {_names(gone)}"
-    return _problem(
+    problem = _problem(
         "no-majority",
         "",
         f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing.",
@@ -225,6 +314,7 @@ def _no_majority(status: Facts) -> Problem:
             f"raft recover --dry-run {quote(status['data_directory'])}",
         ),
     )
+    return {**problem, "missing": gone}
 
 
 def _of_certificates(id: str, tls: Facts) -> Iterator[Problem]:
@@ -243,6 +333,8 @@ def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     if member["state"] == "set-aside":
         yield _diverged(status, id, member["diverged_index"], _going_on(status))
+    elif member.get("refusal"):
+        yield _refused(status, id, member["refusal"], _going_on(status))
     elif _spare(status) >= 0:
         yield _problem(
             "unreachable",
@@ -259,7 +351,9 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
     own = status if id == status["id"] else member
     if own["storage_full"]:
         free = "Free some space or enlarge the disk. The node goes on by itself.", ""
-        yield _problem("disk-full", id, "It takes no new entries. Reads go on.", free)
+        yield _problem(
+            "disk-full", id, "It stores no new entries, and so counts towards no majority.", free
+        )
     if own["machine_held"]:
         start = "When `raft skip` is done, start it as usual:", _started(id)
         yield _problem("held", id, "It answers no client until it runs without.", start)
@@ -332,11 +426,12 @@ def _spare(status: Facts) -> int:
 
 
 def _going_on(status: Facts) -> str:
-    spare = _spare(status)
-    if spare < 0 or not status["leader"]:
-        return "Writes and reads wait for a leader."
-    left = f"{spare} more may fail." if spare else "If one more node fails, they stop."
-    return f"Writes and reads go on. {left}"
+    if not _writes_work(status):
+        return ""
+    voters = (each for each in status["members"] if each["role"] == "voter")
+    full = sum(each["state"] not in GONE and bool(each.get("storage_full")) for each in voters)
+    spare = _spare(status) - full
+    return f"{spare} more may fail." if spare > 0 else "If one more node fails, writes stop."
 
 
 def _waiting(status: Facts, member: Facts) -> str:

@@ -21,6 +21,7 @@ from twisted.protocols import amp
 from raft import errors
 from raft.errors import RaftError
 from raft.interfaces import IClientService, IRescueService
+from raft.internal_interfaces import IUpgradeService
 from raft.runtime.twisted_internals import set_error_factories
 from raft.transport.arguments import PROTOCOL_VERSION as PROTOCOL_VERSION
 from raft.transport.arguments import (
@@ -146,10 +147,11 @@ class Question(amp.Command):
             BadCommand: an argument makes no sense.
             Refused: the service does not provide the method.
         """
-        interface = IClientService if cls.method in IClientService else IRescueService
+        interfaces = IClientService, IRescueService, IUpgradeService
+        interface = next(each for each in interfaces if cls.method in each)
         provider = interface(service, None)
         if provider is None:
-            raise errors.Refused("this node gives no backups")
+            raise errors.Refused(f"this node does not serve {cls.__name__}")
         # By position: providers may give the parameters names of their own.
         values = [
             timeout_seconds if name == "timeout_seconds" else cls._taken(name, given[name])
@@ -215,8 +217,9 @@ class Hello(Question):
       missing. `schema`: the fingerprint of that machine's schema, if it has one.
     - `release`: the version of txraft; 0.1.0 if missing. `engine`: the version of SQLite, if that
       is the state machine.
-    - `withheld`: what the speaker has skipped since its start, and asks leaders not to append
-      again: `switch`, or the CRC-32 of a tick's first word, with a blank between them.
+    - `withheld`: what the speaker asks leaders not to append, with a blank between the words:
+      `upgrade` if its upgrades are manual; `switch`, or the CRC-32 of a tick's first word, if it
+      has skipped one since its start.
     - `life_count`, `lives`: how often the speaker was started from its directory, and the random
       names of the last 16 starts, the newest first, with a blank between them.
     - `term`: the last one that is durable at the speaker.
@@ -866,6 +869,23 @@ class Skip(Question):
 
 
 @_question
+class FinalizeUpgrade(Question):
+    """Switch to the version or schema that all members run; answered when that is applied.
+
+    `switched` is 0 if none was waiting. The leader answers `REFUSED` if a member runs other code or
+    is not connected. It is safe to repeat the request.
+    """
+
+    arguments: ClassVar = [(b"timeout_ms", _OPTIONAL_INTEGER)]
+    response: ClassVar = [(b"switched", _INTEGER)]
+    method: ClassVar = "finalize_upgrade"
+    role: ClassVar = "admin"
+    changes: ClassVar = True
+    raises: ClassVar = (*_OF_ALL, *_OF_WRITES, errors.Refused)
+    gives: ClassVar = {"switched": int}
+
+
+@_question
 class TakeSnapshot(Question):
     """Let this node take a snapshot; answered when it is durable. `index` is its last entry."""
 
@@ -896,6 +916,7 @@ QUESTIONS: Final[tuple[type[Question], ...]] = (
     RestorePiece,
     EndRestore,
     Skip,
+    FinalizeUpgrade,
     TakeSnapshot,
 )
 """All questions of clients, and the handshake."""

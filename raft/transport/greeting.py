@@ -66,7 +66,7 @@ class Identity:
     engine: str = ""
     """The library that executes its machine's commands, with its version."""
     withheld: tuple[str, ...] = ()
-    """What it asks leaders not to append; see `raft.replica.skips`."""
+    """What it asks leaders not to append; see `raft.node.members.upgrades`."""
 
 
 @frozen

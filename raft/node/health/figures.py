@@ -68,7 +68,8 @@ class Figures:
         self._delays.append(stalled)
         self.histograms["reactor_delay_seconds"].drain(self._delays)
         self.disk.append(quantile(syncs, 0.5) if syncs else unsaved or None)
-        self.reactor.append(lag)
+        # No check runs during a stall, so it counts for each second that it has lasted.
+        self.reactor.extend([lag] * min(max(1, round(lag)), WINDOW))
         return Load(
             round(entries / seconds, 1),
             quantile(commits, 0.5),

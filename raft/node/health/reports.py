@@ -68,8 +68,16 @@ class RowsReport(msgspec.Struct, frozen=True):
     is_computing: bool = False
 
 
+class Outage(msgspec.Struct, frozen=True):
+    """Why writes do not work; see `raft.node.health.outages`."""
+
+    kind: str = ""
+    cause: str = ""
+    reads_work: bool = False
+
+
 class NodeReport(msgspec.Struct, frozen=True):
-    """One message. Only a leader's has `behind`, `away` and `load`."""
+    """One message. Only a leader's has `behind`, `away`, `load` and `outage`."""
 
     role: str = ""
     is_fit: bool = False
@@ -82,6 +90,12 @@ class NodeReport(msgspec.Struct, frozen=True):
     away: tuple[str, ...] = ()
     load: Load = Load()
     rows: RowsReport | None = None
+    outage: Outage | None = None
+    fault: str = ""
+    """Why the sender could not serve clients as their leader."""
+    leader_unreachable: str = ""
+    """Why the sender cannot connect to the address to which it redirects clients."""
+    last_applied: int | None = None
 
 
 _decode: Final = msgspec.msgpack.Decoder(NodeReport).decode

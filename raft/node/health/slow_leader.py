@@ -51,6 +51,8 @@ class SlowLeader:
     counts: dict[str, int] = Factory(lambda: dict.fromkeys(REASONS, 0))
     last_reason: str = ""
     _leads: bool = False
+    _slow_index: int = 0
+    """The last entry that this leader had applied when it was found to be slow."""
     _not_before: float = -math.inf
     _patience_seconds: float = FIRST_SECONDS
 
@@ -74,16 +76,22 @@ class SlowLeader:
             return
         if now > self._not_before + LONGEST_SECONDS:
             self._patience_seconds = FIRST_SECONDS
-        if (kind := self.slowness()) and (heir := self._heir()):
+        if not (kind := self.slowness()):
+            self._slow_index = 0
+            return
+        self._slow_index = self._slow_index or self.context.replica.last_applied
+        if heir := self._heir(self._slow_index if kind == "slow-reactor" else 0):
             self._not_before = now + WINDOW
             Deferred.fromCoroutine(self._hand_over(kind, heir))
 
-    def _heir(self) -> str | None:
+    def _heir(self, index: int) -> str | None:
+        """Return a voter that is still well after entry `index`, which was slow here."""
         server, reports = self.context.server, self.reports
         fit = [
             id
             for id in sorted(server.configuration.voters - {server.id})
-            if reports.is_near(id) and id in reports.newest and reports.newest[id].is_fit
+            if reports.is_near(id) and (report := reports.newest.get(id)) and report.is_fit
+            if report.last_applied is None or report.last_applied >= index
         ]
         return max(fit, key=server.match_index, default=None)
 
@@ -106,7 +114,7 @@ class SlowLeader:
 
     def role_changed(self, change: RoleChanged) -> None:
         """Tell why, if the core has stepped down because the disk hangs."""
-        led, self._leads = self._leads, change.role is Role.LEADER
+        led, self._leads, self._slow_index = self._leads, change.role is Role.LEADER, 0
         server = self.context.server
         seconds = server.now - server.unsaved_since
         if led and not self._leads and seconds >= server.options.disk_timeout_seconds:

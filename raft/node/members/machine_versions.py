@@ -27,12 +27,12 @@ from raft.errors import (
 from raft.formats.backup_file import BackupMeta
 from raft.formats.records import Kind, encode_version
 from raft.node.context import NodeContext
+from raft.node.members.upgrades import Upgrades
 from raft.node.requests.answers import Outcome, nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.replica.backups import machine_chunks
 from raft.replica.schemas import fingerprint, switch_payload
-from raft.replica.skips import SWITCH
 from raft.transport.greeting import Greeting
 from raft.transport.peer.network import PeerNetwork
 
@@ -40,6 +40,8 @@ _log = Logger()
 
 PATIENCE_SECONDS = 1.0
 """How long a leader waits before it appends a switch again that was refused."""
+
+_NOT_FINAL = "which would end the way back to the former release; run raft upgrade finalize first"
 
 Span = tuple[int, int]
 """The oldest and the newest version that a server's machine can."""
@@ -52,6 +54,7 @@ class MachineVersions:
     context: NodeContext
     pending: PendingRequests
     network: PeerNetwork
+    upgrades: Upgrades
     _asked: tuple[int, int] = (0, 0)
     """In which term this node has appended which version, until that is applied."""
     _not_before: float = 0.0
@@ -75,23 +78,12 @@ class MachineVersions:
     def waits_for(self) -> list[str]:
         """The members that keep the newest version from beginning, in order."""
         newest = self.context.replica.versions.newest
-        if self._has_new_schema:
+        if self.upgrades.has_new_schema:
             return self._with_another_schema
         if newest <= self.context.replica.versions.active:
             return []
         ids = sorted(self.context.server.configuration.ids)
         return [id for id in ids if (self.span_of(id) or (0, 0))[1] < newest]
-
-    @property
-    def has_switch(self) -> bool:
-        """Whether this node's code has a version or a schema that is not in force."""
-        versions = self.context.replica.versions
-        return versions.newest > versions.active or self._has_new_schema
-
-    @property
-    def _has_new_schema(self) -> bool:
-        machine = self.context.replica.schemas
-        return machine is not None and machine.active_schema not in (b"", machine.schema)
 
     @property
     def _with_another_schema(self) -> list[str]:
@@ -100,27 +92,19 @@ class MachineVersions:
         others = sorted(self.context.server.configuration.ids - {self.context.id})
         return [id for id in others if getattr(self.network.greeting_of(id), "schema", "") != own]
 
-    def greetings(self) -> dict[str, Greeting]:
-        """Return the handshakes of the other members that are connected, by id."""
-        others = sorted(self.context.server.configuration.ids - {self.context.id})
-        return {id: found for id in others if (found := self.network.greeting_of(id)) is not None}
-
-    def withheld(self) -> set[str]:
-        """Return what this node or another member has skipped since its start."""
-        others = (each.withheld for each in self.greetings().values())
-        return self.context.replica.skips.withheld.union(*others)
-
     def first_schema(self) -> bytes:
         """Return the first schema of the cluster; raise `NotAppended` if a member has another."""
         replica, own = self.context.replica, self.network.identity.schema
         compatible = replica.class_machine.compatible_schema if replica.class_machine else b""
-        found = {id: each.schema for id, each in self.greetings().items() if each.schema != own}
+        found = {
+            id: each.schema for id, each in self.upgrades.greetings().items() if each.schema != own
+        }
         if others := [id for id in found if not compatible or found[id] != fingerprint(compatible)]:
             raise NotAppended(
                 f"{self.context.id} and {', '.join(others)} run code with different schemas; a new "
                 "cluster takes its first command once all nodes run the same code"
             )
-        return compatible if found else b""
+        return compatible if found or self.upgrades.is_manual else b""
 
     def objection(self, greeting: Greeting) -> str | None:
         """Return why a server is not let in because of its machine, or None.
@@ -149,7 +133,9 @@ class MachineVersions:
 
         Its state would be of that version on every server, until the leader switches again.
         """
-        version = max(1, meta.machine_version)
+        version, versions = max(1, meta.machine_version), self.context.replica.versions
+        if versions.has_any and version > versions.active and self.upgrades.is_manual:
+            raise BadBackup(f"it is of version {version} of the machine, {_NOT_FINAL}")
         for member in sorted(self.context.server.configuration.ids):
             oldest, newest = self.span_of(member) or (version, version)
             if not oldest <= version <= newest:
@@ -172,10 +158,12 @@ class MachineVersions:
                 raise BadBackup(cause_of(error).partition(". Run the former")[0]) from error
             if schema and machine.is_covered(schema):
                 return
+            if schema and machine.active_schema and self.upgrades.has_new_schema:
+                self._refuse_if_manual()
             fitting.add(fingerprint(schema))
         elif replica.schemas is None:
             return
-        found = self.greetings()
+        found = self.upgrades.greetings()
         doubtful = [id for id, each in found.items() if each.schema not in fitting]
         if machine is not None and machine.active_schema:
             doubtful += self.context.server.configuration.ids - {self.context.id, *found}
@@ -185,6 +173,10 @@ class MachineVersions:
                 f"code of {self.context.id} on every member, and restore when all of them are up"
             )
 
+    def _refuse_if_manual(self) -> None:
+        if self.upgrades.is_manual:
+            raise BadBackup(f"it has another schema, {_NOT_FINAL}")
+
     def follow(self) -> None:
         """At the end of a leader's turn: judge newcomers, append the switch if it is time."""
         server = self.context.server
@@ -193,13 +185,13 @@ class MachineVersions:
         if server.configuration.target:
             self._judge_newcomers(server.configuration.newcomers)
         versions = self.context.replica.versions
-        if not self.has_switch or SWITCH in self.withheld():
+        if not (self.upgrades.has_switch and self.upgrades.may_switch):
             return
         if versions.newest > versions.active:
             version = self._next()
             if version > versions.active:
                 self._append(version)
-        if self._has_new_schema and self._knows_members and not self._with_another_schema:
+        if self.upgrades.has_new_schema and self._knows_members and not self._with_another_schema:
             self._append_schema()
 
     def _judge_newcomers(self, newcomers: tuple[str, ...]) -> None:

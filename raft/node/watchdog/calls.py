@@ -13,6 +13,7 @@ The thread sleeps on a timer that only a call starts, so it does not wake up in 
 from __future__ import annotations
 
 import math
+import sys
 import threading
 from collections.abc import Callable
 from typing import Final, Protocol, TypeVar, TypeVarTuple
@@ -31,6 +32,14 @@ Arguments = TypeVarTuple("Arguments")
 
 RETRIES: Final = 10
 """How many times as often the thread looks while bytes wait for a full socket."""
+
+SWITCH_SECONDS: Final = 0.0001
+"""The interpreter's switch interval during a call.
+
+A waiting thread asks for the GIL only after that interval without a wake-up. Each short release of
+the GIL wakes it, too late to get it. With the default of 5 ms, a call that hashes or runs SQL every
+millisecond would starve the watchdog's thread.
+"""
 
 
 @frozen
@@ -191,9 +200,15 @@ class MachineCalls:
         watchdog.mark = (self, method, began_at)
         if not watchdog.is_armed:
             watchdog.arm()
+        usual_seconds = sys.getswitchinterval()
+        sys.setswitchinterval(SWITCH_SECONDS)
         try:
             return function(*arguments)
         finally:
+            # A call in another reactor's thread may have set it already, and then restores it.
+            if not 0.9 < usual_seconds / SWITCH_SECONDS < 1.1:
+                # The interpreter truncates to microseconds, which would shorten it each time.
+                sys.setswitchinterval(usual_seconds + 1e-7)
             with watchdog.lock:
                 watchdog.mark = None
             seconds = self.clock() - began_at

@@ -196,9 +196,10 @@
       };
     }
     const [worst, ...others] = state.problems;
-    if (!worst) return { level: "well", title: "Healthy", summary: state.summary, problems: [] };
+    if (!worst) return { level: "well", title: "Healthy", summary: `${state.verdict} ${state.summary}`, problems: [] };
     const { level, title, effect } = worst;
-    return { level, title, summary: effect, problems: [{ ...worst, isFirst: true }, ...others] };
+    const summary = title.startsWith("Writes") ? effect : `${state.verdict} ${effect}`;
+    return { level, title, summary, problems: [{ ...worst, isFirst: true }, ...others] };
   }
 
   function drawVerdict() {

@@ -40,14 +40,14 @@ The rest is for its response: "too late, and not appended" is worth more than no
 """
 
 CHANGING_REQUESTS: Final = frozenset(
-    """CloseSessions EndRestore KeepSessions OpenSession SetConfiguration Skip TransferLeadership
-    Write""".split()
+    """CloseSessions EndRestore FinalizeUpgrade KeepSessions OpenSession SetConfiguration Skip
+    TransferLeadership Write""".split()
 )
 """The requests whose outcome is unknown if there is no response."""
 
 TEXT_KEYS: Final = frozenset({"address", "cluster_id", "leader", "name", "server_id"})
 INTEGER_KEYS: Final = frozenset(
-    {"command_bytes", "index", "recovered_at", "results", "results_bytes", "timeout_us", "version"}
+    "command_bytes index recovered_at results results_bytes switched timeout_us version".split()
 )
 """The keys of responses, other than batches, whose values are not bytes."""
 

@@ -247,6 +247,11 @@ class PeerNetwork:
         connection = link.ready if link is not None else None
         return connection.answer if connection is not None else None
 
+    def refusal_of(self, peer: str) -> str:
+        """Return why this node or `peer` refused their last connection, or nothing."""
+        link = self._links.get(peer)
+        return link.refusal if link is not None else ""
+
     def redial(self, peer: str) -> None:
         """Dial `peer` again, to find out which server answers at its address."""
         link = self._links.get(peer)

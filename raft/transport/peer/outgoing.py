@@ -73,6 +73,7 @@ class Outgoing(BoxConnection):
 
     Attributes:
         answer: the other side's greeting, once it has accepted ours.
+        is_refused: whether either side has refused the other's greeting.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class Outgoing(BoxConnection):
         """
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.answer: Greeting | None = None
+        self.is_refused = False
         self.speaker = self._peer = peer
         self._identity = identity
         self._judge = judge
@@ -137,6 +139,7 @@ class Outgoing(BoxConnection):
 
     def _refuse(self, reason: str) -> None:
         self.counters.refused += 1
+        self.is_refused = True
         self.abandon(reason)
 
     def send(self, message: Message, records: bytes, chunk: wire.SnapshotChunk | None) -> bool:
@@ -289,7 +292,11 @@ class RedialBackoff:
 
 
 class PeerLink:
-    """Keeps one peer dialled at one address, until it is stopped."""
+    """Keeps one peer dialled at one address, until it is stopped.
+
+    Attributes:
+        refusal: why either side refused the last connection, or empty.
+    """
 
     def __init__(
         self,
@@ -316,7 +323,7 @@ class PeerLink:
         self._attempt: Deferred[Any] | None = None
         self._retry: Any = None
         self._stopped = False
-        self._told = ""
+        self._told = self.refusal = ""
 
     @property
     def ready(self) -> Outgoing | None:
@@ -360,7 +367,7 @@ class PeerLink:
     def greeted(self) -> None:
         """Note that the handshake is done: the next failure counts as the first."""
         self._pauses.failures = 0
-        self._told = ""
+        self._told = self.refusal = ""
 
     def hurry(self) -> None:
         """Dial at once, if the next dial waits: the peer is known to be up."""
@@ -372,8 +379,8 @@ class PeerLink:
         self._attempt = None
 
     def _failed(self, failure: Failure) -> None:
-        self._attempt = None
-        self.connection = None
+        self._attempt = self.connection = None
+        self.refusal = ""
         if not self._stopped:
             failure.trap(Exception)
             if failure.check(defer.TimeoutError, defer.CancelledError):
@@ -385,6 +392,8 @@ class PeerLink:
         if self.connection is connection:
             self.connection = None
             self._was_hung_up = connection.tls is not None and connection.tls.was_hung_up
+            is_refused = connection.is_refused or (connection.tls and connection.tls.refusal)
+            self.refusal = text if is_refused else ""
             self._later(text)
         return text
 

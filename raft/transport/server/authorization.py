@@ -108,6 +108,7 @@ class AuthorizingServer(ClientServer):
         if (reason := self._objection()) is not None:
             self.refuse(ask, reason)
             return False
+        self.counters.connected += 1
         self.is_greeted = True
         self.parser.limit_bytes, self.parser.limit_keys = self._known_limits
         if self.is_plaintext:

@@ -131,6 +131,7 @@ class ClientServer(PatientConnection):
         ask = box.get(b"_ask")
         if command is None or not ask or len(ask) > TAG_BYTES:
             raise BadMessage("a box that is no question")
+        self.counters.connected += not self.is_greeted
         self.is_greeted = True
         if command == b"Write":
             self._batch(ask, box, b"commands")

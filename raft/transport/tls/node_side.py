@@ -176,6 +176,10 @@ class NodeTls:
         own = files.certificate, files.key, files.authorities_file
         return change_marks(*own, files.client_authorities, files.access)
 
+    def has_expired(self) -> bool:
+        """Tell whether the node's certificate, or that of its CA, has expired."""
+        return self._contexts.first_to_end.ends_at <= time.time()
+
     def status(self) -> dict[str, object]:
         """Return the value of the key `tls` in the node's status."""
         now, first = time.time(), self._contexts.first_to_end

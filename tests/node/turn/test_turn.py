@@ -23,7 +23,7 @@ from raft.errors import (
     Timeout,
 )
 from raft.formats.records import encode_commands
-from raft.node.members.full_disk import FullDisk
+from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.turn.applying import Applying
 from raft.runtime.rate_limited_log import BURST_LINES
 from raft.transport.wire import SnapshotChunk
@@ -572,7 +572,12 @@ def test_a_follower_with_a_full_disk_keeps_its_room_for_the_next_term(monkeypatc
 def test_a_leader_with_a_full_disk_passes_over_a_voter_that_does_not_take_over() -> None:
     world, wire, _ = cluster(3)
     leader, asked = leader_of(wire), []
-    watch = FullDisk(leader.context, lambda heir, _: asked.append(heir) or fail(Timeout(False)))
+    watch = UnfitLeader(
+        leader.context,
+        lambda: "its disk is full",
+        bool,
+        lambda heir, _: asked.append(heir) or fail(Timeout(False)),
+    )
     leader.storage.full = True
     while len(asked) < 2:
         watch.follow()

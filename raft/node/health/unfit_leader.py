@@ -1,0 +1,81 @@
+"""A leader that cannot serve its clients transfers the leadership to a voter that can."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from attrs import define
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from raft.core.outputs import Role
+from raft.errors import RaftError
+from raft.node.context import NodeContext
+
+_log = Logger()
+
+FIRST_SECONDS: Final = 1.0
+"""How long a leader waits for its fault to end."""
+LONGEST_SECONDS: Final = 300.0
+"""The wait doubles with each transfer, up to this: the other nodes may have the same fault."""
+TRANSFER_SECONDS: Final = 3.0
+
+
+@define(eq=False)
+class UnfitLeader:
+    """Watches one node while it leads.
+
+    Attributes:
+        fault: returns why this node cannot serve as the leader, or nothing.
+        can_lead: tells whether another voter can, as far as it has reported.
+        transfer: transfers the leadership to a node within some seconds.
+    """
+
+    context: NodeContext
+    fault: Callable[[], str]
+    can_lead: Callable[[str], bool]
+    transfer: Callable[[str, float], Deferred[str]]
+    _wait_seconds: float = FIRST_SECONDS
+    _since: float | None = None
+    _ended_at: float = 0.0
+    _tried: str = ""
+
+    def follow(self) -> None:
+        """At the end of a turn: transfer the leadership if a fault has lasted."""
+        context, now = self.context, self.context.clock()
+        if context.server.role is not Role.LEADER or not (fault := self.fault()):
+            self._since = None
+            if now > self._ended_at + 2 * self._wait_seconds + 10 and not self.fault():
+                self._wait_seconds = FIRST_SECONDS
+            return
+        self._ended_at = now
+        context.turns.review_by(now)
+        if self._since is None:
+            self._since = now
+        elif now >= self._since + self._wait_seconds and (target := self._target()):
+            self._since, self._wait_seconds = now, min(2 * self._wait_seconds, LONGEST_SECONDS)
+            Deferred.fromCoroutine(self._transfer(fault, target))
+
+    def _target(self) -> str | None:
+        """Return the next suitable voter after this one, or after one that did not take over."""
+        context = self.context
+        voters = sorted(context.server.configuration.voters - {context.id})
+        able = [id for id in voters if context.network.is_connected(id) and self.can_lead(id)]
+        after = self._tried or context.id
+        return next((id for id in able if id > after), able[0] if able else None)
+
+    async def _transfer(self, fault: str, target: str) -> None:
+        id = self.context.id
+        _log.warn(
+            "{id} is transferring the leadership to {target}, because {fault}",
+            id=id,
+            target=target,
+            fault=fault,
+        )
+        try:
+            await self.transfer(target, TRANSFER_SECONDS)
+            self._tried = ""
+        except RaftError as error:
+            self._tried = target
+            _log.info("{id} remains the leader: {error}", id=id, error=error)

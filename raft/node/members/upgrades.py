@@ -1,0 +1,134 @@
+"""Whether a leader switches to a new version by itself, or waits for `raft upgrade finalize`.
+
+Until the switch, every node can go back to its former release. A member with manual upgrades says
+so in its handshake, and one such member is enough to hold the switch back.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import define
+
+from raft.core.outputs import Refusal, Role
+from raft.errors import MachineHeld, Refused
+from raft.node.context import NodeContext
+from raft.node.requests.refusals import refusal
+from raft.node.requests.waiters import Waiters
+from raft.replica.skips import SWITCH
+from raft.transport.greeting import Greeting
+from raft.transport.peer.network import PeerNetwork
+
+MANUAL: Final = "upgrade"
+"""Stands in the `withheld` of a handshake for `node.upgrades = "manual"`."""
+
+
+@define(eq=False)
+class Upgrades:
+    """What one node knows of the code of all members, and whether a switch may happen."""
+
+    context: NodeContext
+    network: PeerNetwork
+    waiters: Waiters
+    _finalizing: int = 0
+    """How many calls of `finalize` are waiting."""
+
+    def greetings(self) -> dict[str, Greeting]:
+        """Return the handshakes of the other members that are connected, by id."""
+        others = sorted(self.context.server.configuration.ids - {self.context.id})
+        return {id: found for id in others if (found := self.network.greeting_of(id)) is not None}
+
+    def own_withheld(self) -> set[str]:
+        """Return what this node asks leaders not to append."""
+        skipped = self.context.replica.skips.withheld
+        return skipped | {MANUAL} if self.context.settings.upgrades == "manual" else skipped
+
+    def withheld(self) -> set[str]:
+        """Return what this node or another member asks leaders not to append."""
+        return self.own_withheld().union(*(each.withheld for each in self.greetings().values()))
+
+    @property
+    def is_manual(self) -> bool:
+        """Whether nothing may be written that a former release cannot read."""
+        return MANUAL in self.withheld() and not self._is_new_cluster
+
+    @property
+    def _is_new_cluster(self) -> bool:
+        """Whether the running processes have bootstrapped the cluster: no release came before."""
+        context = self.context
+        first_ids = {each.id for each in context.settings.first_members}
+        counts = {context.identity.lives.count, *(e.lives.count for e in self.greetings().values())}
+        return counts == {1} and first_ids == context.server.configuration.ids
+
+    @property
+    def may_switch(self) -> bool:
+        """Whether a leader may append a switch that all members support."""
+        if self._finalizing:
+            return True
+        # A machine that has lost the code of the version in force can do nothing else.
+        is_held = self.is_manual and not self.context.replica.versions.is_behind
+        return not is_held and SWITCH not in self.withheld()
+
+    @property
+    def has_new_schema(self) -> bool:
+        """Whether this node's code has another schema than the one in force."""
+        machine = self.context.replica.schemas
+        return machine is not None and machine.active_schema not in (b"", machine.schema)
+
+    @property
+    def has_switch(self) -> bool:
+        """Whether this node's code has a version or a schema that is not in force."""
+        versions = self.context.replica.versions
+        return versions.newest > versions.active or self.has_new_schema
+
+    def _with_other_code(self, found: dict[str, Greeting]) -> list[str]:
+        own = self.context.identity
+        return [
+            id
+            for id, each in found.items()
+            if (each.versions[1], each.schema) != (own.versions[1], own.schema)
+        ]
+
+    @property
+    def state(self) -> str:
+        """`rolling` while members lack the new code, `ready` once all have it, or else empty."""
+        found = self.greetings()
+        if self._with_other_code(found):
+            return "rolling"
+        if not self.has_switch:
+            return ""
+        return (
+            "ready" if len(found) + 1 >= len(self.context.server.configuration.ids) else "rolling"
+        )
+
+    async def finalize(self, timeout_seconds: float) -> bool:
+        """See `RaftService.finalize_upgrade`."""
+        context, server = self.context, self.context.server
+        if server.role is not Role.LEADER:
+            raise refusal(server, Refusal.NOT_LEADER)
+        if context.settings.hold:
+            raise MachineHeld()
+        if self.state == "rolling":
+            raise Refused(f"the upgrade cannot be finalized: {self._obstacle()}")
+        if not self.has_switch:
+            return False
+
+        def outcome() -> object:
+            if not self.has_switch:
+                return True
+            return None if server.role is Role.LEADER else refusal(server, Refusal.NOT_LEADER)
+
+        self._finalizing += 1
+        try:
+            context.turns.review()
+            await self.waiters.wait(outcome, timeout_seconds, "the switch was not applied")
+        finally:
+            self._finalizing -= 1
+        return True
+
+    def _obstacle(self) -> str:
+        found, id = self.greetings(), self.context.id
+        if others := self._with_other_code(found):
+            return f"{', '.join(others)} and {id} run different code; upgrade all members first"
+        missing = sorted(self.context.server.configuration.ids - {id, *found})
+        return f"{id} is not connected to {', '.join(missing)}; start or remove each such member"
