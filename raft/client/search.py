@@ -40,6 +40,7 @@ MOST_MEMBERS: Final = 32
 PROBE_SECONDS: Final = 0.25
 """The silence after which a node that owes a response is probed. After twice that, others are."""
 
+LAST_ATTEMPT_SECONDS: Final = 0.05
 SUSPECT_SECONDS: Final = 2.0
 """The silence after which a follower is left, and the connection to a leader is doubted."""
 
@@ -221,7 +222,8 @@ class NodeSearch(Generic[L]):
             address = route.next()
             pause = 0.0 if address else pauses.next()
             seconds = remaining()
-            if seconds <= pause:
+            # A request without time for its answer would turn a clear cause into an unknown outcome.
+            if seconds <= pause + (LAST_ATTEMPT_SECONDS if unreachable and last else 0.0):
                 raise Timeout.because(last)
             if address is None:
                 route.new_round()

@@ -64,7 +64,7 @@ class PeerEvents:
         self.receive_alone = partial(node.turn.receive, is_alone=True)
         self.fragment_received = node.turn.contact
         self.digest_received = node.divergence.heard
-        self.report_received = node.self_check.reports.heard
+        self.report_received = node.self_check.report_received
         self._node = node
         self.foreign_node_refused = node.founding.met_stranger
         self.outlived = node.founding.outlived

@@ -90,6 +90,12 @@ class SelfCheck:
         # As a rule a heartbeat brings a turn before that.
         self._context.turns.wake_at = self.due + CHECK_SECONDS / 4
 
+    def report_received(self, sender: str, content: bytes) -> None:
+        """Take a member's report. A slow leader cannot wait for its next check to act on it."""
+        self.reports.heard(sender, content)
+        if self._context.turns.is_open:
+            self.slow_leader.judge()
+
     def role_changed(self, change: RoleChanged) -> None:
         """Take note of a new role."""
         self.election_count += change.role is Role.CANDIDATE
