@@ -222,7 +222,7 @@ class NodeSearch(Generic[L]):
             address = route.next()
             pause = 0.0 if address else pauses.next()
             seconds = remaining()
-            # A request without time for its answer would turn a clear cause into an unknown outcome.
+            # A request with no time for its answer would replace the cause by an unknown outcome.
             if seconds <= pause + (LAST_ATTEMPT_SECONDS if unreachable and last else 0.0):
                 raise Timeout.because(last)
             if address is None:
