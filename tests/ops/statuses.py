@@ -17,6 +17,14 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
         {"voters_up": 1, "leader": "", "founding_waits_for": ["b", "c"]},
         {"state": "unreachable"},
     ),
+    "refused": ({"voters_up": 2}, {"state": "unreachable", "refusal": "refused: join again"}),
+    "outage": ({"outage": {"kind": "slow", "cause": "slow"}, "reads_work": False}, {}),
+    "no-writes": ({"outage": {"kind": "client-port", "cause": "shut"}, "reads_work": True}, {}),
+    "changed-replay": ({"changed_replay": [1, 7]}, {}),
+    "ticks-paused": ({"paused": ["ticks"]}, {}),
+    "switch-paused": ({"paused": ["switch"]}, {}),
+    "engines": ({}, {"engine": "SQLite 3.54.1"}),
+    "cut-off": ({"voters_up": 2}, {"state": "unreachable"}),
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),
     "diverged": ({"voters_up": 2}, {"state": "set-aside", "diverged_index": 7}),
     "disputed": ({"disputed": [["a"], ["b"]], "disputed_index": 7}, {}),
@@ -53,6 +61,7 @@ def status_with(kind: str = "", name: str = "c") -> dict[str, Any]:
     well = asdict(Condition())
     member = well | {"role": "voter", "state": "follower", "behind_entries": 0, "behind_seconds": 0}
     member |= {"peer_address": "unix:/peers", "client_address": "unix:/clients"}
+    member |= {"engine": "SQLite 3.40.1"}
     members = [{"id": "a", "state": "leader"}, {"id": "b"}, {"id": name, **third}]
     status = well | {"id": "a", "role": "leader", "leader": "a", "term": 2, "cluster": name}
     status |= {"voters": 3, "voters_up": 3, "voters_needed": 2, "removed": False, "disputed": []}

@@ -9,7 +9,7 @@ import pytest
 
 from raft.ops.chronicle import EVENT_SECONDS, MOST_EVENTS, SAMPLES, Chronicle
 from raft.ops.histogram import Histogram
-from raft.ops.problems import KINDS, problems
+from raft.ops.problems import KINDS, problems, seen_from_outside
 from tests.cli.test_help import parse
 from tests.ops.statuses import status_with
 
@@ -17,7 +17,8 @@ from tests.ops.statuses import status_with
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_problem_is_found_alone_and_its_commands_exist(kind: str) -> None:
     assert problems(status_with()) == []
-    (found,) = problems(status_with(kind, "it's $(odd)"))
+    answered = ["it's $(odd)"] if kind == "cut-off" else []
+    (found,) = seen_from_outside(problems(status_with(kind, "it's $(odd)")), answered, {})
     assert found["kind"] == kind
     for step in found["remedy"]:
         words = shlex.split(step["run"])

@@ -216,6 +216,11 @@ class View:
                 "I11", f"{self.id} had {self.owed}, and believes that it had {server.lost}"
             )
         self.monitors.restarted(self)  # type: ignore[arg-type]
+        # A start replays the log up to its checkpoint, and so knows that part to be committed.
+        if server.commit_index >= max(1, len(self.monitors.committed)):
+            self.monitors.violated("I13", f"{self.id} starts at {server.commit_index}, uncommitted")
+        if server.commit_index > self.commit_index:
+            self.monitors._commit(self, server.commit_index, -1)  # type: ignore[arg-type]
 
     def ended(self) -> None:
         """A life is over."""
