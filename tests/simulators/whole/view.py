@@ -221,6 +221,7 @@ class View:
             self.monitors.violated("I13", f"{self.id} starts at {server.commit_index}, uncommitted")
         if server.commit_index > self.commit_index:
             self.monitors._commit(self, server.commit_index, -1)  # type: ignore[arg-type]
+            self.commit_index = server.commit_index
 
     def ended(self) -> None:
         """A life is over."""
