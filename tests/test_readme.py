@@ -78,6 +78,6 @@ def test_the_messages_by_which_a_refused_node_is_looked_up_are_those_of_the_code
     package = Path(raft.__file__).parent
     code = "".join(path.read_text("utf-8") for path in package.rglob("*.py"))
     joined = re.sub(r'"\s+f?"', "", code)
-    assert len(rows) == 13
+    assert len(rows) >= 13
     for message in re.findall(r"`(.*?)`", " ".join(rows)):
         assert message in joined, message

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -64,6 +66,7 @@ class Asked:
 def asked(monkeypatch: pytest.MonkeyPatch) -> Asked:
     made = Asked()
     monkeypatch.setattr(member, "run", made.run)
+    monkeypatch.setattr(member, "_await_connection", lambda *_: None)
     return made
 
 
@@ -195,3 +198,21 @@ def test_what_went_wrong_is_one_line(asked: Asked, capsys: pytest.CaptureFixture
     asked.error = Timeout(False)
     assert main.run(("member", "promote", "d")) == 1
     assert "under way" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("row", "said"),
+    [
+        ({"connected": True}, "d is a voter"),
+        ({"refusal": "refused: it was wiped"}, "(refused: it was wiped). If it has lost its data"),
+        ({"peer_address": ADDRESSES[0]}, "(no answer at 127.0.0.1:7004)"),
+    ],
+)
+def test_join_succeeds_only_if_the_leader_reaches_the_node(row, said, file, monkeypatch, capsys):
+    leader = SimpleNamespace(leader_status=lambda: {"members": [{"id": "d", **row}]})
+    monkeypatch.setattr(member, "run", Asked().run)
+    monkeypatch.setattr(member, "CONNECT_SECONDS", 0)
+    monkeypatch.setattr(Cluster, "connect", lambda _: nullcontext(leader))
+    code = main.run(["join", "--config", str(file), "--to", "127.0.0.1:8001"])
+    assert code == ("connected" not in row)
+    assert said in "".join(capsys.readouterr())

@@ -348,7 +348,8 @@ async def test_every_member_is_asked_and_the_unreachable_are_shown(
     # Asked through the follower alone: the rest is learnt.
     code, out, err = await raft("status", "-e", other.address)
     assert (code, err) == (0, "")
-    lines = out.splitlines()
+    verdict, *lines = out.splitlines()
+    assert verdict == "Writes and reads work."
     assert lines[1].split()[:7] == ["n1", "leader", "7", "n1", "41", "40", "42"]
     assert lines[2].split()[:2] == ["n2", "follower"]
     assert "n1, n2, n3 (learner), n4 (learner)" in lines[2]
@@ -430,7 +431,7 @@ async def test_a_status_of_another_version_is_shown_as_far_as_it_goes(
     node.said = {"role": "leader", "members": [{"name": "x"}, 3]}
     code, out, _ = await raft("status", "-e", node.address)
     assert code == 0
-    assert out.splitlines()[1].split()[:2] == ["n1", "leader"]
+    assert out.splitlines()[2].split()[:2] == ["n1", "leader"]
 
 
 # -- The real command ------------------------------------------------------------------------------

@@ -237,8 +237,10 @@ class Clients(RuleBasedStateMachine):
         index = start + 1
         records = b"".join(self.log[start:])
         applied = self.applied(records, index)
-        assert applied.last_applied == len(self.log)
-        return applied.results
+        assert applied.last_applied >= index
+        # A machine on a disk ends its batch before a session expires.
+        rest = self.apply(applied.last_applied) if applied.last_applied < len(self.log) else []
+        return applied.results + rest
 
     def applied(self, records: bytes, index: int) -> Applied:
         return self.replica.apply(records, 0, index, len(self.log) + 1, float("inf"))

@@ -10,6 +10,7 @@ import pytest_twisted
 
 from raft import RaftClient, RaftService, api, errors
 from raft.interfaces import IClientService, IRescueService, IWaitService
+from raft.internal_interfaces import IUpgradeService
 from raft.transport import commands
 from raft.transport.client.dialling import dial
 from raft.transport.commands import Question
@@ -34,7 +35,9 @@ def test_each_question_tells_what_a_node_and_its_clients_must_know(
 ) -> None:
     """Its role stands in the table itself, so that no new question gets one by mistake."""
     interfaces = [
-        each for each in (IClientService, IRescueService, IWaitService) if question.method in each
+        each
+        for each in (IClientService, IRescueService, IUpgradeService, IWaitService)
+        if question.method in each
     ]
     assert len(interfaces) == 1
     assert "role" in vars(question)
