@@ -287,6 +287,17 @@ def test_no_id_is_chosen_by_chance_behind_a_row_that_does_not_stay(
     assert run(node, insert.format(2**40) + " RETURNING oid") == [[[2**40], [2**40 + 1]]]
 
 
+def test_a_batch_is_repeated_with_the_schema_from_before_it(node: Node) -> None:
+    found = node.command(
+        many("CREATE INDEX i ON visit (doctor)"),
+        many("ALTER TABLE visit ADD COLUMN b AS (nothing_here)"),
+        many("INSERT INTO visit VALUES (1)"),
+        many('INSERT OR ROLLBACK INTO "Ärzte" (id) VALUES (1)'),
+    )
+    assert "UNIQUE constraint failed" in str(found[3])
+    assert node.rows("SELECT count(*) FROM visit INDEXED BY i") == [[3]]
+
+
 def test_what_version_3_left_temporary_is_gone_on_a_running_node_too(tmp_path: Path) -> None:
     node = Node(tmp_path)
     switch(node, 3)

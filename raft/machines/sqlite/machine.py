@@ -466,12 +466,18 @@ class SQLiteDatabase:
             self._own("RELEASE command")
             return
         self._own("BEGIN IMMEDIATE")
+        # After a failed ALTER TABLE, SQLite keeps the schema that was rolled back until it reads.
+        self._own("SELECT 1 FROM sqlite_schema LIMIT 1")
         version = self.active_version
-        for command, told in self._done:
-            self.active_version = command.version
-            self._log.repeat(told)
-            self._run(command, is_exact=True)
-        self.active_version = version
+        try:
+            for command, told in self._done:
+                self.active_version = command.version
+                self._log.repeat(told)
+                self._run(command, is_exact=True)
+        except CommandError as error:
+            raise StateMachineFailed(f"a command failed when it was repeated: {error}") from error
+        finally:
+            self.active_version = version
 
     def _meets_guard(self, command: _Command, tables: list[str], condition: str) -> bool:
         self._own("SAVEPOINT command")
