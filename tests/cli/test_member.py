@@ -205,7 +205,7 @@ def test_what_went_wrong_is_one_line(asked: Asked, capsys: pytest.CaptureFixture
     [
         ({"connected": True}, "d is a voter"),
         ({"refusal": "refused: it was wiped"}, "(refused: it was wiped). If it has lost its data"),
-        ({"peer_address": ADDRESSES[0]}, "(no answer at 127.0.0.1:7004)"),
+        ({"peer_address": ADDRESSES[0]}, "(no answer at tcp:127.0.0.1:7004)"),
     ],
 )
 def test_join_succeeds_only_if_the_leader_reaches_the_node(row, said, file, monkeypatch, capsys):
