@@ -73,7 +73,7 @@ def test_every_rule_that_the_code_cites_is_on_the_page_of_rules() -> None:
 
 
 def test_the_messages_by_which_a_refused_node_is_looked_up_are_those_of_the_code() -> None:
-    page = (ROOT / "docs" / "howto" / "refused-node.md").read_text("utf-8")
+    page = (ROOT / "docs" / "howto" / "troubleshooting.md").read_text("utf-8")
     rows = re.findall(r"^\| (`.*?) \|", page, re.MULTILINE)
     package = Path(raft.__file__).parent
     code = "".join(path.read_text("utf-8") for path in package.rglob("*.py"))

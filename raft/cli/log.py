@@ -131,4 +131,4 @@ def verify(directory: str, keys: Keyring, as_json: bool) -> None:
     said = "\n".join(map(str, found)) or f"{directory} is whole."
     tell(as_json, said, whole=not found, damages=[asdict(each) for each in found])
     if found:
-        raise click.ClickException(f"{directory} is damaged; see docs/howto/refused-node.md")
+        raise click.ClickException(f"{directory} is damaged; see docs/howto/troubleshooting.md")

@@ -416,7 +416,7 @@ def _diverged(status: Facts, id: str, index: int, others: str) -> Problem:
         "diverged",
         id,
         f"It differs from the majority since entry {index:,}, and was set aside. {others}".strip(),
-        ("Keep its data directory, and find out why: docs/howto/refused-node.md.", ""),
+        ("Keep its data directory, and find out why: docs/howto/troubleshooting.md.", ""),
         (f"Start {NEW_NODE}", _replaced(status, id)),
     )
 

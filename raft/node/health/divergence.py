@@ -49,7 +49,7 @@ _log = Logger()
 
 REMEDY: Final = (
     "keep its data directory to find out why, then remove it from the cluster and let it join "
-    "again with empty directories (docs/howto/refused-node.md)"
+    "again with empty directories (docs/howto/troubleshooting.md)"
 )
 
 
