@@ -128,17 +128,22 @@ class Model:
         self.rows(f"PRAGMA foreign_keys = {has_keys}")
         self.rows("BEGIN")
         broken = self._broken_keys() if not has_keys else (0, 0)
+        # A table that is dropped too may lose its rows.
+        may_cascade = sum("DROP TABLE" in each.sql for each in statements) > 1
         results = []
         for statement in statements:
-            results.append(self._run_by_the_rules(statement))
+            results.append(self._run_by_the_rules(statement, may_cascade))
             if isinstance(results[-1], Refused):
                 return results[-1]
         if not has_keys and any(a > b for a, b in zip(self._broken_keys(), broken, strict=True)):
             return Refused("foreign key")
         return results
 
-    def _run_by_the_rules(self, statement: Statement) -> dict[str, Any] | Refused:
-        before = content_of(self.database) if "DROP TABLE" in statement.sql else {}
+    def _run_by_the_rules(
+        self, statement: Statement, may_cascade: bool
+    ) -> dict[str, Any] | Refused:
+        is_watched = "DROP TABLE" in statement.sql and not may_cascade
+        before = content_of(self.database) if is_watched else {}
         result = self.run(statement)
         if isinstance(result, Refused):
             # The machine may have met the largest id, or a cascade, before this error.

@@ -28,11 +28,10 @@ COMMANDS: Final = 120
 _VAGUE: Final = ("not authorized", "prohibited", "authorization denied", "vtable constructor")
 _NOT_FOR_SCRIPTS: Final = ("raft_index", "/*", "--", "foreign_keys", str(LARGEST_ID)[:-1])
 _OWN_LIMITS: Final = (
-    "was given a text that is not UTF-8",
-    "10000 rows or",
-    "behind the largest id",
+    *("was given a text that is not UTF-8", "10000 rows or", "too many steps"),
+    *("behind the largest id", "would run ON DELETE"),
 )
-"""The manual has these limits, and the model does not."""
+"""The manual has these refusals, and the model does not know all of their cases."""
 
 
 def _decoded(outcome: Result) -> Any:
