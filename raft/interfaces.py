@@ -236,8 +236,8 @@ class ITimedStateMachine(IStateMachine):
     """A machine in which things fall due: the leader appends commands for it, called ticks.
 
     Both methods are called on the leader alone, and must change no replicated state. One tick is
-    under way at a time. None is appended in the first second after an election, a stall or a slow
-    call; if these follow each other without a break, one is appended every 30 seconds.
+    under way at a time. After an election, a stall or a slow call, the leader first serves clients
+    for a second in all. If stalls leave hardly a break, one tick is appended every 30 seconds.
     """
 
     def wants_tick(time: float, date: float) -> bool:

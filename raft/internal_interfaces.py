@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from zope.interface import Attribute, Interface
 
 from raft.errors import BadConfiguration
-from raft.interfaces import Context, ISchemaStateMachine
+from raft.interfaces import Context, ISchemaStateMachine, Value
 
 
 class IClassMachine(ISchemaStateMachine):
@@ -21,6 +21,9 @@ class IClassMachine(ISchemaStateMachine):
         "bytes for those changes, and whether every member of the cluster records them."
     )
 
+    def check_switch(before: bytes, after: bytes) -> None:
+        """Raise `BadConfiguration` unless this code has the migrations of a switch."""
+
     def check_start(schema: bytes) -> None:
         """Raise `BadConfiguration` if this code would lose or change stored values.
 
@@ -30,14 +33,35 @@ class IClassMachine(ISchemaStateMachine):
     def ignores_schema(schema: bytes) -> bool:
         """Tell whether an entry that switches to `schema` has no effect on any node."""
 
-    def switched(context: Context) -> None:
-        """Finish the `switch_schema` that the entry of `context` has caused."""
+    def switch_to(schema: bytes, context: Context | None) -> None:
+        """Do as `switch_schema`, and run the migrations with the context of its entry.
+
+        Raises:
+            MigrationFailed: a migration has raised, and nothing is changed.
+        """
 
     def schema_in(chunks: Iterator[bytes]) -> bytes:
         """Return the schema in a snapshot's first chunks; raise ValueError if there is none."""
 
     def is_covered(schema: bytes) -> bool:
         """Tell whether all code that can run `active_schema` can read a state of `schema`."""
+
+
+class ITimerMachine(IClassMachine):
+    """The state machine of a class with timers, each of which runs in an entry of its own."""
+
+    def timer_commands(time: float, most: int) -> tuple[list[Value], float | None]:
+        """Return up to `most` commands for the leader to append, and when it should ask again."""
+
+    def timer_counts() -> tuple[int, int]:
+        """Return the number of all timers, and of those that are failing or paused."""
+
+    def skipped(command: Value, context: Context) -> bool:
+        """Pause the timer of a command that the log skips; return whether it is a timer's."""
+
+
+class MigrationFailed(Exception):
+    """A migration has raised; the text names it, the exception and the line, and has no data."""
 
 
 class IUpgradeService(Interface):

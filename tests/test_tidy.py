@@ -54,6 +54,7 @@ transport           clock codec core defaults errors formats interfaces numberin
 ordered             transport runtime
 machines            codec errors interfaces replica scanning
 objects             canonical errors interfaces internal_interfaces machines scanning
+objects             codec replica
 ops                 codec core errors interfaces numbering objects release transport security
 ops                 scanning
 storage             codec core defaults errors formats interfaces security
@@ -69,7 +70,9 @@ node.snapshots      codec core errors formats interfaces node.bounds node.contex
 node.snapshots      node.requests replica transport
 node.turn           core errors formats interfaces node.bounds node.context node.log
 node.turn           node.requests node.snapshots replica transport
+node.due_timers     errors internal_interfaces node.requests node.turn
 node.ticks          core errors interfaces node.context node.requests node.turn replica
+node.ticks          internal_interfaces node.due_timers
 node.parked_queries errors interfaces node.context node.requests node.turn
 node.members        codec core errors formats node.context node.requests replica storage transport
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
@@ -85,7 +88,7 @@ node.memory         core errors formats node.context node.requests ops
 node.self_check     core node.health node.memory node.turn transport
 node.status         node.self_check ops release
 node.status         core errors formats node.callers node.context node.health node.members
-node.status         node.ticks node.turn replica transport
+node.status         internal_interfaces node.ticks node.turn replica transport
 node.components     core errors interfaces node.callers node.client_service node.context
 node.components     node.health node.members node.parked_queries node.requests node.rescue
 node.components     node.self_check node.settings node.snapshots node.status node.ticks node.turn
@@ -117,7 +120,7 @@ blocking            bulk
 blocking            bridge client clock codec coordination errors formats interfaces numbering
 blocking            machines security transport runtime
 replay              codec errors formats interfaces machines objects replica security storage
-replay              runtime
+replay              internal_interfaces runtime
 testing             coordination node.service node.ticks runtime
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings

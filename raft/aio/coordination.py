@@ -551,6 +551,9 @@ class AsyncItem:
         """The operation for `commit` that says `done`, together with a result."""
         return self._item.value.finish
 
+    def _settle(self) -> None:
+        self._item.value._settle()
+
     async def done(self) -> bool:
         """Remove the item; return False if this delivery has ended before."""
         return await self._item.release(Item.done).wait_async()

@@ -597,6 +597,9 @@ class BlockingItem:
         """The operation for `commit` that says `done`, together with a result."""
         return self._item.value.finish
 
+    def _settle(self) -> None:
+        self._item.value._settle()
+
     def done(self) -> bool:
         """Remove the item; return False if this delivery has ended before."""
         return self._item.release(Item.done).wait()

@@ -60,6 +60,9 @@ raft restore monday.backup --replace --yes --cluster orders
 raft recover --survey node1-data node2-data
 raft recover --dry-run node1-data
 raft skip 57 --dry-run
+raft timers list --failing
+raft timers cancel A1
+raft timers resume A1
 raft log stat node1-data
 raft log show --config node1.toml --from 57 --limit 1
 raft log verify node1-data

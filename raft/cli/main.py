@@ -47,6 +47,7 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "lock": ("raft.cli.lock:lock", "Run a command while holding a lock."),
     "watch": ("raft.cli.coordination:watch", "Print each change of a key or directory."),
     "coordination": ("raft.cli.coordination:coordination", "List leases, locks, queues, timers."),
+    "timers": ("raft.cli.timers:timers", "List, cancel and resume the timers of a class."),
     "write": ("raft.cli.write_read:write", "Send any state machine a command, as JSON."),
     "read": ("raft.cli.write_read:read", "Send any state machine a query, as JSON."),
     "demo": ("raft.cli.demo:demo", "Run a cluster in this terminal and lose a leader."),

@@ -47,6 +47,7 @@ class _Request:
     first: int | None
     last: int | None
     query: str | None
+    migrate: bool
     record: str | None
     plaintext: bool
     compare: str | None
@@ -89,6 +90,7 @@ class _ReplayCommand(JudgingCommand):
 )
 @click.option("--to", "last", type=click.IntRange(min=0), metavar="INDEX", help="Stop after it.")
 @click.option("--query", metavar="JSON", help="Answer this query after the last entry.")
+@click.option("--migrate", is_flag=True, help="Then try the switch to a class's new schema.")
 @click.option("--record", type=_FILE, help="Write the results to this new file.")
 @click.option("--plaintext", is_flag=True, help="Do not encrypt that file with the node's key.")
 @click.option("--compare", type=_FILE, help="Compare the results with this recording.")
@@ -136,7 +138,7 @@ def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
         writer = None
         if request.record is not None:
             writer = stack.enter_context(closing(_writer(request.record, request, source)))
-        options = run.Options(writer, recording, query, request.state_every)
+        options = run.Options(writer, recording, query, request.state_every, request.migrate)
         total = source.last_index - source.snapshot_index
         with progress("Replaying", total, unit="entries") as show:
 

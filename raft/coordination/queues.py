@@ -75,6 +75,10 @@ class Item:
         access, seconds = self._place.access, self._place.lease.seconds
         return access.write(verb, self.queue, self.id, self.token, *words, timeout=seconds)
 
+    def _settle(self) -> None:
+        """Take note that a command of a replicated class has removed the item."""
+        self.is_settled = True
+
     def _settled(self, answer: bool) -> bool:
         self.is_settled = True
         return answer

@@ -82,3 +82,18 @@ def unpacked(
             yield []
     if held:
         raise ValueError(f"the snapshot ends within a slice: {len(held)} bytes are left over")
+
+
+def one_by_one(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield each slice as one chunk, so that a reader takes nothing beyond the slices it needs."""
+    held = bytearray()
+    for chunk in chunks:
+        held += chunk
+        while len(held) >= _LENGTH.size:
+            end = _LENGTH.size + _LENGTH.unpack_from(held)[0]
+            if end > len(held):
+                break
+            yield bytes(held[:end])
+            del held[:end]
+    if held:
+        yield bytes(held)

@@ -241,6 +241,8 @@ class Components:
         self.turn.stop()
         self.divergence.stop()
         self.self_check.stop()
+        if self.ticks is not None and self.ticks.timers is not None:
+            self.ticks.timers.stop()
         if self.parked is not None:
             self.parked.stop()
         self.backups.close()

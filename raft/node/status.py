@@ -13,6 +13,7 @@ from raft.core.founding import is_barred
 from raft.core.roles import Leader
 from raft.errors import Diverged
 from raft.formats.records import RecoveryNote
+from raft.internal_interfaces import ITimerMachine
 from raft.node.callers.forwarding import Forwarder
 from raft.node.callers.session_entries import SessionEntries
 from raft.node.context import NodeContext
@@ -92,6 +93,9 @@ KEYS: Final[Mapping[str, str]] = {
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
     "paused": "What the leader does not append again after a skip: `switch`, `ticks`, or nothing.",
+    "migration_error": "Why the waiting switch of a class did not happen, or empty.",
+    "timer_count": "The timers of a `Coordinated` class; null for other state machines.",
+    "failing_timer_count": "How many of them have failed or are paused.",
     "machine_version": "The version of the state machine in force.",
     "machine_versions": "The oldest and the newest version that this node supports.",
     "switch_waits_for": "Members that do not support the newest version, or are not connected.",
@@ -287,7 +291,7 @@ def _plain(parts: Parts, usage: Mapping[str, object]) -> dict[str, Any]:
         "members": _members(parts),
         "machine_held": context.settings.hold,
         "skipped": sorted(replica.skips.done),
-        "paused": _paused(parts),
+        **_of_machine(parts),
         "machine_version": replica.versions.active,
         "machine_versions": list(parts.versions.span_of(context.id) or ()),
         "switch_waits_for": parts.versions.waits_for,
@@ -415,13 +419,20 @@ def _compared(parts: Parts) -> dict[str, object]:
     }
 
 
-def _paused(parts: Parts) -> list[str]:
-    upgrades = parts.versions.upgrades
+def _of_machine(parts: Parts) -> dict[str, object]:
+    upgrades, replica = parts.versions.upgrades, parts.context.replica
+    machine = ITimerMachine(replica.machine, None)
+    timer_count, failing_count = (None, None) if machine is None else machine.timer_counts()
     found = {
         "switch": upgrades.has_switch and SWITCH in upgrades.withheld(),
         "ticks": parts.ticks is not None and parts.ticks.is_paused,
     }
-    return [name for name, is_paused in found.items() if is_paused]
+    return {
+        "paused": [name for name, is_paused in found.items() if is_paused],
+        "migration_error": replica.skips.migration_error if upgrades.has_switch else "",
+        "timer_count": timer_count,
+        "failing_timer_count": failing_count,
+    }
 
 
 def _repair(log_repair: LogRepair) -> dict[str, object] | None:

@@ -12,7 +12,9 @@ from raft.core.replication import quorum_contact
 from raft.core.roles import Leader
 from raft.errors import RaftError
 from raft.interfaces import ITimedStateMachine
+from raft.internal_interfaces import ITimerMachine
 from raft.node.context import NodeContext
+from raft.node.due_timers import DueTimers
 from raft.node.requests.answers import Outcome
 from raft.node.requests.batches import Batch
 from raft.node.turn.turn import Turn
@@ -39,6 +41,7 @@ class Ticks:
     Attributes:
         date: returns the wall clock, in seconds since 1970.
         withheld: returns the verbs of commands that members have skipped.
+        timers: the part for the timers of a class, if the machine has them.
         is_paused: whether the machine's last tick was like such a command, and was left out.
     """
 
@@ -47,6 +50,7 @@ class Ticks:
     machine: ITimedStateMachine
     date: Callable[[], float]
     withheld: Callable[[], Collection[str]]
+    timers: DueTimers | None = None
     is_paused: bool = False
     _term: int = 0
     _looked_at: float = -math.inf
@@ -62,7 +66,10 @@ class Ticks:
         machine, skips = turn.context.replica.machine, turn.context.replica.skips
         if not ITimedStateMachine.providedBy(machine):
             return None
-        return cls(turn.context, turn, ITimedStateMachine(machine), date, lambda: skips.withheld)
+        found = ITimerMachine(machine, None)
+        timers = None if found is None else DueTimers(turn, found)
+        timed = ITimedStateMachine(machine)
+        return cls(turn.context, turn, timed, date, lambda: skips.withheld, timers)
 
     def follow(self) -> None:
         """Append a tick if it is time. Call it after each apply and each heartbeat."""
@@ -86,9 +93,13 @@ class Ticks:
             self._not_before = max(self._not_before + now - self._looked_at, settled)
         self._term, self._looked_at = server.current_term, now
         is_due = now >= self._not_before or self._delayed_seconds >= LONGEST_DELAY_SECONDS
-        if is_due and context.replica.last_applied_term == self._term and not self._is_under_way:
+        if context.replica.last_applied_term != self._term:
+            return
+        if is_due and not self._is_under_way:
             self._delayed_seconds = 0.0
             self._ask(now)
+        if self.timers is not None:
+            self.timers.follow()
 
     def _has_stalled(self, leader: Leader, now: float) -> bool:
         """Tell whether writes were held up since the last look, here or by a busy quorum."""

@@ -36,12 +36,13 @@ class Call:
 
     Attributes:
         request: the plain value to send.
+        tries: how often it was sent again because the cluster was not ready.
     """
 
-    __slots__ = ("_others", "request")
+    __slots__ = ("_others", "request", "tries")
 
     def __init__(self, request: list[Any], others: dict[str, list[Any]]) -> None:
-        self.request, self._others = request, others
+        self.request, self._others, self.tries = request, others, 0
 
     def try_another_form(self, error: CommandError) -> bool:
         """Change `request` after a node has refused an argument; return False if nothing helps."""
@@ -95,6 +96,10 @@ class CallEncoder:
             if name in given and content_of(self._full[name](given[name])) == default:
                 others.setdefault(name, []).append(_LEFT_OUT)
         return Call([self._stored_name, plain], others)
+
+    def arguments(self, args: tuple[object, ...], named: Mapping[str, object]) -> dict[str, Any]:
+        """Return the plain form of all given arguments; raise `BadCommand` for a bad one."""
+        return self._checked(dict(zip(self._full, args, strict=False), **named), args, named)
 
     def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
         """Return the request for arguments of which it is unknown whether the caller gave them."""

@@ -49,7 +49,9 @@ def check_instance(plan: Plan, instance: Any) -> None:
 
 def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
     """Tell whether an attribute is no field, and is not marked as local to a node either."""
-    if name.startswith("__") or (name.startswith("_") and plan.fields):
+    if name.startswith("__") or (
+        name.startswith("_") and not all(e.is_hidden for e in plan.fields)
+    ):
         return False
     is_cached = isinstance(getattr(kind, name, None), cached_property)
     return not is_cached and all(each.name != name for each in plan.fields)
@@ -69,7 +71,7 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
                 raise BadConfiguration(
                     f"{plan.name}.{name} is retired, and the new command {each.name} uses it; the "
                     "switch would erase the field before that command can run. Move the data in "
-                    "one release, and retire the field in the next"
+                    "a @migration instead"
                 )
 
 

@@ -19,11 +19,10 @@ from contextlib import contextmanager
 from types import CellType
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from raft.objects.shapes import NOT_FINITE, Field, Shape, from_plain, projected, to_plain
-from raft.objects.values import Converter, Use, encode_as_given, encode_sorted
+from raft.objects.values import Converter, Use, encode_as_given
 
 
 class InstanceConverter(Converter):
@@ -44,7 +43,7 @@ class InstanceConverter(Converter):
 
     def canonical(self, content: bytes) -> bytes:
         """See `Converter`."""
-        return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
+        return self.sorted_again(content)
 
 
 def shape_of(shape: Shape) -> Shape:

@@ -17,11 +17,12 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
+from raft.codec import collector_paused
 from raft.errors import BadConfiguration, CommandError
 from raft.interfaces import Context, Value
-from raft.internal_interfaces import IClassMachine, NewerState
+from raft.internal_interfaces import IClassMachine, MigrationFailed, NewerState
 from raft.machines.slices import unpacked
-from raft.objects import changes, class_checks, format_1
+from raft.objects import changes, class_checks, format_1, migrations
 from raft.objects.calls import BAD_ARGUMENT
 from raft.objects.changes import ChangeLog
 from raft.objects.methods import Refusal
@@ -35,6 +36,7 @@ from raft.objects.values import BadValue, Converter, Use
 _log = Logger()
 
 CHUNK_BYTES: Final = 1 << 20
+MOST_LOGGED: Final = 100
 
 DECIMALS: Final = decimal.Context(
     prec=28,
@@ -106,6 +108,7 @@ class _Callable:
 @implementer(
     IClassMachine,
     interfaces.IGradualStateMachine,
+    interfaces.IProgressingStateMachine,
     interfaces.IRevivedStateMachine,
     interfaces.IWaitingStateMachine,
 )
@@ -116,10 +119,13 @@ class ObjectMachine:
         plan: of the object's class.
         context: while a command runs; else None.
         active: the schema in force.
+        is_migrating: whether a migration is running.
     """
 
     machine_name = "objects"
     machine_version = 1
+    _finish: Callable[[], bytes] | None = None
+    """The last step of each command, which may still refuse it; see `State.commit`."""
 
     def __init__(self, instance: Any) -> None:
         """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
@@ -138,10 +144,16 @@ class ObjectMachine:
         self._queries = {
             each.stored_name: _Callable.of(each) for each in operations if not each.is_command
         }
-        self._has_erased = False
+        self.is_migrating = False
         self._unreadable = ""
+        self._last_refusal: CommandError | None = None
         self._logged: set[str] = set()
         self._follow(plan.schema)
+
+    @property
+    def progress(self) -> int:
+        """See `IProgressingStateMachine`; only a migration advances it."""
+        return self._state.progress
 
     # Schemas.
 
@@ -149,10 +161,15 @@ class ObjectMachine:
         """See `ISchemaStateMachine`."""
         self.plan.abilities.check_replays(Schema.decode(schema), self.plan.name)
 
+    def check_switch(self, before: bytes, after: bytes) -> None:
+        """See `IClassMachine`."""
+        list(migrations.due(self.plan.migrations, Schema.decode(before), Schema.decode(after)))
+
     def check_start(self, schema: bytes) -> None:
         """See `IClassMachine`."""
         last = Schema.decode(schema) if schema else self.plan.schema
         class_checks.check_retired(self.plan, type(self._instance), last)
+        migrations.check_versions(self.plan.name, self.plan.schema, last)
         if self._unreadable and last.format > 1:
             raise self._unreadable_error(self._unreadable)
 
@@ -175,18 +192,47 @@ class ObjectMachine:
 
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
-        before, is_first = self.active, not self.active_schema
-        self._follow(Schema.decode(schema))
+        self.switch_to(schema, None)
+
+    def switch_to(self, schema: bytes, context: Context | None) -> None:
+        """See `IClassMachine`."""
+        before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
+        due = [] if is_first else list(migrations.due(self.plan.migrations, before, after))
         self._state.put_back_fields()
-        self._state.follow(self.active, resets=is_first)
+        effects = self._migrate(due, migrations.between(before, after), context) if due else b""
+        self._follow(after)
+        self._state.follow(after, resets=is_first)
         self._drop_cached_properties()
         self.active_schema = schema
-        self._has_erased = not is_first and not before.state.keys() <= self.active.state.keys()
-
-    def switched(self, context: Context) -> None:
-        """See `IClassMachine`."""
-        if self._has_erased and self.active.format > 1:
+        has_erased = not is_first and not before.state.keys() <= after.state.keys()
+        if context is not None and after.format > 1 and (has_erased or due):
             self.changes.reset(context.index, self.changes.history)
+            if effects:
+                self.record_effects(context.index, effects, True)
+
+    def _migrate(self, due: list[Any], during: Schema, context: Context | None) -> bytes:
+        """Run migrations as a whole or not at all; return their effects."""
+        before, running = self.active, due[:1]
+
+        def run() -> None:
+            for running[0] in due:
+                self._drop_cached_properties()
+                running[0](self._instance)
+
+        self._follow(during)
+        self.context, self.is_migrating = context, True
+        try:
+            # A collection of millions of new objects would hold the GIL for too long.
+            with collector_paused(), decimal.localcontext(DECIMALS):
+                return self._state.migrate(during, run)
+        except Exception as error:
+            self._follow(before)
+            if isinstance(error, MemoryError | RecursionError | OSError):
+                raise
+            raise MigrationFailed(migrations.failure_text(running[0], error)) from error
+        finally:
+            self.context, self.is_migrating = None, False
+            self._drop_cached_properties()
 
     def _follow(self, active: Schema) -> None:
         self.active = active
@@ -205,14 +251,18 @@ class ObjectMachine:
 
     def apply(self, command: Value, context: Context) -> Value:
         """Run a command as a whole or not at all."""
-        state, (method, given) = self._state, _named(command, self._commands, "command")
+        method, given = named_call(command, self._commands, "command")
+        return self._atomically(context, self._run_command, method, given)
+
+    def _atomically(self, context: Context, work: Callable[..., Value], *words: Any) -> Value:
+        state = self._state
         if state.has_assignments():
             self._undo_assignments()
         self.context, state.undo, outer = context, [], decimal.getcontext()
         decimal.setcontext(DECIMALS.copy())
         try:
-            result = self._run_command(method, given)
-            keys, effects = state.commit()
+            result = work(*words)
+            keys, effects = state.commit(self._finish)
         except BaseException as error:
             state.roll_back()
             self._explain(error)
@@ -229,6 +279,8 @@ class ObjectMachine:
     @contextmanager
     def savepoint(self) -> Iterator[None]:
         """Undo the changes of a block within a command if it raises."""
+        if self.is_migrating:
+            raise BadValue("a migration cannot call a command, whose body may change later")
         savepoint = self._state.savepoint() if self.active.format > 1 else None
         try:
             yield
@@ -244,7 +296,7 @@ class ObjectMachine:
             names, keys = self._stored_names, change.keys
             listed = None if keys is None else [(names[name], key) for name, key in keys]
             return [change.revision, self.changes.history, to_plain(listed)]
-        method, given = _named(query, self._queries, "query")
+        method, given = named_call(query, self._queries, "query")
         if self._state.has_assignments():
             self._undo_assignments()
         try:
@@ -273,7 +325,12 @@ class ObjectMachine:
             known = self.plan.refusal_type(type(refusal))
             shape = self.active.refusals.get(known.stored_name, known.fields.shape)
             detail = known.detail(refusal, shape, self.active.format)
-            raise CommandError(known.stored_name, detail) from None
+            self._last_refusal = error = CommandError(known.stored_name, detail)
+            raise error from None
+
+    def is_refusal(self, error: Exception) -> bool:
+        """Tell whether the error of the last call stands for a `Refusal`."""
+        return error is self._last_refusal
 
     def _run_without_super(self, method: _Callable, given: Any) -> Value:
         with format_1.without_super(self.plan.repaired_cells):
@@ -309,9 +366,15 @@ class ObjectMachine:
 
     def _explain(self, error: BaseException) -> None:
         """Log why a value was refused: the caller learns only the class of the exception."""
-        if type(error) is BadValue and str(error) not in self._logged and len(self._logged) < 100:
-            self._logged.add(str(error))
+        if type(error) is BadValue and self.is_new_message(str(error)):
             _log.warn("A call has failed and changed nothing: {error}", error=str(error))
+
+    def is_new_message(self, subject: str) -> bool:
+        """Tell whether to log a failure: each is logged once, as it may recur a million times."""
+        if subject in self._logged or len(self._logged) >= MOST_LOGGED:
+            return False
+        self._logged.add(subject)
+        return True
 
     def _undo_assignments(self) -> None:
         _log.error(
@@ -398,7 +461,8 @@ def _head(slices: Iterator[list[Any]]) -> tuple[bytes, int, int]:
     return msgspec.msgpack.decode(head[1], type=tuple[bytes, int, int])
 
 
-def _named(request: Any, known: dict[str, _Callable], what: str) -> tuple[_Callable, Any]:
+def named_call(request: Any, known: dict[str, _Callable], what: str) -> tuple[_Callable, Any]:
+    """Return the method and the arguments of a command or query; raise `CommandError` if none."""
     if type(request) is not list or len(request) not in (1, 2) or type(request[0]) is not str:
         raise CommandError("bad-command", 'expected ["name", {"argument": value}]')
     if (method := known.get(request[0])) is None:

@@ -16,6 +16,7 @@ from msgspec import inspect as types
 from raft.errors import BadConfiguration, CommandError
 from raft.objects.calls import CallEncoder
 from raft.objects.methods import Method, Refusal
+from raft.objects.migrations import migrations_of
 from raft.objects.refusals import RefusalType, refusals_of, subclasses
 from raft.objects.schema import FORMAT, Schema, Signature
 from raft.objects.shapes import (
@@ -68,6 +69,11 @@ class StateField:
     default: Any
 
     @property
+    def is_hidden(self) -> bool:
+        """Whether it belongs to txraft, so that no `Change` names it."""
+        return self.name.startswith("_raft_")
+
+    @property
     def is_table(self) -> bool:
         """Whether it is a `Table`."""
         return self.field.shape.kind == "table"
@@ -83,6 +89,7 @@ class Plan:
         abilities: the schema of all that the code has, with what is retired.
         schema: what the code wants to be in force.
         repaired_cells: see `Method`.
+        migrations: by their versions, in order.
     """
 
     name: str
@@ -92,6 +99,7 @@ class Plan:
     abilities: Schema
     schema: Schema
     repaired_cells: tuple[tuple[CellType, type], ...]
+    migrations: Mapping[int, Any]
 
     def refusal_type(self, kind: type[Refusal]) -> RefusalType:
         """Return the description of a refusal, also of one that the schema does not have."""
@@ -131,6 +139,7 @@ def _plan(kind: Any) -> Plan:
     stored |= {each.name: each.stored_name for each in fields}
     stored |= {each.name: each.stored_name for each in operations.values()}
     _check_names(kind, stored)
+    migrations = migrations_of(kind)
     abilities = Schema(
         FORMAT,
         kind._version,
@@ -141,12 +150,13 @@ def _plan(kind: Any) -> Plan:
             if each.is_command
         },
         {each.stored_name: each.fields.shape for each in refusals},
+        tuple(migrations),
     )
     schema = abilities.without(frozenset(stored[each] for each in kind._retired))
     by_name = {each.stored_name: each for each in refusals}
     inherited = (each for base in kind.__mro__ for each in vars(base).values())
     cells = [cell for each in inherited if isinstance(each, Method) for cell in each.repaired_cells]
-    return Plan(name, fields, operations, by_name, abilities, schema, tuple(cells))
+    return Plan(name, fields, operations, by_name, abilities, schema, tuple(cells), migrations)
 
 
 def _check_names(kind: Any, stored: Mapping[str, str]) -> None:

@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, cast
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
@@ -22,6 +22,8 @@ from raft.errors import (
     BadCommand,
     BadConfiguration,
     CommandError,
+    LeaseLost,
+    LimitReached,
     NodeStopped,
     NotApplied,
     RaftError,
@@ -31,6 +33,7 @@ from raft.errors import (
 from raft.interfaces import Value
 from raft.objects.calls import Call
 from raft.objects.changes import QUERY, Change
+from raft.objects.coordinated import Coordinated
 from raft.objects.methods import Remote, ReturnsCoroutines, ReturnsDeferreds
 from raft.objects.plan import Operation, Plan, plan_of
 from raft.objects.replicated import Replicated
@@ -38,6 +41,25 @@ from raft.objects.shapes import PLAIN_ERRORS, from_plain
 
 PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
+READY_TRIES: Final = 50
+
+_OF_COORDINATION: Final = {"no-lease": LeaseLost, "full": LimitReached}
+
+
+class Held(Protocol):
+    """A `Hold`, an `AsyncHold` or a `BlockingHold`."""
+
+    @property
+    def proof(self) -> list[Value]:
+        """The condition that is true while it lasts."""
+
+
+class Delivered(Held, Protocol):
+    """An `Item`, an `AsyncItem` or a `BlockingItem`."""
+
+    @property
+    def finish(self) -> list[Value]:
+        """The operation that removes it."""
 
 
 class DeferredCluster(Protocol):
@@ -70,6 +92,10 @@ class BlockingCluster(Protocol):
 class _Proxy(Remote):
     """What the three proxies share."""
 
+    _holding: Held | None = None
+    _finishing: Delivered | None = None
+    _is_conditional = False
+
     def _connect(self, via: Any, timeout: float | None) -> None:
         kinds = [each for each in type(self).__mro__ if not issubclass(each, Remote)]
         name = type(self).__name__
@@ -78,6 +104,7 @@ class _Proxy(Remote):
         if getattr(via, "has_sessions", True) is False:
             raise BadConfiguration(f"{name} needs a client with sessions, as it has by default")
         self._plan: Plan = plan_of(kinds[0])
+        self._is_coordinated = issubclass(kinds[0], Coordinated)
         self._via, self._timeout = via, timeout
         self._options = () if timeout is None else (timeout,)
         if hasattr(via, "write_once"):
@@ -100,12 +127,41 @@ class _Proxy(Remote):
             )
             raise AttributeError(f"{type(self).__name__} has no attribute {name!r}{hint}")
 
-    def using(self, *, timeout: float) -> Self:
-        """Return a proxy whose calls have this timeout, in seconds."""
-        other = Replicated.__new__(type(self))  # type: ignore[type-var]
+    def using(
+        self,
+        *,
+        timeout: float | None = None,
+        holding: Held | None = None,
+        finishing: Delivered | None = None,
+    ) -> Self:
+        """Return a proxy with other terms; what is not given stays as it is.
+
+        Args:
+            timeout: for each call, in seconds.
+            holding: a lock's hold. A command fails with `LeaseLost`, and changes nothing, unless
+                the lock is still held when the command is applied.
+            finishing: a queue's item. A command removes it together with its own changes, or fails
+                with `LeaseLost` if this delivery has ended.
+
+        Raises:
+            BadConfiguration: a hold or an item is given, and the class is not `Coordinated`.
+        """
+        for name, given, needed in (
+            ("holding", holding, "lease"),
+            ("finishing", finishing, "finish"),
+        ):
+            if given is not None and not self._is_coordinated:
+                raise BadConfiguration(f"{name}= needs a class that inherits from Coordinated")
+            if given is not None and not (hasattr(given, "proof") and hasattr(given, needed)):
+                wanted = "the hold of an acquired lock" if name == "holding" else "a queue's item"
+                raise BadConfiguration(f"{name}= needs {wanted}, not a {type(given).__name__}")
+        other: Any = Replicated.__new__(type(self))  # type: ignore[type-var]
         other.__dict__.update(self.__dict__)
-        other._connect(self._via, timeout)
-        return other
+        other._connect(self._via, self._timeout if timeout is None else timeout)
+        other._holding = self._holding if holding is None else holding
+        other._finishing = self._finishing if finishing is None else finishing
+        other._is_conditional = (other._holding, other._finishing) != (None, None)
+        return cast("Self", other)
 
     def _operation(self, name: str) -> Operation:
         if (operation := self._plan.operations.get(name)) is None:
@@ -116,7 +172,36 @@ class _Proxy(Remote):
         return operation
 
     def _send(self, operation: Operation, call: Call) -> Any:
-        return (self._write if operation.is_command else self._read)(call.request, *self._options)
+        if not operation.is_command:
+            return self._read(call.request, *self._options)
+        if not self._is_conditional:
+            return self._write(call.request, *self._options)
+        proofs = [each.proof for each in (self._holding, self._finishing) if each is not None]
+        terms = {"if": proofs, "then": [] if self._finishing is None else [self._finishing.finish]}
+        return self._write([*call.request, terms], *self._options)
+
+    def _result(self, result: object, operation: Operation) -> Any:
+        if self._finishing is not None and operation.is_command:
+            self._finishing._settle()  # type: ignore[attr-defined]
+        try:
+            return from_plain(result, operation.result_type)
+        except PLAIN_ERRORS as error:
+            kind = ResultDropped if operation.is_command else BadCommand
+            text = f"the result of {operation.name}() does not fit this code: {error}"
+            raise kind(text) from error
+
+    def _retry_seconds(self, error: CommandError, call: Call) -> float:
+        """Return how long to wait before a refused call is sent again, or raise its typed error."""
+        if call.try_another_form(error):
+            return 0.0
+        if self._is_coordinated:
+            # After a restore or the switch, locks and queues are not ready for a moment.
+            if error.reason == "not-ready" and call.tries < READY_TRIES:
+                call.tries += 1
+                return PAUSE_SECONDS
+            if error.reason in _OF_COORDINATION and error.reason not in self._plan.refusals:
+                raise _OF_COORDINATION[error.reason](error.detail) from None
+        raise self._plan.typed(error) from None
 
     def _change_request(self, after: Change | None) -> Any:
         if after is None:
@@ -157,14 +242,6 @@ class _Proxy(Remote):
                 await sleep(PAUSE_SECONDS)
 
 
-def _typed(result: object, operation: Operation) -> Any:
-    try:
-        return from_plain(result, operation.result_type)
-    except PLAIN_ERRORS as error:
-        kind = ResultDropped if operation.is_command else BadCommand
-        raise kind(f"the result of {operation.name}() does not fit this code: {error}") from error
-
-
 async def _following(next_change: Any) -> AsyncIterator[Change]:
     change = None
     while True:
@@ -187,14 +264,16 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
 
     def _sent(self, operation: Operation, call: Call) -> Deferred[Any]:
         sent: Deferred[Any] = self._send(operation, call)
-        return sent.addCallbacks(_typed, self._failed, (operation,), errbackArgs=(operation, call))
+        return sent.addCallbacks(
+            self._result, self._failed, (operation,), errbackArgs=(operation, call)
+        )
 
     def _failed(self, failure: Failure, operation: Operation, call: Call) -> Any:
         if not isinstance(error := failure.value, CommandError):
             return failure
-        if call.try_another_form(error):
-            return self._sent(operation, call)
-        return Failure(self._plan.typed(error))
+        if seconds := self._retry_seconds(error, call):
+            return deferLater(self._via.reactor, seconds, self._sent, operation, call)
+        return self._sent(operation, call)
 
     def next_change(self, after: Change | None = None) -> Deferred[Change]:
         """Fire with what has changed after `after`; without it, at once with the present revision.
@@ -222,10 +301,10 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
         while True:
             try:
                 sent: Awaitable[Any] = self._send(operation, call)
-                return _typed(await sent, operation)
+                return self._result(await sent, operation)
             except CommandError as error:
-                if not call.try_another_form(error):
-                    raise self._plan.typed(error) from None
+                if seconds := self._retry_seconds(error, call):
+                    await asyncio.sleep(seconds)
 
     async def next_change(self, after: Change | None = None) -> Change:
         """Return what has changed after `after`; without it, at once the present revision.
@@ -251,10 +330,11 @@ class BlockingProxy(_Proxy):
         call = operation.encoder.call(args, named)
         while True:
             try:
-                return _typed(self._send(operation, call), operation)
+                return self._result(self._send(operation, call), operation)
             except CommandError as error:
-                if not call.try_another_form(error):
-                    raise self._plan.typed(error) from None
+                if seconds := self._retry_seconds(error, call):
+                    # A simulated cluster has a time of its own.
+                    getattr(self._via, "run", time.sleep)(seconds)
 
     def next_change(self, after: Change | None = None) -> Change:
         """Return what has changed after `after`; without it, at once the present revision.

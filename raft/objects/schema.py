@@ -26,14 +26,18 @@ class Signature(Struct, frozen=True):
     result: Shape
 
 
-class Schema(Struct, frozen=True):
-    """All that decides how a log replays, except for the bodies of the methods."""
+class Schema(Struct, frozen=True, omit_defaults=True):
+    """All that decides how a log replays, except for the bodies of the methods.
+
+    `migrations` are the versions for which the class has one.
+    """
 
     format: int
     version: int
     state: dict[str, Field]
     commands: dict[str, Signature]
     refusals: dict[str, Shape]
+    migrations: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
         """Return the same bytes for equal schemas."""
@@ -84,6 +88,7 @@ class Schema(Struct, frozen=True):
             {name: each for name, each in state.items() if name not in names},
             {name: each for name, each in commands.items() if name not in names},
             {name: each for name, each in refusals.items() if name not in names},
+            self.migrations,
         )
 
     def check_replays(self, stored: Schema, class_name: str) -> None:
@@ -92,9 +97,10 @@ class Schema(Struct, frozen=True):
             raise BadConfiguration(
                 f"{class_name} cannot replay the stored data: {'; '.join(found)}. Run the former "
                 "code, or undo that change. A class may gain commands, enum members, and fields "
-                "and arguments with defaults. To rename or remove something, see `renamed` and "
-                "`retired` of raft.objects.Replicated. The code of what was retired can be "
-                "deleted once each node has taken a snapshot after the switch (raft snapshot)"
+                "and arguments with defaults, and may widen a type. To rename, change or remove "
+                "something, see `renamed`, `retired` and `migration` of raft.objects. The code of "
+                "what was retired can be deleted once each node has taken a snapshot after the "
+                "switch (raft snapshot)"
             )
 
     def replays(self, stored: Schema) -> bool:

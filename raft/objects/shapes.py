@@ -264,12 +264,13 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
 
 def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
     """Yield what keeps code with the shape `own` from behaving as `stored` says."""
-    is_alike = (stored.kind, stored.limits, len(stored.items)) == (
-        own.kind,
-        own.limits,
-        len(own.items),
-    )
-    if not is_alike:
+    if own.kind == "union":
+        yield from _union_differences(stored, own, path)
+        return
+    if _is_literal_of(stored, own):
+        return
+    is_alike = (stored.kind, len(stored.items)) == (own.kind, len(own.items))
+    if not is_alike or not all(_is_looser(*each, stored.limits) for each in own.limits.items()):
         yield f"{path} was {stored}, and is {own}"
         return
     for value in stored.values:
@@ -286,6 +287,42 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
     for name, field in own.fields.items():
         if name not in stored.fields and field.default is UNSET:
             yield f"{path}.{name} is new and has no default"
+
+
+def _union_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
+    """Do as `differences` does for a union, which may have gained members."""
+    before = stored.items if stored.kind == "union" else (stored,)
+    kinds = {each.kind for each in before}
+    # A number that was converted to the former type would now keep its own.
+    takes_over = {"float": {"int", "enum"}, "Decimal": {"int", "float", "enum"}}
+    gained = {each.kind for each in own.items if each.kind not in kinds and not _is_text(each)}
+    if any(gained & takes_over.get(kind, set()) for kind in kinds):
+        yield f"{path} was {stored}, and is {own}, which would read stored numbers differently"
+        return
+    for each in before:
+        alike = [one for one in own.items if one.kind == each.kind or _is_literal_of(each, one)]
+        found = [list(differences(each, one, path)) for one in alike]
+        yield from min(found, key=len, default=[f"{path} was {stored}, and is {own}"])
+
+
+def _is_text(shape: Shape) -> bool:
+    return shape.kind == "enum" and all(isinstance(each, str) for each in shape.values)
+
+
+def _is_literal_of(stored: Shape, own: Shape) -> bool:
+    """Tell whether a Literal has become the plain type of all its values."""
+    is_literal = stored.kind == "enum" and not stored.names and not own.limits
+    return is_literal and all(type(each).__name__ == own.kind for each in stored.values)
+
+
+def _is_looser(name: str, limit: Any, stored: Mapping[str, Any]) -> bool:
+    if name not in stored:
+        return False
+    if name in ("gt", "ge", "min_length"):
+        return bool(limit <= stored[name])
+    return bool(
+        limit >= stored[name] if name in ("lt", "le", "max_length") else limit == stored[name]
+    )
 
 
 def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:

@@ -11,9 +11,10 @@ the encoded pair of some keys and their rows. The last one is `["$end"]`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter, is_not
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 from attrs import Factory, define
@@ -61,6 +62,7 @@ class TableStorage(Storage):
 
     Attributes:
         is_active: whether the schema in force has the table. If not, its changes are undone.
+        is_visible: whether a `Change` names its keys.
         values: the converter of the rows.
     """
 
@@ -71,6 +73,7 @@ class TableStorage(Storage):
         self.decode_keys = msgspec.msgpack.Decoder(tuple[key_type, ...]).decode  # type: ignore[valid-type]
         self._has_times = any("time" in each.kind for each in key_shape.walk())
         self._comparable = comparable(key_shape, f"{plan.name}.{field.name}")
+        self.is_visible = not field.is_hidden
         self._ordered_type = {"str": str, "int": int}.get(key_shape.kind)
         self.follow(plan.schema)
 
@@ -105,6 +108,14 @@ class TableStorage(Storage):
         key, before = self.rows.exchange(key, value)
         undo.append((self, key, before, value))
 
+    def checksum(self) -> int:
+        """Return a checksum of all keys and rows, which does not depend on their history."""
+        found = 0
+        for key, row in self.rows.forwards(MISSING):
+            self._state.progress += 1
+            found = crc32(_encode((key, self.values.sorted_again(row))), found)
+        return found
+
     def encoded(self, key: Any, value: Any) -> tuple[Any, bytes]:
         """Return a key and a row as they are stored."""
         if not (self._has_text_keys and type(key) is str and key.isascii()):
@@ -116,6 +127,11 @@ class TableStorage(Storage):
         self._state.last_row = value, self.values.rules, plain
         # The encoder's own bytes have room to spare.
         return key, memoryview(content).tobytes()
+
+    def counting_decode(self, row: bytes) -> Any:
+        """Decode a row, and count that as the progress of a migration."""
+        self._state.progress += 1
+        return self.values.decode(row)
 
     def reset(self) -> None:
         """Hold the rows of the default."""
@@ -136,12 +152,14 @@ class State:
     Attributes:
         undo: while a command runs, the table, key, former row and new row of each change.
         last_row: the value, the converter's rules and the plain form of the row stored last.
+        progress: counts the rows that migrations have read or written.
     """
 
     def __init__(self, plan: Plan, instance: Any) -> None:
         """Take over the fields of `instance`; raise `BadConfiguration` unless they are defaults."""
         self.undo: list[tuple[TableStorage, Any, Any, Any]] | None = None
         self.last_row = NO_ROW
+        self.progress = 0
         self._plan, self._instance = plan, instance
         self._scalars = [each for each in plan.fields if not each.is_table]
         self._tables = {
@@ -188,7 +206,9 @@ class State:
         for name, storage in self._tables.items():
             storage.follow(active)
             if name not in kept:
+                erased = storage.rows
                 storage.reset()
+                _free(erased)
         self._values = self._read(self._instance)
 
     def put_back_fields(self, values: tuple[Any, ...] | None = None) -> list[str]:
@@ -226,8 +246,38 @@ class State:
             self._read(self._instance)
         self.put_back_fields(values)
 
-    def commit(self) -> tuple[list[Key], bytes]:
+    def migrate(self, during: Schema, run: Callable[[], None]) -> bytes:
+        """Call `run` under the schema `during`; return its effects, or undo all and raise."""
+        before, values = self._active, self._values
+        leaves = {name: each.rows.frozen() for name, each in self._tables.items()}
+        try:
+            self.follow(during)
+            self.undo = written = _WrittenTables(self)
+            for storage in self._tables.values():
+                storage.decode = storage.counting_decode  # type: ignore[method-assign]
+            run()
+            effects = self.commit()[1]
+            tables = sorted(each.field.stored_name for each in written.tables if each.is_active)
+            return effects + _encode([(name, self._tables[name].checksum()) for name in tables])
+        except BaseException:
+            self._values = values
+            self.put_back_fields()
+            for name, storage in self._tables.items():
+                changed, storage.rows = storage.rows, SortedRows.of(*leaves[name])
+                _free(changed)
+            self.follow(before)
+            raise
+        finally:
+            self.undo = None
+            for all_keys, all_rows in leaves.values():
+                while all_keys:
+                    del all_keys[-1], all_rows[-1]
+
+    def commit(self, finish: Callable[[], bytes] | None = None) -> tuple[list[Key], bytes]:
         """Keep the changes of the running command; raise for a bad value.
+
+        Args:
+            finish: is called last of all that may raise, and returns further effects.
 
         Returns:
             The changed keys, and canonical bytes for the new content of all that was written.
@@ -238,7 +288,8 @@ class State:
             if not storage.is_active:
                 has_inactive = True
                 continue
-            keys.append((storage.field.name, key))
+            if storage.is_visible:
+                keys.append((storage.field.name, key))
             if row is not MISSING:
                 effects.append((storage.field.stored_name, key, storage.values.canonical(row)))
             elif before is not MISSING:
@@ -254,6 +305,8 @@ class State:
         # A command may go through a set, and so write the same rows in another order on each node.
         effects.sort()
         content = _encode(effects) if effects else b""
+        if finish is not None:
+            content += finish()
         self._values = self._read(instance)
         for storage, key, row, _ in reversed(undo) if has_inactive else ():
             if not storage.is_active:
@@ -324,6 +377,8 @@ class State:
     def replace(self, active: Schema, content: Content) -> list[SortedRows]:
         """Hold what `reading` has returned; return the former rows."""
         former = [each.rows for each in self._tables.values()]
+        for each in self._tables.values():
+            each.rows = SortedRows()
         self.put_back_fields()
         self.follow(active, resets=True)
         for name, rows in content.tables.items():
@@ -357,6 +412,24 @@ class Content:
             self.problem = f"__post_init__ changes a value that is stored in {field.name}"
         except Exception as error:
             self.problem = f"a value that is stored in {field.name} raises {type(error).__name__}"
+
+
+class _WrittenTables(list[Any]):
+    """Stands for the undo log in a migration, and remembers only which tables were written."""
+
+    def __init__(self, state: State) -> None:
+        self.tables: set[TableStorage] = set()
+        self._state = state
+
+    def append(self, change: Any) -> None:
+        self.tables.add(change[0])
+        self._state.progress += 1
+
+
+def _free(rows: SortedRows) -> None:
+    """Free rows a leaf at a time, so that the watchdog's thread can run meanwhile."""
+    for _ in rows.dropping():
+        pass
 
 
 def _merged(undo: list[tuple[TableStorage, Any, Any, Any]]) -> list[tuple[Any, Any, Any, Any]]:

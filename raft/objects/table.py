@@ -138,6 +138,15 @@ class SortedRows:
         leaves = self._leaves[::-1]
         return [leaf.keys for leaf in leaves], [leaf.rows for leaf in leaves]
 
+    @classmethod
+    def of(cls, all_keys: list[Any], all_rows: list[Any]) -> SortedRows:
+        """Return the rows of what `frozen` has returned."""
+        made = cls()
+        for keys, rows in zip(reversed(all_keys), reversed(all_rows), strict=True):
+            if keys:
+                made.extend(keys, rows)
+        return made
+
     def extend(self, keys: tuple[Any, ...], rows: tuple[Any, ...]) -> None:
         """Add a leaf of rows whose keys are above all others."""
         if self.count:

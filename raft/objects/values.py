@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Iterator
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from functools import cache
 from typing import Any, Final
 from uuid import UUID
 
@@ -18,6 +19,7 @@ import msgspec
 from msgspec import inspect as types
 
 from raft.canonical import NAN
+from raft.errors import BadConfiguration
 from raft.objects.shapes import (
     BYTES,
     PLAIN_ERRORS,
@@ -25,6 +27,7 @@ from raft.objects.shapes import (
     from_plain,
     projected,
     scalar_type,
+    shape_of,
     strict_type,
     to_plain,
 )
@@ -42,6 +45,7 @@ _FINAL: Final[dict[type, type]] = {
     types.UUIDType: UUID,
     types.DateType: date,
 }
+_RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
 encode_as_given: Final = msgspec.msgpack.Encoder().encode
@@ -240,6 +244,28 @@ def _without_defaults(flat: Any, defaults: dict[str, bytes]) -> Any:
     }
 
 
+def plain_of(value: object, path: str) -> Any:
+    """Return the plain form of a value without an annotation; a record has that of its class."""
+    if isinstance(value, set | frozenset):
+        raise BadValue(f"{path}: a set has another order on each node, so sort it")
+    if isinstance(value, tuple | list):
+        return [plain_of(each, path) for each in value]
+    if isinstance(value, dict):
+        return to_plain({key: plain_of(each, path) for key, each in value.items()})
+    is_record = any(hasattr(value, each) for each in _RECORD_MARKS)
+    kind: type = type(value)
+    return to_plain(_record_flattener(kind)(value) if is_record else value)
+
+
+@cache
+def _record_flattener(kind: type) -> Flatten:
+    try:
+        shape_of(kind, kind.__name__)
+    except BadConfiguration as error:
+        raise BadValue(str(error)) from error
+    return flattener(kind, kind.__name__, Use.RESULT)
+
+
 def content_of(flat: object) -> bytes:
     """Return bytes that are equal only for the same value: 0.0 and -0.0 differ, and NaNs do not."""
     return encode_as_given(to_plain(flat))
@@ -321,6 +347,7 @@ class Converter:
         self._older = None if active == own else strict_type(active)
         self._flatten = flattener(annotation, path, use)
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
+        self._has_records = any(each.kind == "record" for each in active.walk())
         self._has_post_init = has_post_init(annotation)
         self.runs_code = self._has_post_init or _has_validators(annotation)
         # Flattening a stored value has checked its types; the decoder checks all else.
@@ -361,6 +388,12 @@ class Converter:
     def canonical(self, content: bytes) -> bytes:
         """Return the canonical form of bytes that `checked` has made."""
         return content
+
+    def sorted_again(self, content: bytes) -> bytes:
+        """Return the canonical form of stored bytes, which a schema of format 1 may have made."""
+        if not self._has_records:
+            return content
+        return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))
 
     def check_stored(self, content: bytes) -> None:
         """Raise if this code's validators refuse a stored value, or its hooks change it."""

@@ -50,6 +50,8 @@ GAUGES = (
     ("state_bytes", "state_bytes", "The size of the state, as its quota counts it."),
     ("quota_bytes", "quota_bytes", "The quota of the state."),
     ("memory_limit_bytes", "memory_limit_bytes", "The memory that the process may have."),
+    ("timers", "timer_count", "How many timers a Coordinated class has."),
+    ("failing_timers", "failing_timer_count", "How many of them have failed or are paused."),
     ("sessions", "session_count", "How many sessions of clients there are."),
     ("client_connections", "client_count", "How many clients are connected."),
     ("stall_longest_seconds", "stall_longest_seconds", "The longest time it stood still."),

@@ -56,6 +56,8 @@ KINDS: Final = {
     "cut-off": ("warning", "{id} runs, and the other nodes do not reach it"),
     "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
     "switch-paused": ("warning", "The switch is paused, because it was skipped"),
+    "migration": ("warning", "A migration has failed, so the switch did not happen"),
+    "timers": ("warning", "Timers are failing"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
     "quota": ("warning", "The state nears its quota"),
     "low-memory": ("warning", "{id} is short of memory"),
@@ -281,7 +283,23 @@ def _of_code(status: Facts) -> Iterator[Problem]:
     again = "Correct the state machine or the data, and then restart each node.", ""
     if "ticks" in status.get("paused", ()):
         yield _problem("ticks-paused", "", "Nothing expires, and no timer runs.", again)
-    if "switch" in status.get("paused", ()):
+    if count := status.get("failing_timer_count"):
+        yield _problem(
+            "timers",
+            "",
+            f"The commands of {count:,} of them have raised, or were skipped. The others run.",
+            ("See which, and why; the nodes' logs name the line:", "raft timers list --failing"),
+            ("Correct the code, and run a timer at once or cancel it:", "raft timers resume NAME"),
+        )
+    if error := status.get("migration_error"):
+        yield _problem(
+            "migration",
+            "",
+            f"The nodes behave as the former version, and the data is unchanged: {error}.",
+            ("Install a corrected migration on all nodes; try it first:", "raft replay --migrate"),
+            ("Or correct the data, and try the switch again:", "raft upgrade finalize"),
+        )
+    elif "switch" in status.get("paused", ()):
         yield _problem("switch-paused", "", "The nodes behave as the former version.", again)
     engines = {each["id"]: each["engine"] for each in status["members"] if each.get("engine")}
     if len(set(engines.values())) > 1:

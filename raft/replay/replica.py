@@ -6,7 +6,9 @@ import copy
 from typing import Final
 
 from raft.codec import ENCODE_ERRORS, Codec
+from raft.errors import StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
+from raft.internal_interfaces import MigrationFailed
 from raft.replica import Replica, Result
 from raft.replica.answering import LONG
 from raft.replica.outcomes import Outcomes
@@ -80,6 +82,16 @@ class ReplayingReplica(Replica):
         if results is not None:
             self.results = results
         return super()._apply_run(records, offset, stop, results)
+
+    def switch_to_own_schema(self) -> None:
+        """Switch as if the next entry said so; raise `StateMachineFailed` if a migration fails."""
+        if self.class_machine is None:
+            return
+        self._enter(self.last_applied + 1, self.last_applied_term, *[self.last_time_us] * 2)
+        try:
+            self.class_machine.switch_to(self.class_machine.schema, self._context)
+        except MigrationFailed as error:
+            raise StateMachineFailed(f"the switch would not happen: {error}") from error
 
     def ask(self, payload: bytes) -> Result:
         """Answer a query as a node does, however long it takes. Apply nothing afterwards."""

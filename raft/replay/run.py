@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -46,12 +47,14 @@ class Options:
         query: to answer after the last entry, encoded.
         state_every: the entries between two recorded states; None lets their size decide, and 0
             turns off all hashing of states.
+        migrates: whether to switch to the code's own schema after the last entry.
     """
 
     writer: RecordingWriter | None = None
     recording: Recording | None = None
     query: bytes | None = None
     state_every: int | None = None
+    migrates: bool = False
 
 
 class _NodeWouldStop(Exception):
@@ -148,9 +151,26 @@ class _Run:
                     stop = min(stop, self._record_state_at)
                 self._apply(replica, stop)
                 self._check(replica)
+            self._migrate(replica)
             if self._options.query is not None:
                 self.report.answer = replica.ask(self._options.query)
                 self.report.query_exception = replica.raised.get(replica.last_applied)
+
+    def _migrate(self, replica: ReplayingReplica) -> None:
+        """Try the switch that a leader would append next, or say that there is one."""
+        machine, report = replica.class_machine, self.report
+        if machine is None or machine.active_schema in (b"", machine.schema):
+            if self._options.migrates:
+                report.note("No switch is waiting, so no migration was run.")
+        elif not self._options.migrates:
+            report.note("This code has a new schema; --migrate tries the switch, with migrations.")
+        else:
+            began = time.monotonic()
+            with _as_a_node():
+                replica.switch_to_own_schema()
+            report.note(
+                f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s."
+            )
 
     @contextmanager
     def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:

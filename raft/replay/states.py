@@ -34,6 +34,7 @@ from raft.machines.coordination import CoordinationMachine
 from raft.machines.kv import KeyValueStore
 from raft.machines.slices import unpacked
 from raft.machines.sqlite import SQLiteDatabase
+from raft.objects.coordinated_machine import CoordinatedMachine
 from raft.objects.machine import ObjectMachine
 from raft.replica import Replica
 
@@ -98,6 +99,8 @@ def _method_of(machine: IStateMachine) -> tuple[str, Callable[[Any], _Rows]]:
         return "coordination", _coordination_rows
     if snapshot is ObjectMachine.snapshot:
         return "objects", _object_rows
+    if snapshot is CoordinatedMachine.snapshot:
+        return "objects", _coordinated_rows
     if snapshot is SQLiteDatabase.snapshot:
         return "sqlite", _sqlite_rows
     if IOnDiskStateMachine.providedBy(machine):
@@ -139,13 +142,20 @@ def _coordination_rows(machine: CoordinationMachine) -> _Rows:
 
 def _object_rows(machine: ObjectMachine) -> _Rows:
     tables = {each.stored_name for each in machine.plan.fields if each.is_table}
-    slices: Iterator[list[Any]] = unpacked(_chunks(machine))
+    slices: Iterator[list[Any]] = unpacked(ObjectMachine.snapshot(machine))
     for name, *content in islice(slices, 1, None):
         if name in tables:
             keys, rows = _decode(content[0])
             yield from ((name, (key, _decode(row))) for key, row in zip(keys, rows, strict=True))
         elif content:
             yield name, _decode(content[0])
+
+
+def _coordinated_rows(machine: CoordinatedMachine) -> _Rows:
+    yield from _object_rows(machine)
+    if machine.is_coordinated:
+        for name, row in _coordination_rows(machine.coordination):
+            yield f"coordination {name}", row
 
 
 def _sqlite_rows(machine: SQLiteDatabase) -> _Rows:

@@ -13,7 +13,9 @@ import struct
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from raft.codec import WIDE_BYTES, collector_paused, is_wide
+from twisted.logger import Logger
+
+from raft.codec import DECODE_ERRORS, WIDE_BYTES, collector_paused, is_wide
 from raft.core.values import value
 from raft.errors import BadCommand, InvariantViolated, NodeFailed, SessionExpired
 from raft.formats.records import (
@@ -29,6 +31,7 @@ from raft.formats.records import (
     decode_version,
 )
 from raft.interfaces import HIGHEST_INDEX
+from raft.internal_interfaces import ITimerMachine, MigrationFailed
 from raft.replica import schemas
 from raft.replica.backups import RestorableReplica
 from raft.replica.checksums import MARKER
@@ -38,6 +41,8 @@ from raft.replica.outcomes import NOTHING, Result, repeated
 from raft.replica.runs import SESSION_COMMAND_AT, Records, run_at, session_run_at
 from raft.replica.sessions import Session
 from raft.replica.skips import SKIPPABLE, SWITCH, verb_of
+
+_log = Logger()
 
 _CHECK_EVERY: Final = 64
 _KIND_AT: Final = HEADER_BYTES - 1
@@ -404,7 +409,9 @@ class ApplyingReplica(RestorableReplica):
         length, index, term, time_us, kind = _unpack_header(records, offset)
         payload = bytes(self._payload(records, offset))
         if kind == Kind.COMMAND:
-            self.skips.withheld.add(verb_of(payload))
+            self._enter(index, term, max(time_us, self.last_time_us), time_us)
+            if not self._pauses_timer(payload):
+                self.skips.withheld.add(verb_of(payload))
         elif kind == Kind.RESTORE:
             self._work.drop()
             self.restorations.current = None
@@ -417,6 +424,14 @@ class ApplyingReplica(RestorableReplica):
             results.append(outcome)
         self._advance(index + 1, term, max(time_us, self.last_time_us))
         return offset + HEADER_BYTES + int(length)
+
+    def _pauses_timer(self, payload: bytes) -> bool:
+        """Tell a machine with timers of a skipped command; return whether it was a timer's."""
+        machine = ITimerMachine(self.machine, None)
+        try:
+            return machine is not None and machine.skipped(self._decode(payload), self._context)
+        except DECODE_ERRORS:
+            return False
 
     def _advance(self, following: int, term: int, time_us: int) -> None:
         """Note that entries below `following` are applied, the last one of `term` at `time_us`."""
@@ -438,10 +453,8 @@ class ApplyingReplica(RestorableReplica):
             self.restorations.current = None
             self._outcomes.digest.begin_term(index)
         elif kind in _FACT_KINDS:
-            context = self._context
-            context.index, context.term = index, term
-            context.time_us, context.appended_us = now_us, time_us
-            self._learn(kind, index, payload)
+            self._enter(index, term, now_us, time_us)
+            outcome = self._learn(kind, index, payload)
         elif kind == Kind.SKIP:
             outcome = self.skips.apply(self._outcomes, index, payload)
         elif kind == Kind.RESTORE:
@@ -474,7 +487,13 @@ class ApplyingReplica(RestorableReplica):
         self._tell_ended(index)
         return "", answer
 
-    def _learn(self, kind: int, index: int, payload: bytes) -> None:
+    def _enter(self, index: int, term: int, now_us: int, appended_us: int) -> None:
+        """Let the context be that of an entry which is no ordinary command."""
+        context = self._context
+        context.index, context.term = index, term
+        context.time_us, context.appended_us = now_us, appended_us
+
+    def _learn(self, kind: int, index: int, payload: bytes) -> Result:
         """Take in a fact of the cluster: it was checked before it was appended."""
         try:
             if kind == Kind.CONFIGURATION:
@@ -493,3 +512,10 @@ class ApplyingReplica(RestorableReplica):
                 self.revived_index = index
         except BadRecord as error:
             raise InvariantViolated(f"entry {index}: {error}") from error
+        except MigrationFailed as error:
+            _log.error(
+                "The switch at entry {index} did not happen: {error}", index=index, error=error
+            )
+            self.skips.migration_failed(index, str(error))
+            return self.skips.refused(self._outcomes, index)
+        return NOTHING

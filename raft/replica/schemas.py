@@ -12,7 +12,7 @@ from hashlib import sha256
 from raft.errors import BadConfiguration, StateMachineFailed
 from raft.formats.records import Kind, Record, decode_schema, encode_schema
 from raft.interfaces import Context, ISchemaStateMachine
-from raft.internal_interfaces import IClassMachine
+from raft.internal_interfaces import IClassMachine, MigrationFailed
 from raft.replica.outcomes import skip_remedy, where
 
 
@@ -27,7 +27,12 @@ def switch_payload(machine: ISchemaStateMachine, schema: bytes = b"") -> bytes:
 
 
 def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context) -> None:
-    """Apply a SCHEMA entry; raise `StateMachineFailed` if this node's code cannot."""
+    """Apply a SCHEMA entry.
+
+    Raises:
+        MigrationFailed: the switch did not happen, as on every node.
+        StateMachineFailed: this node's code cannot apply the entry.
+    """
     (replaced, schema), index = decode_schema(payload), context.index
     if machine is None:
         raise StateMachineFailed(
@@ -37,9 +42,12 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
         if replaced != fingerprint(machine.active_schema) or _is_ignored(machine, replaced, schema):
             return
         machine.check_schema(schema)
-        machine.switch_schema(schema)
         if IClassMachine.providedBy(machine):
-            IClassMachine(machine).switched(context)
+            IClassMachine(machine).switch_to(schema, context)
+        else:
+            machine.switch_schema(schema)
+    except MigrationFailed:
+        raise
     except BadConfiguration as error:
         raise StateMachineFailed(f"at entry {index}, {error}; {skip_remedy(index)}") from error
     except Exception as error:
@@ -67,9 +75,9 @@ def check_log(
     for record in records:
         is_blank = is_blank or record.index == 1
         if record.kind == Kind.SCHEMA:
-            replaced, schema = decode_schema(record.payload)
+            replaced, _ = decode_schema(record.payload)
             if (replaced or is_blank) and record.index not in skipped:
-                last = _checked(machine, replaced, schema, record.index) or last
+                last = _checked(machine, last, record) or last
             is_blank = False
         elif record.kind == Kind.RESTORE:
             is_blank = False
@@ -81,11 +89,14 @@ def check_log(
     return last
 
 
-def _checked(machine: ISchemaStateMachine, replaced: str, schema: bytes, index: int) -> bytes:
+def _checked(machine: ISchemaStateMachine, before: bytes, record: Record) -> bytes:
+    (replaced, schema), index = decode_schema(record.payload), record.index
     try:
         if _is_ignored(machine, replaced, schema):
             return b""
         machine.check_schema(schema)
+        if replaced and replaced == fingerprint(before) and IClassMachine.providedBy(machine):
+            IClassMachine(machine).check_switch(before, schema)
     except BadConfiguration as error:
         raise BadConfiguration(f"entry {index} of the log: {error}") from error
     return schema

@@ -14,6 +14,9 @@ same log gives the same state rests on two things:
 
 The leader appends ticks and switches by itself, and would repeat one that was skipped. So a node
 that has skipped one asks leaders to withhold it, until the node is started again with other code.
+
+A switch whose migration raises counts as skipped, and the leader then appends the entry that says
+so. Otherwise corrected code would replay the switch with success, and reach another state.
 """
 
 from __future__ import annotations
@@ -73,12 +76,16 @@ class Skips:
         expected: the skipped entries above it, as committed entries say.
         next: the first of the expected ones, or NEVER.
         withheld: `SWITCH`, and the verbs of the commands, that were first skipped in this process.
+        unconfirmed: the switches that have failed here, and that no entry has named yet.
+        migration_error: why the last switch failed, or empty.
     """
 
     done: set[int] = Factory(set)
     expected: set[int] = Factory(set)
     next: int = NEVER
     withheld: set[str] = Factory(set)
+    unconfirmed: set[int] = Factory(set)
+    migration_error: str = ""
 
     def expect(self, index: int) -> None:
         """Do not execute entry `index`, which is not applied yet: a committed entry names it."""
@@ -89,6 +96,13 @@ class Skips:
         """Note that entry `index` was not executed."""
         self.done.add(index)
         self._forget_to(index)
+
+    def migration_failed(self, index: int, error: str) -> None:
+        """Count the switch of entry `index` as skipped."""
+        self.done.add(index)
+        self.unconfirmed.add(index)
+        self.withheld.add(SWITCH)
+        self.migration_error = error
 
     def _forget_to(self, index: int) -> None:
         self.expected = {each for each in self.expected if each > index}
@@ -117,6 +131,7 @@ class Skips:
                 " remove it from the cluster and let it join again with empty directories, the"
                 " machine's too"
             )
+        self.unconfirmed.discard(named)
         return NOTHING
 
     # The section of a snapshot, and the notes of a durable machine.

@@ -23,6 +23,8 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "changed-replay": ({"changed_replay": [1, 7]}, {}),
     "ticks-paused": ({"paused": ["ticks"]}, {}),
     "switch-paused": ({"paused": ["switch"]}, {}),
+    "migration": ({"paused": ["switch"], "migration_error": "it raised"}, {}),
+    "timers": ({"failing_timer_count": 2}, {}),
     "engines": ({}, {"engine": "SQLite 3.54.1"}),
     "cut-off": ({"voters_up": 2}, {"state": "unreachable"}),
     "failed": ({"role": "stopped", "failure": "a sync failed"}, {}),

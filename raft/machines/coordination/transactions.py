@@ -99,6 +99,14 @@ TIMED: Final = checks.Verbs(
 OPERATIONS: Final = checks.Verbs({**TIMED.functions, "done": queues.done})
 
 
+def are_true(state: Tables, conditions: list[Any]) -> bool:
+    """Tell whether all conditions are true; each is checked, so that a bad one is refused."""
+    state.bound("operations", len(conditions))
+    state.compared_bytes = 0
+    truths = [CONDITIONS.call(state, condition) for condition in conditions]
+    return all(truths)
+
+
 def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> list[Any]:
     """Do `then` if all conditions are true, else `otherwise`; return `[were true, results]`.
 
@@ -110,9 +118,8 @@ def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> 
         if type(part) is not list:
             raise CommandError("bad-command", "conditions, then and otherwise must be lists")
         state.bound("operations", len(part))
-    state.compared_bytes = 0
-    truths = [CONDITIONS.call(state, condition) for condition in conditions]
-    operations = then if all(truths) else otherwise
+    is_true = are_true(state, conditions)
+    operations = then if is_true else otherwise
     state.bound("transaction_bytes", len(checks.encode(operations)))
     results = [OPERATIONS.call(state, operation) for operation in operations]
     for operation, result in zip(operations, results, strict=True):
@@ -122,4 +129,4 @@ def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> 
     written = [key for verb, key, *_ in operations if verb not in ("put", "done")]
     if len(set(written)) < len(written):
         raise CommandError("twice", "a transaction may write each key once")
-    return [all(truths), results]
+    return [is_true, results]

@@ -25,7 +25,7 @@ from raft.errors import (
     cause_of,
 )
 from raft.formats.backup_file import BackupMeta
-from raft.formats.records import Kind, encode_version
+from raft.formats.records import Kind, encode_skip, encode_version
 from raft.node.context import NodeContext
 from raft.node.members.upgrades import Upgrades
 from raft.node.requests.answers import Outcome, nobody
@@ -58,6 +58,8 @@ class MachineVersions:
     _asked: tuple[int, int] = (0, 0)
     """In which term this node has appended which version, until that is applied."""
     _not_before: float = 0.0
+    _confirming: tuple[int, float] = (0, 0.0)
+    """The failed switch for which a SKIP entry is in flight, and until when."""
 
     @property
     def required(self) -> int:
@@ -185,6 +187,9 @@ class MachineVersions:
         if server.configuration.target:
             self._judge_newcomers(server.configuration.newcomers)
         versions = self.context.replica.versions
+        if self.context.replica.skips.unconfirmed:
+            self._confirm_failed_switch()
+            return
         if not (self.upgrades.has_switch and self.upgrades.may_switch):
             return
         if versions.newest > versions.active:
@@ -193,6 +198,13 @@ class MachineVersions:
                 self._append(version)
         if self.upgrades.has_new_schema and self._knows_members and not self._with_another_schema:
             self._append_schema()
+
+    def _confirm_failed_switch(self) -> None:
+        """Let the log skip a switch whose migration has failed; see `raft.replica.skips`."""
+        now, index = self.context.clock(), min(self.context.replica.skips.unconfirmed)
+        if self._confirming[0] != index or now >= self._confirming[1]:
+            self._confirming = index, now + self.context.settings.timeout_seconds
+            self.pending.write(Batch([encode_skip(index)], self._confirming[1], nobody, Kind.SKIP))
 
     def _judge_newcomers(self, newcomers: tuple[str, ...]) -> None:
         for newcomer in newcomers:
@@ -215,7 +227,11 @@ class MachineVersions:
         # An entry that is appended twice has no effect.
         self._not_before = now + context.settings.timeout_seconds
         _log.info("All members run code with a new schema: the log switches to it")
-        self.pending.write(Batch([switch_payload(machine)], self._not_before, nobody, Kind.SCHEMA))
+
+        def answer(_: object) -> None:
+            context.turns.review()
+
+        self.pending.write(Batch([switch_payload(machine)], self._not_before, answer, Kind.SCHEMA))
 
     def _next(self) -> int:
         """Return the greatest version that every member can, or 0 if none is to be appended.

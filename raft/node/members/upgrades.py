@@ -113,7 +113,12 @@ class Upgrades:
         if not self.has_switch:
             return False
 
+        skips = context.replica.skips
+        failed_count = len(skips.done)
+
         def outcome() -> object:
+            if len(skips.done) > failed_count:
+                return Refused(f"the switch did not happen: {skips.migration_error}")
             if not self.has_switch:
                 return True
             return None if server.role is Role.LEADER else refusal(server, Refusal.NOT_LEADER)

@@ -35,6 +35,7 @@ class Applying:
 
     Attributes:
         told_commit: up to where the log is committed, by the word of leaders.
+        seconds: the time that was spent on entries which did not fit into one turn.
         marked: called when the last applied entry asks for a checksum of the state.
     """
 
@@ -44,6 +45,7 @@ class Applying:
     snapshots: Snapshots
     staleness: Staleness
     told_commit: int = 0
+    seconds: float = 0.0
     marked: Callable[[], object] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end, records, its offset) of committed records that are partly applied."""
@@ -148,6 +150,7 @@ class Applying:
             if replica.last_applied + 1 < reached:
                 # Reading them again from the disk in each turn could take all of its time.
                 self._begun = (replica.last_applied + 1, reached, records, applied.offset)
+                self.seconds += context.clock() - deadline + APPLY_SECONDS
                 break
             self._begun = NOTHING_BEGUN
             if context.clock() >= deadline:

@@ -1,0 +1,92 @@
+"""raft timers: list, cancel and resume the timers of a `Coordinated` class."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import click
+
+from raft.blocking import BlockingClient
+from raft.cli.cluster_options import Cluster, cluster_options
+from raft.cli.json_output import tell, to_json
+from raft.cli.tables import print_table
+from raft.errors import CommandError, CommandFailed
+
+PAGE: Final = 1000
+HEADS: Final = ("name", "seconds", "command", "failures", "error")
+
+
+@click.group()
+def timers() -> None:
+    """List, cancel and resume the timers of a Coordinated class.
+
+    For cron timers and others of `schedule`, see `raft coordination timers`.
+    """
+
+
+@contextmanager
+def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
+    with cluster.connect() as client:
+        try:
+            client.read(["$timers", True, 1])
+        except (CommandError, CommandFailed):
+            raise click.ClickException(
+                "this needs a cluster that runs a Coordinated class"
+            ) from None
+        yield client
+
+
+@timers.command("list")
+@click.option("--failing", is_flag=True, help="List only those that have failed or are paused.")
+@click.option(
+    "--limit", type=click.IntRange(min=1), default=PAGE, show_default=True, help="List this many."
+)
+@click.option("--after", metavar="NAME", help="Begin after this timer.")
+@cluster_options
+def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str | None) -> None:
+    """List the timers by name, with the seconds until each is due."""
+    rows: list[list[Any]] = []
+    with _connect(cluster) as client:
+        now: Any = client.leader_status()["cluster_time"]
+        while len(rows) < limit:
+            last = [rows[-1][0]] if rows else [after] if after else []
+            page: Any = client.read(["$timers", failing, min(PAGE, limit - len(rows)), *last])
+            if not page:
+                break
+            rows += [
+                [name, due and round(max(due - now, 0), 1), *rest] for name, due, *rest in page
+            ]
+    if as_json:
+        click.echo(to_json([dict(zip(HEADS, row, strict=True)) for row in rows], indent=2))
+        return
+    shown = [
+        [name, "paused" if left is None else left, to_json(command), count or "", error]
+        for name, left, command, count, error in rows
+    ]
+    print_table(HEADS, shown)
+    if len(rows) == limit:
+        click.echo("There may be more: give --after or --limit.", err=True)
+
+
+@timers.command()
+@click.argument("name")
+@cluster_options
+def cancel(cluster: Cluster, as_json: bool, name: str) -> None:
+    """Remove the timer NAME. With TLS only an admin may."""
+    with _connect(cluster) as client:
+        if not client.write(["$cancel-timer", name]):
+            raise click.ClickException(f"there is no timer {name}")
+    tell(as_json, f"The timer {name} is cancelled.", timer=name)
+
+
+@timers.command()
+@click.argument("name")
+@cluster_options
+def resume(cluster: Cluster, as_json: bool, name: str) -> None:
+    """Let the failing or paused timer NAME run at once. With TLS only an admin may."""
+    with _connect(cluster) as client:
+        if not client.write(["$resume-timer", name]):
+            raise click.ClickException(f"there is no failing or paused timer {name}")
+    tell(as_json, f"The timer {name} is due.", timer=name)

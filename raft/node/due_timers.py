@@ -1,0 +1,78 @@
+"""The leader's entries for the timers of a `Coordinated` class (`ITimerMachine`).
+
+Unlike ticks they end no lease, so they do not wait for clients after an election or a stall.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from attrs import define
+
+from raft.errors import RaftError
+from raft.internal_interfaces import ITimerMachine
+from raft.node.requests.answers import Outcome
+from raft.node.requests.batches import Batch
+from raft.node.turn.turn import Turn
+
+BATCH_SECONDS: Final = 0.025
+"""The timers of one batch should be applied within this time, so that writes go on between them."""
+MOST_TIMERS: Final = 1000
+WAKE_SECONDS: Final = 2.0
+"""A timer that is due within this time gets a turn of its own; an idle node takes one a second."""
+BACKOFF_SECONDS: Final = 0.1
+
+
+@define(eq=False)
+class DueTimers:
+    """Appends the entries of the timers that are due, one batch at a time."""
+
+    turn: Turn
+    machine: ITimerMachine
+    _most: int = 1
+    """How many timers the next batch may have."""
+    _is_in_flight: bool = False
+    _not_before: float = 0.0
+    _wake_up: Any = None
+
+    def follow(self) -> None:
+        """Append a batch if it is time. Only a leader that has applied its term may call it."""
+        context = self.turn.context
+        if self._is_in_flight:
+            return
+        now, time = context.clock(), self.turn.log.encoding.now_us() / 1_000_000
+        commands, due = context.calls.poll("tick", self.machine.timer_commands, time, self._most)
+        if not commands:
+            self._most = 1
+            if due is not None and due - time < WAKE_SECONDS:
+                self._wake_in(due - time + 0.001)
+        elif now < self._not_before:
+            self._wake_in(self._not_before - now)
+        else:
+            self._is_in_flight = True
+            payloads = [context.replica.codec.encode(each) for each in commands]
+            deadline = now + context.server.options.election_timeout_seconds
+            answered = partial(self._answered, len(payloads), self.turn.applying.seconds)
+            self.turn.pending.write(Batch(payloads, deadline, answered))
+
+    def _answered(self, count: int, before: float, result: list[Outcome] | RaftError) -> None:
+        context, self._is_in_flight = self.turn.context, False
+        now = context.clock()
+        # The time of the commit is no reason for smaller batches, so only applying counts.
+        seconds = max(self.turn.applying.seconds - before + now - context.server.now, 1e-6)
+        self._most = max(1, min(8 * count, MOST_TIMERS, int(count * BATCH_SECONDS / seconds)))
+        if isinstance(result, RaftError) or result[0][0]:
+            self._not_before = now + BACKOFF_SECONDS
+
+    def _wake_in(self, seconds: float) -> None:
+        context, call = self.turn.context, self._wake_up
+        is_planned = call is not None and call.active()
+        if not is_planned or call.getTime() > context.reactor.seconds() + seconds + 0.01:
+            self.stop()
+            self._wake_up = context.reactor.callLater(seconds, context.turns.schedule)
+
+    def stop(self) -> None:
+        """Wake the node for no timer."""
+        if self._wake_up is not None and self._wake_up.active():
+            self._wake_up.cancel()

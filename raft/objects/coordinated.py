@@ -1,0 +1,87 @@
+"""`Coordinated`: a replicated class with timers and jobs, whose cluster also serves locks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, ParamSpec
+
+from attrs import define, field
+
+from raft.objects.replicated import Replicated
+from raft.objects.table import Table
+
+if TYPE_CHECKING:
+    from raft.objects.coordinated_machine import CoordinatedMachine
+
+P = ParamSpec("P")
+
+_HIDDEN: Final[dict[str, Any]] = {"init": False, "repr": False, "eq": False}
+
+
+@define
+class Coordinated(Replicated):
+    """A `Replicated` class whose cluster also serves all of `raft.coordination`.
+
+    Its commands can start timers and put jobs into work queues. Both are committed or undone with
+    the command. A proxy can make a command depend on a lock, or finish a job with it; see `using`.
+    """
+
+    _raft_timers: Table[str, tuple[float, bytes]] = field(factory=Table, **_HIDDEN)
+    _raft_agenda: Table[tuple[float, str], None] = field(factory=Table, **_HIDDEN)
+    _raft_failing: Table[str, tuple[int, str]] = field(factory=Table, **_HIDDEN)
+
+    def _adapted(self) -> CoordinatedMachine:
+        # A program that has only proxies need not import the coordination machine.
+        from raft.objects.coordinated_machine import CoordinatedMachine
+
+        if not isinstance(machine := self._machine, CoordinatedMachine):
+            object.__setattr__(self, "_machine", machine := CoordinatedMachine(self))
+        return machine
+
+    def _running(self) -> CoordinatedMachine:
+        machine: Any = self._machine
+        if machine is None or machine.context is None:
+            raise TypeError(
+                "timers and jobs exist only in a command that a node or SimCluster runs"
+            )
+        machine.check_in_force()
+        return machine  # type: ignore[no-any-return]
+
+    def start_timer(
+        self,
+        name: str,
+        seconds: float,
+        call: Callable[P, object],
+        /,
+        *args: P.args,
+        **named: P.kwargs,
+    ) -> None:
+        """Let the cluster apply a command of this class after `seconds` of its time.
+
+        The command is applied exactly once, and never early. The timer replaces one of the same
+        name. If the command raises a `Refusal`, the timer is over; after any other exception it is
+        tried again each minute.
+
+        Args:
+            name: of the timer, at most 512 bytes.
+            seconds: from 0 on. Time without a leader does not count.
+            call: the command, such as `self.expire`.
+            *args: its arguments.
+            **named: its arguments by name.
+        """
+        self._running().start_timer(name, seconds, call, args, named)
+
+    def cancel_timer(self, name: str) -> bool:
+        """Remove a timer; return whether it was there."""
+        return self._running().timers.cancel(name)
+
+    def enqueue(self, queue: str, value: object, *, delay: float = 0, attempts: int = 5) -> None:
+        """Put a job into a work queue, if and only if the running command succeeds.
+
+        Args:
+            queue: the name under which workers ask for it.
+            value: they get it as a plain value: a record as a dict, and a date as a string.
+            delay: seconds until the job is offered.
+            attempts: how often it is offered before it counts as failed.
+        """
+        self._running().enqueue(queue, value, delay, attempts)

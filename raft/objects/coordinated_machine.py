@@ -1,0 +1,330 @@
+"""The state machine of a `Coordinated` class: the class and the coordination machine on one log.
+
+A call of the class is `[name]` or `[name, {arguments}]`. With `{"if": [...], "then": [...]}` as a
+third word it depends on conditions of `commit`, and brings its operations along. Any other request
+that begins with a verb of coordination is for that machine.
+
+Coordination is in force while the schema has the tables of the timers, and always has version 2. A
+snapshot then has its slices behind those of the class.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
+from itertools import chain
+from typing import Any, Final
+
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from raft import interfaces
+from raft.canonical import canonical_encoder
+from raft.errors import BadConfiguration, CommandError
+from raft.interfaces import Context, Value
+from raft.internal_interfaces import ITimerMachine
+from raft.machines.coordination import CoordinationMachine, checks, transactions
+from raft.machines.coordination.machine import COMMANDS, QUERIES
+from raft.machines.slices import one_by_one
+from raft.objects.machine import ObjectMachine, named_call
+from raft.objects.methods import Method
+from raft.objects.plan import Operation, StateField
+from raft.objects.schema import Schema
+from raft.objects.shapes import projected
+from raft.objects.timers import SKIPPED, Timers
+from raft.objects.values import BadValue, plain_of
+from raft.replica.error_facts import class_name
+from raft.replica.outcomes import LOCAL_ERRORS, where
+
+_log = Logger()
+
+TIMER: Final = "$timer"
+CANCEL: Final = "$cancel-timer"
+RESUME: Final = "$resume-timer"
+LIST: Final = "$timers"
+"""`[LIST, only failing ones, limit, after?]` gives a page of `Timers.listed`."""
+
+SILENCE_SECONDS: Final = 10.0
+"""A new leader goes on from the time of the last entry, so that entry must not be older."""
+RESERVED: Final = frozenset({"cancel_timer", "enqueue", "limits", "start_timer", "usage"})
+
+_VERBS: Final = frozenset({*COMMANDS.functions, *QUERIES.functions})
+_canonical: Final = canonical_encoder(None)
+
+
+class _Coordination(CoordinationMachine):
+    """The coordination machine, with what a class needs beyond its commands."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.active_version = 2
+
+    @property
+    def is_ready(self) -> bool:
+        return self._state.head.is_ready
+
+    def check(self, conditions: list[Any]) -> None:
+        """Raise `CommandError` unless all conditions are true; change nothing."""
+        if not self.is_ready:
+            raise CommandError("not-ready", "the cluster was just restored; try again in a second")
+        if not transactions.are_true(self._current, conditions):
+            raise CommandError("no-lease", "the lock or the job is no longer this caller's")
+
+
+@implementer(
+    ITimerMachine,
+    interfaces.IPreparingStateMachine,
+    interfaces.IQueueingStateMachine,
+    interfaces.ITimedStateMachine,
+)
+class CoordinatedMachine(ObjectMachine):
+    """Runs one `Coordinated` object.
+
+    Attributes:
+        coordination: the locks, keys and queues.
+        is_coordinated: whether the schema in force is that of a `Coordinated` class.
+        timers: those of the class.
+    """
+
+    def __init__(self, instance: Any) -> None:
+        """Take over `instance`; raise `BadConfiguration` if its class cannot be replicated."""
+        self.coordination = _Coordination()
+        self._operations: list[Any] = []
+        self._last_time = 0.0
+        super().__init__(instance)
+        self.timers = Timers(instance)
+        members: list[Operation | StateField] = [*self.plan.operations.values(), *self.plan.fields]
+        for each in members:
+            if RESERVED & {each.name, each.stored_name}:
+                raise BadConfiguration(
+                    f"{self.plan.name}.{each.name}: a Coordinated class needs this name itself; "
+                    "choose another one"
+                )
+
+    def _follow(self, active: Schema) -> None:
+        super()._follow(active)
+        self.is_coordinated = "_raft_timers" in active.state
+
+    def switch_to(self, schema: bytes, context: Context | None) -> None:
+        """See `IClassMachine`."""
+        was_coordinated = self.is_coordinated
+        super().switch_to(schema, context)
+        if self.is_coordinated and not was_coordinated and context is not None:
+            # Fencing tokens then go on from the date, above those of any earlier cluster.
+            self.coordination.revived(context)
+
+    # What commands call.
+
+    def check_in_force(self) -> None:
+        """Raise unless all nodes run the `Coordinated` class."""
+        if not self.is_coordinated:
+            raise BadValue("timers and jobs are not in force yet; check self.active_version first")
+
+    def start_timer(
+        self, name: str, seconds: float, call: Any, args: tuple[Any, ...], named: Mapping[str, Any]
+    ) -> None:
+        """See `Coordinated.start_timer`."""
+        method = getattr(getattr(call, "func", None), "__self__", None)
+        operation = self.plan.operations.get(method.name) if isinstance(method, Method) else None
+        signature = self.active.commands.get(operation.stored_name) if operation else None
+        if operation is None or signature is None or self.context is None:
+            raise BadValue("start_timer() needs a command in force, such as self.expire")
+        arguments = projected(operation.encoder.arguments(args, named), signature.arguments)
+        due = self.context.time + checks.seconds("seconds", seconds)
+        self.timers.start(checks.name(name), due, _canonical([operation.stored_name, arguments]))
+
+    def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
+        """See `Coordinated.enqueue`."""
+        if self.is_migrating:
+            raise BadValue("a migration cannot enqueue a job; let it start a timer that does")
+        options = {"delay": checks.seconds("delay", delay), "attempts": attempts}
+        self._operations.append(["put", checks.name(queue), plain_of(value, "a job"), options])
+
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """See `ObjectMachine`."""
+        count = len(self._operations)
+        try:
+            with super().savepoint():
+                yield
+        except BaseException:
+            del self._operations[count:]
+            raise
+
+    # Commands.
+
+    def _is_for_coordination(self, words: Any, calls: Collection[str]) -> bool:
+        if type(words) is not list or not words or type(verb := words[0]) is not str:
+            return False
+        is_call = verb in calls and (len(words) == 1 or type(words[1]) is dict)
+        return verb in _VERBS and self.is_coordinated and not is_call
+
+    def apply(self, command: Any, context: Context) -> Value:
+        """Run a command of the class, of its timers, or of coordination."""
+        self._last_time, self._operations = context.time, []
+        is_pair = type(command) is list and len(command) == 2
+        if not (is_pair and type(command[1]) is dict and command[0] != "limits"):
+            if self._is_for_coordination(command, self._commands):
+                return self.coordination.apply(command, context)
+            match command if self.is_coordinated else None:
+                case [str(verb), str(name)] if verb in (TIMER, CANCEL, RESUME):
+                    return self._apply_to_timer(verb, name, context)
+                case [name, dict(given), {"if": list(conditions), "then": list(operations)}]:
+                    self.coordination.check(conditions)
+                    command, self._operations = [name, given], list(operations)
+        method, given = named_call(command, self._commands, "command")
+        return self._atomically(context, self._run_command, method, given)
+
+    def _finish(self) -> bytes:
+        """Apply the command's jobs; if coordination refuses them, the whole command is undone."""
+        if not self._operations or self.context is None:
+            return b""
+        operations, self._operations = self._operations, []
+        self.coordination.apply(["commit", [], operations], self.context)
+        return _canonical(operations)
+
+    def _apply_to_timer(self, verb: str, name: str, context: Context) -> Value:
+        if verb == CANCEL:
+            return self._atomically(context, self.timers.cancel, name)
+        if verb == RESUME:
+            return self._atomically(context, self.timers.resume, name, context.time)
+        command = self.timers.due_command(name, context.time)
+        if command is None or not self.coordination.is_ready:
+            return None
+        try:
+            self._atomically(context, self._fire, name, command)
+        except LOCAL_ERRORS:
+            raise
+        except Exception as error:
+            return self._timer_failed(name, error, context)
+        return True
+
+    def _fire(self, name: str, command: Any) -> None:
+        # First, so that the command may start its own timer again.
+        self.timers.cancel(name)
+        self._run_command(*named_call(command, self._commands, "command"))
+
+    def _timer_failed(self, name: str, error: Exception, context: Context) -> Value:
+        """End a timer whose command has refused, or else let it be tried again."""
+        self._operations = []
+        reason = str(error.reason) if type(error) is CommandError else class_name(error)
+        if self.is_refusal(error):
+            self._atomically(context, self.timers.cancel, name)
+        else:
+            self._atomically(context, self.timers.failed, name, reason, context.time)
+            if self.is_new_message(f"timer {where(error)}"):
+                text = "The timer {name!r} failed with {reason} in {where}; it is tried each minute"
+                _log.warn(text, name=name, reason=reason, where=where(error))
+        return reason
+
+    def skipped(self, command: Value, context: Context) -> bool:
+        """See `ITimerMachine`."""
+        match command:
+            case [str(verb), str(name)] if verb == TIMER:
+                self._operations = []
+                if self.is_coordinated and self.timers.due_command(name, context.time):
+                    self._atomically(context, self.timers.failed, name, SKIPPED, context.time)
+                return True
+        return False
+
+    def role_of(self, command: Any) -> str:
+        """Return the role that a client with a certificate needs for `command`."""
+        verb = command[0] if type(command) is list and command else None
+        if verb in (TIMER, CANCEL, RESUME):
+            return "admin"
+        # The schema may change before the command is applied, so this does not ask for it.
+        is_call = verb is not None and (len(command) == 1 or type(command[1]) is dict)
+        return "writer" if is_call and verb != "limits" else self.coordination.role_of(command)
+
+    def only_queues(self, command: Any) -> bool:
+        """See `IQueueingStateMachine`."""
+        is_routed = self._is_for_coordination(command, self._commands)
+        return is_routed and self.coordination.only_queues(command)
+
+    def revived(self, context: Context) -> None:
+        """See `IRevivedStateMachine`."""
+        super().revived(context)
+        if self.is_coordinated:
+            self.coordination.revived(context)
+
+    # Ticks.
+
+    def wants_tick(self, time: float, date: float) -> bool:
+        """See `ITimedStateMachine`."""
+        return self.is_coordinated and self.coordination.wants_tick(time, date)
+
+    def tick(self, date: float) -> Value:
+        """See `ITimedStateMachine`."""
+        return self.coordination.tick(date)
+
+    def timer_commands(self, time: float, most: int) -> tuple[list[Value], float | None]:
+        """See `ITimerMachine`."""
+        first = self.timers.first_due
+        if first is None or not self.coordination.is_ready:
+            return [], None
+        if first <= time:
+            return [[TIMER, name] for name in self.timers.due_names(time, most)], None
+        return [[TIMER, ""]] if time - self._last_time > SILENCE_SECONDS else [], first
+
+    def timer_counts(self) -> tuple[int, int]:
+        """See `ITimerMachine`."""
+        return self.timers.counts
+
+    # Queries.
+
+    def query(self, query: Any) -> Value:
+        """Answer a query of the class, about its timers, or of coordination."""
+        if self._is_for_coordination(query, self._queries):
+            return self.coordination.query(query)
+        match query:
+            case [str(verb), bool(only_failing), limit, *after] if verb == LIST and len(after) < 2:
+                last = checks.name(after[0]) if after else None
+                return checks.page(limit, self.timers.listed(last, only_failing))
+        return super().query(query)
+
+    def prepare(self, query: Value, may_work: bool) -> bool:
+        """See `IPreparingStateMachine`."""
+        is_routed = self._is_for_coordination(query, self._queries)
+        return not is_routed or self.coordination.prepare(query, may_work)
+
+    def awaits(self, query: Value) -> Collection[str]:
+        """See `IWaitingStateMachine`."""
+        is_routed = self._is_for_coordination(query, self._queries)
+        return self.coordination.awaits(query) if is_routed else super().awaits(query)
+
+    def changed(self) -> Collection[str] | None:
+        """See `IWaitingStateMachine`."""
+        own, other = super().changed(), self.coordination.changed()
+        return None if own is None or other is None else [*own, *other]
+
+    # Snapshots.
+
+    def snapshot(self) -> Iterator[bytes]:
+        """See `IStateMachine`."""
+        own = super().snapshot()
+        return _BothViews(own, self.coordination.snapshot()) if self.is_coordinated else own
+
+    def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """See `IGradualStateMachine`."""
+        slices = one_by_one(chunks)
+        yield from super().restoring(slices)
+        # A snapshot from before the first schema may be of a class without coordination.
+        if (first := next(slices, b"")) or (self.active_schema and self.is_coordinated):
+            yield from self.coordination.restoring(chain([first], slices))
+        else:
+            yield from self.coordination.restoring(_Coordination().snapshot())
+
+
+class _BothViews:
+    """The chunks of both parts. `close` releases coordination's view even if none was taken."""
+
+    def __init__(self, first: Iterator[bytes], view: Any) -> None:
+        self._chunks: Iterator[bytes] = chain(first, view)
+        self.close: Callable[[], None] = view.close
+        self.give_up: Callable[[], None] = view.give_up
+
+    def __iter__(self) -> _BothViews:
+        return self
+
+    def __next__(self) -> bytes:
+        return next(self._chunks)

@@ -1,0 +1,96 @@
+"""Migrations: methods that change the state of a class once, at the switch to a new version.
+
+A migration may rewrite millions of rows in one entry. So it keeps no undo log: the leaves of the
+tables are frozen before it, and put back if it raises. Its effects are a checksum of its result.
+"""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from raft.errors import BadConfiguration
+from raft.objects.schema import Schema
+from raft.objects.values import BadValue
+
+Function = TypeVar("Function", bound=Callable[[Any], None])
+
+_VERSION: Final = "_raft_migration"
+
+
+def migration(version: int) -> Callable[[Function], Function]:
+    """Mark a method that changes the stored data for `version` of the class.
+
+    It runs once on every node, when the cluster switches from a lower version, and must be
+    deterministic. It can read the fields that this release retires. If it raises, all its changes
+    are undone and the switch does not happen.
+    """
+    if type(version) is not int or version < 2:
+        raise BadConfiguration("write @migration(2), with the version for which it runs")
+
+    def mark(function: Function) -> Function:
+        setattr(function, _VERSION, version)
+        return function
+
+    return mark
+
+
+def migrations_of(kind: Any) -> dict[int, Any]:
+    """Return the migrations of a class by version; raise `BadConfiguration` for a wrong one."""
+    found: dict[int, Any] = {}
+    for name, member in inspect.getmembers_static(kind, lambda each: hasattr(each, _VERSION)):
+        version, path = getattr(member, _VERSION), f"{kind.__name__}.{name}()"
+        is_plain = inspect.isfunction(member) and not (
+            inspect.iscoroutinefunction(member) or inspect.isgeneratorfunction(member)
+        )
+        if not is_plain or len(inspect.signature(member).parameters) != 1:
+            raise BadConfiguration(f"{path}: a migration is a plain method without arguments")
+        if version > kind._version:
+            raise BadConfiguration(f"{path}: write `version={version}` in the class statement")
+        if version in found:
+            raise BadConfiguration(f"{path}: version {version} has another migration; join the two")
+        found[version] = member
+    return dict(sorted(found.items()))
+
+
+def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> Iterator[Any]:
+    """Yield the migrations of a switch; raise `BadConfiguration` if the code lacks one."""
+    for version in after.migrations:
+        if version > before.version:
+            if version not in migrations:
+                raise BadConfiguration(
+                    f"the migration to version {version} is gone; keep it until each node has "
+                    "taken a snapshot after the switch (raft snapshot)"
+                )
+            yield migrations[version]
+
+
+def check_versions(name: str, own: Schema, stored: Schema) -> None:
+    """Raise `BadConfiguration` for a new migration that would never run."""
+    for version in own.migrations:
+        if version <= stored.version and version not in stored.migrations:
+            raise BadConfiguration(
+                f"{name} has a new migration to version {version}, and the cluster has version "
+                f"{stored.version} already; give the class and the migration version "
+                f"{stored.version + 1}"
+            )
+
+
+def between(before: Schema, after: Schema) -> Schema:
+    """Return the schema under which migrations run: the new one, with the retired fields."""
+    return replace(after, state=before.state | after.state)
+
+
+def failure_text(function: Any, error: Exception) -> str:
+    """Name a migration, its exception and its line. The exception's text may hold secrets."""
+    frames = traceback.extract_tb(error.__traceback__)
+    own = [
+        each for each in frames if each.filename == inspect.unwrap(function).__code__.co_filename
+    ]
+    place = f" in {own[-1].filename}:{own[-1].lineno}" if own else ""
+    detail = f" ({error})" if type(error) is BadValue else ""
+    return f"the migration {function.__name__}() raised {type(error).__name__}{place}{detail}"

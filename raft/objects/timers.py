@@ -1,0 +1,103 @@
+"""The timers of a `Coordinated` class: three of its tables, which share its undo log and snapshots.
+
+    _raft_timers    name -> (the cluster's time at which it is due, the encoded command)
+    _raft_agenda    (that time, name) -> None, for each timer that is not paused
+    _raft_failing   name -> (how often its command has failed, the last error)
+
+The leader appends `["$timer", name]` for each timer that is due. So each has an entry of its own,
+with its own `context.index`, and `raft skip` can name one that stops the nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice, takewhile
+from typing import Any, Final
+
+import msgspec
+
+from raft.errors import CommandError
+from raft.objects.table import Table
+
+MOST_TIMERS: Final = 2_000_000
+RETRY_SECONDS: Final = 60.0
+SKIPPED: Final = "Skipped"
+"""The error of a timer whose entry was skipped. It is paused until an operator resumes it."""
+
+
+class Timers:
+    """The timers of one object. Only a command may change them."""
+
+    def __init__(self, instance: Any) -> None:
+        self._timers: Table[str, tuple[float, bytes]] = instance._raft_timers
+        self._agenda: Table[tuple[float, str], None] = instance._raft_agenda
+        self._failing: Table[str, tuple[int, str]] = instance._raft_failing
+
+    @property
+    def counts(self) -> tuple[int, int]:
+        """The number of all timers, and of those that are failing or paused."""
+        return len(self._timers), len(self._failing)
+
+    @property
+    def first_due(self) -> float | None:
+        """The time of the next timer, or None."""
+        return next(iter(self._agenda))[0] if self._agenda else None
+
+    def due_names(self, time: float, most: int) -> list[str]:
+        """Return the first timers that are due at `time`."""
+        due = takewhile(lambda key: key[0] <= time, self._agenda)
+        return [name for _, name in islice(due, most)]
+
+    def due_command(self, name: object, time: float) -> Any:
+        """Return the command of a timer if it is due, or else None."""
+        found = self._timers.get(name) if isinstance(name, str) else None
+        is_due = found is not None and found[0] <= time and (found[0], name) in self._agenda
+        return msgspec.msgpack.decode(found[1]) if found and is_due else None
+
+    def start(self, name: str, due: float, command: bytes) -> None:
+        """Add a timer, or replace it."""
+        if not self.cancel(name) and len(self._timers) >= MOST_TIMERS:
+            raise CommandError("full", "timers of the class")
+        self._timers[name], self._agenda[due, name] = (due, command), None
+
+    def cancel(self, name: str) -> bool:
+        """Remove a timer; return whether it was there."""
+        if (found := self._timers.get(name)) is None:
+            return False
+        del self._timers[name]
+        self._agenda.pop((found[0], name), None)
+        if self._failing:
+            self._failing.pop(name, None)
+        return True
+
+    def failed(self, name: str, error: str, time: float) -> None:
+        """Count a failure of a timer's command, and let it be tried again unless it was skipped."""
+        count, due = self._failing.get(name, (0, ""))[0] + 1, time + RETRY_SECONDS
+        self.start(name, due, self._timers[name][1])
+        self._failing[name] = count, error
+        if error == SKIPPED:
+            del self._agenda[due, name]
+
+    def resume(self, name: str, time: float) -> bool:
+        """Let a failing or paused timer be due at once; return whether it was one."""
+        if name not in self._failing:
+            return False
+        self.start(name, time, self._timers[name][1])
+        return True
+
+    def listed(self, after: str | None, only_failing: bool) -> Iterator[list[Any]]:
+        """Yield `[name, due time or None if paused, command, failures, error]`, by name."""
+        for name, _ in (self._failing if only_failing else self._timers).range(after):
+            if name != after:
+                (due, command), (count, error) = (
+                    self._timers[name],
+                    self._failing.get(name, (0, "")),
+                )
+                is_paused = error == SKIPPED
+                yield [
+                    name,
+                    None if is_paused else due,
+                    msgspec.msgpack.decode(command),
+                    count,
+                    error,
+                ]

@@ -1,0 +1,371 @@
+"""A `Coordinated` class: its timers and jobs, and commands that depend on a lock or a job."""
+
+from __future__ import annotations
+
+from datetime import date
+
+import pytest
+from attrs import Factory, define, frozen
+
+from raft.errors import BadConfiguration, CommandError, CommandFailed, LeaseLost, LimitReached
+from raft.objects import Coordinated, DeferredProxy, Refusal, Replicated, Table, command, query
+from raft.objects import timers as timers_module
+from raft.testing import SimCluster, check_determinism
+from tests.node.test_verified_state import Deployment
+from tests.node.test_ways_out import roll_out, skip_the_failure
+
+
+@define
+class Taken(Refusal):
+    seat: str
+
+
+@frozen
+class Letter:
+    seat: str
+    day: date
+
+
+@define
+class PlainHall(Replicated):
+    seats: Table[str, str] = Factory(Table)
+
+    @command
+    def reserve(self, seat: str, name: str, seconds: float = 600) -> None:
+        self.seats[seat] = name
+
+    @query
+    def holder(self, seat: str) -> str | None:
+        return self.seats.get(seat)
+
+
+@define
+class Hall(Coordinated, version=2):
+    seats: Table[str, str] = Factory(Table)
+    late: Table[str, float] = Factory(Table)
+
+    @command
+    def reserve(self, seat: str, name: str, seconds: float = 600) -> None:
+        if self.active_version >= 2:
+            self.start_timer(seat, seconds, self.expire, seat, due=self.context.time + seconds)
+            if seat in self.seats:
+                self.enqueue("mail", "never sent")
+                raise Taken(seat)
+        self.seats[seat] = name
+
+    @command
+    def pay(self, seat: str) -> bool:
+        return self.cancel_timer(seat)
+
+    @command
+    def expire(self, seat: str, due: float) -> None:
+        name = self.seats.pop(seat)
+        self.late[seat] = self.context.time - due
+        self.enqueue("mail", Letter(seat, date(2030, 1, 2)))
+        if name == "refuses":
+            raise Taken(seat)
+        if name in ("fails", "stops"):
+            raise KeyError if name == "fails" else OSError("on every node")
+
+    @command
+    def rename(self, seat: str, name: str) -> None:
+        self.seats[seat] = name
+
+    @command
+    def flood(self, count: int) -> None:
+        self.seats["flood"] = ""
+        for number in range(count):
+            self.enqueue("mail", number)
+
+    @command
+    def try_to_reserve(self, seat: str) -> None:
+        try:
+            self.reserve(seat, "second", 1)
+        except Taken:
+            self.enqueue("mail", "sorry")
+
+    @command
+    def get(self, key: str) -> str:
+        return key
+
+    @query
+    def holder(self, seat: str) -> str | None:
+        return self.seats.get(seat)
+
+    @query
+    def lateness(self) -> list[float]:
+        return list(self.late.values())
+
+
+class RemoteHall(DeferredProxy, Hall):
+    pass
+
+
+class Theatre(Deployment):
+    def __init__(self, code=Hall, **options):
+        super().__init__(code, **options)
+        self.hall, self.locks = RemoteHall(self.caller), self.coordination()
+        self.mail = self.locks.queue("mail")
+
+    def jobs(self):
+        return sum(self.run(self.mail.counts()).values())
+
+    def timers(self):
+        return {name: rest for name, *rest in self.read(["$timers", False, 1000])}
+
+    def digests_agree(self):
+        self.advance(3)
+        return not self.failures() and not self.problems()
+
+
+@pytest.fixture
+def theatre():
+    with Theatre() as theatre:
+        yield theatre
+
+
+def test_a_timer_applies_its_command_once_and_on_time(theatre):
+    waits = [0, 0.05, 0.3, 0.99, 1.5, 2.7, 9, 33.3, 600]
+    for seconds in waits:
+        theatre.run(theatre.hall.reserve(f"A{seconds}", "Ada", seconds))
+    theatre.advance(599)
+    assert theatre.run(theatre.hall.holder("A600")) == "Ada"
+    theatre.advance(100)
+    lateness = theatre.run(theatre.hall.lateness())
+    assert len(lateness) == theatre.jobs() == len(waits)
+    assert all(0 <= each <= 0.2 for each in lateness), lateness
+    assert theatre.run(theatre.mail.get()).value == {"seat": "A0", "day": "2030-01-02"}
+    assert theatre.timers() == {}
+    assert theatre.digests_agree()
+
+
+@pytest.mark.parametrize("crash_at", [3, 9.9, 299, 540, 599.9])
+def test_a_failover_in_an_idle_cluster_delays_a_timer_by_at_most_15_seconds(theatre, crash_at):
+    theatre.run(theatre.hall.reserve("A1", "Ada"))
+    began = theatre.seconds
+    theatre.advance(crash_at)
+    theatre.crash(theatre.leader)
+    machine = next(iter(theatre.nodes.values())).replica.machine
+    theatre.until(lambda: not machine.timer_counts()[0], 700)
+    assert 599.9 < theatre.seconds - began < 615
+    assert theatre.jobs() == 1
+
+
+def test_a_cluster_without_timers_writes_nothing(theatre):
+    theatre.run(theatre.hall.reserve("A1", "Ada"))
+    assert [theatre.run(theatre.hall.pay("A1")) for _ in range(2)] == [True, False]
+    theatre.advance(30)
+    index = theatre.nodes["n1"].replica.last_applied
+    theatre.advance(120)
+    assert theatre.nodes["n1"].replica.last_applied <= index + 2
+
+
+def test_timers_and_jobs_are_undone_with_their_command(theatre):
+    theatre.run(theatre.hall.reserve("A1", "Ada"))
+    before = theatre.timers()
+    with pytest.raises(Taken):
+        theatre.run(theatre.hall.reserve("A1", "Bo", 1))
+    assert (theatre.timers(), theatre.jobs()) == (before, 0)
+
+    theatre.run(theatre.hall.try_to_reserve("A1"))
+    assert (theatre.timers(), theatre.jobs()) == (before, 1)
+
+    with pytest.raises(LimitReached):
+        theatre.run(theatre.hall.flood(129))
+    assert (theatre.run(theatre.hall.holder("flood")), theatre.jobs()) == (None, 1)
+
+
+def test_the_number_of_timers_has_a_limit(theatre, monkeypatch):
+    monkeypatch.setattr(timers_module, "MOST_TIMERS", 2)
+    for seat in "AB":
+        theatre.run(theatre.hall.reserve(seat, "Ada"))
+    with pytest.raises(LimitReached, match="timers"):
+        theatre.run(theatre.hall.reserve("C", "Ada"))
+
+
+@pytest.mark.parametrize("seconds", [-1, float("nan"), float("inf")])
+def test_a_timer_needs_a_real_wait(theatre, seconds):
+    with pytest.raises((CommandError, CommandFailed)):
+        theatre.run(theatre.hall.reserve("A1", "Ada", seconds))
+    assert theatre.timers() == {}
+
+
+def test_a_failing_timer_is_tried_each_minute_and_blocks_no_other(theatre):
+    for seat, name in (("A", "fails"), ("B", "refuses"), ("C", "Ada")):
+        theatre.run(theatre.hall.reserve(seat, name, 5))
+    theatre.advance(130)
+    ((_, call, failures, error),) = theatre.timers().values()
+    assert (call[0], failures, error, theatre.jobs()) == ("expire", 3, "KeyError", 1)
+    status = theatre.nodes[theatre.leader].status()
+    assert (status["timer_count"], status["failing_timer_count"]) == (1, 1)
+    assert theatre.problems() == ["timers"]
+
+    theatre.run(theatre.hall.rename("A", "Ada"))
+    assert [theatre.write(["$resume-timer", each]) for each in "AB"] == [True, False]
+    assert (theatre.timers(), theatre.jobs(), theatre.problems()) == ({}, 2, [])
+
+
+@pytest.mark.parametrize("verb", ["$resume-timer", "$cancel-timer"])
+def test_a_timer_that_stops_the_nodes_is_paused_by_a_skip(theatre, verb):
+    theatre.run(theatre.hall.reserve("A", "stops", 5))
+    theatre.run(theatre.hall.reserve("B", "Ada", 100))
+    skip_the_failure(theatre)
+    theatre.advance(200)
+    assert [(name, each[0], each[3]) for name, each in theatre.timers().items()] == [
+        ("A", None, "Skipped")
+    ]
+    assert (theatre.jobs(), theatre.problems()) == (1, ["timers"])
+
+    for id in sorted(theatre.nodes):
+        theatre.install(id)
+        theatre.advance(2)
+    theatre.run(theatre.hall.rename("A", "Ada"))
+    assert theatre.write([verb, "A"]) is True
+    assert (theatre.timers(), theatre.jobs()) == ({}, 2 if verb == "$resume-timer" else 1)
+    assert theatre.digests_agree()
+
+
+def test_a_command_can_depend_on_a_lock(theatre):
+    hold = theatre.run(theatre.locks.lock("import").acquire())
+    guarded = theatre.hall.using(holding=hold)
+    theatre.run(guarded.reserve("A1", "Ada"))
+    theatre.cut_off(theatre.locks)
+    theatre.advance(30)
+    with pytest.raises(LeaseLost):
+        theatre.run(guarded.using(timeout=5).reserve("A2", "Ada"))
+    assert theatre.run(guarded.holder("A2")) is None
+    assert list(theatre.timers()) == ["A1"]
+
+
+def test_a_command_finishes_a_job_or_neither_happens(theatre):
+    theatre.run(theatre.hall.reserve("A1", "Ada"))
+    theatre.run(theatre.mail.put("job"))
+
+    async def work():
+        async with await theatre.mail.get() as item:
+            finishing = theatre.hall.using(finishing=item)
+            with pytest.raises(Taken):
+                await finishing.reserve("A1", "Bo")
+            assert (await theatre.mail.counts())["given"] == 1
+            await finishing.reserve("A2", "Bo")
+            with pytest.raises(LeaseLost):
+                await finishing.reserve("A3", "Bo")
+
+    theatre.run(work())
+    assert (theatre.jobs(), list(theatre.timers())) == (0, ["A1", "A2"])
+
+
+def test_using_refuses_what_is_no_hold_or_item(theatre):
+    class RemotePlain(DeferredProxy, PlainHall):
+        pass
+
+    lock = theatre.locks.lock("import")
+    hold = theatre.run(lock.acquire())
+    for proxy, terms, text in (
+        (RemotePlain(theatre.caller), {"holding": hold}, "inherits from Coordinated"),
+        (theatre.hall, {"holding": lock}, "hold of an acquired lock, not a Lock"),
+        (theatre.hall, {"finishing": hold}, "queue's item, not a Hold"),
+    ):
+        with pytest.raises(BadConfiguration, match=text):
+            proxy.using(**terms)
+
+
+def test_a_method_may_have_the_name_of_a_verb_of_coordination(theatre):
+    theatre.run(theatre.locks.set("key", 5))
+    assert theatre.run(theatre.hall.get("key")) == "key"
+    assert theatre.run(theatre.locks.get("key")).value == 5
+
+
+def test_a_reserved_name_is_refused():
+    @define
+    class Meter(Coordinated):
+        @query
+        def usage(self) -> int:
+            return 0
+
+    with pytest.raises(BadConfiguration, match=r"Meter\.usage: a Coordinated class needs"):
+        SimCluster(Meter)
+
+
+def test_only_an_admin_may_drive_timers(theatre):
+    machine = theatre.nodes["n1"].replica.machine
+    terms = {"if": [], "then": []}
+    writes = [["pay", {"seat": "A"}], ["pay", {}, terms], ["set", "key", 1]]
+    admins = [["$timer", "A"], ["$cancel-timer", "A"], ["$resume-timer", "A"], ["limits", {}]]
+    assert [machine.role_of(each) for each in writes + admins] == ["writer"] * 3 + ["admin"] * 4
+
+
+def test_a_replicated_cluster_becomes_coordinated_by_a_rolling_upgrade():
+    with Theatre(PlainHall) as theatre:
+        theatre.write(["reserve", {"seat": "A1", "name": "Ada"}])
+        for id in ("n1", "n2"):
+            theatre.install(id, Hall)
+            theatre.advance(2)
+            theatre.run(theatre.hall.reserve(f"B{id}", "Bo", 1))
+            with pytest.raises(CommandError):
+                theatre.write(["set", "key", 1])
+        theatre.install("n1", PlainHall)
+        roll_out(theatre, Hall)
+        theatre.advance(3)
+        hold = theatre.run(theatre.locks.lock("import").acquire())
+        assert hold.token > 1e15
+        theatre.run(theatre.hall.using(holding=hold).reserve("C", "Cy", 1))
+        theatre.advance(2)
+        holders = [theatre.run(theatre.hall.holder(each)) for each in ("A1", "Bn1", "C")]
+        assert (holders, theatre.jobs()) == (["Ada", "Bo", None], 1)
+        with pytest.raises(BadConfiguration):
+            theatre.install("n1", PlainHall)
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_timers_jobs_and_locks_outlast_a_restart_of_all_nodes(theatre, from_snapshot):
+    hold = theatre.run(theatre.coordination(300).lock("import").acquire())
+    for seat, seconds in (("A", 1), ("B", 60)):
+        theatre.run(theatre.hall.reserve(seat, "Ada", seconds))
+    theatre.advance(3)
+    for node in theatre.nodes.values() if from_snapshot else ():
+        theatre.run(node.take_snapshot())
+    for id in sorted(theatre.nodes):
+        theatre.crash(id)
+    for id in ("n1", "n2", "n3"):
+        theatre.install(id)
+    theatre.run(theatre.hall.using(holding=hold).rename("B", "Bo"))
+    assert theatre.jobs() == 1
+    theatre.advance(80)
+    assert theatre.jobs() == 2
+    assert theatre.digests_agree()
+
+
+@pytest.mark.parametrize("difference", ["timer", "job"])
+def test_nodes_compare_timers_and_jobs(difference):
+    def code(amount):
+        @define
+        class Odd(Coordinated):
+            @command
+            def go(self) -> None:
+                self.start_timer("t", amount if difference == "timer" else 99, self.go)
+                self.enqueue("q", amount if difference == "job" else 0)
+
+        return Odd
+
+    with Deployment(code(100)) as cluster:
+        cluster.install(odd := cluster.follower, code(200))
+        cluster.write(["go"])
+        cluster.until(cluster.failures)
+        assert list(cluster.failures()) == [odd]
+
+
+def test_the_checks_of_determinism_cover_timers_and_jobs():
+    reserve = ["reserve", {"seat": "A", "name": "Ada"}]
+    check_determinism(Hall, [reserve, ["flood", {"count": 2}], ["set", "key", 1]])
+    with SimCluster(Hall, seed=3) as cluster:
+        cluster.storm(
+            150,
+            lambda chance: [
+                "reserve",
+                {"seat": str(chance.randrange(40)), "name": "Ada", "seconds": chance.random() * 5},
+            ],
+        )
+        cluster.run(30)
+        assert cluster.read(["lateness"])
+        assert cluster.read(["$timers", False, 10]) == []

@@ -1,0 +1,336 @@
+"""Wider types, and migrations: they run once at the switch, or the switch does not happen."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import Factory, define, frozen
+
+from raft.errors import BadConfiguration, CommandError, Refused
+from raft.objects import Coordinated, Replicated, Table, command, migration, query
+from raft.testing import SimCluster
+from tests.node.test_verified_state import Deployment
+from tests.node.test_ways_out import roll_out, skip_the_failure
+
+
+@frozen
+class Guest:
+    name: str
+    age: int
+
+
+@define
+class Hotel(Replicated):
+    guests: Table[int, Guest] = Factory(Table)
+    count: int = 0
+
+    @command
+    def add(self, name: str, age: int) -> None:
+        self.count += 1
+        self.guests[self.count] = Guest(name, age)
+
+    @query
+    def everyone(self) -> list[Guest]:
+        return list(self.guests.values())
+
+
+@frozen
+class Person:
+    first: str
+    last: str
+
+
+@define
+class Renamed(Hotel, version=2, retired=["guests"]):
+    people: Table[int, Person] = Factory(Table)
+    runs: int = 0
+
+    @migration(2)
+    def split_names(self) -> None:
+        self.runs += 1
+        for number, guest in self.guests.items():
+            self.people[number] = self.person(guest.name)
+
+    def person(self, name: str) -> Person:
+        return Person(*name.split())
+
+    @command
+    def add(self, name: str, age: int) -> None:
+        if self.active_version < 2:
+            super().add(name, age)
+            return
+        self.count += 1
+        self.people[self.count] = self.person(name)
+
+    @query
+    def state(self) -> tuple[int, int, list[str]]:
+        return self.runs, len(self.guests), [each.last for each in self.people.values()]
+
+
+@define
+class Corrected(Renamed):
+    def person(self, name: str) -> Person:
+        return Person(*name.partition(" ")[::2])
+
+
+def add(cluster, name):
+    cluster.write(["add", {"name": name, "age": 36}])
+
+
+def restart_all(cluster):
+    for id in sorted(cluster.nodes):
+        cluster.crash(id)
+    for id in ("n1", "n2", "n3"):
+        cluster.install(id)
+    cluster.advance(5)
+
+
+@pytest.fixture
+def hotel():
+    with Deployment(Hotel) as cluster:
+        add(cluster, "Ada Lovelace")
+        yield cluster
+
+
+def test_a_migration_runs_once_on_every_node_and_reads_what_is_retired(hotel):
+    for id in ("n1", "n2"):
+        hotel.install(id, Renamed)
+        add(hotel, f"Before {id}")
+    hotel.install("n3", Renamed)
+    hotel.advance(3)
+    add(hotel, "After all")
+    expected = [1, 0, ["Lovelace", "n1", "n2", "all"]]
+    assert hotel.read(["state"]) == expected
+    hotel.run(hotel.nodes["n1"].take_snapshot())
+    restart_all(hotel)
+    for node in hotel.nodes.values():
+        assert list(node.replica.machine.query(["state"])) == expected
+    assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+def test_a_new_cluster_runs_no_migration():
+    with SimCluster(Renamed) as cluster:
+        cluster.write(["add", {"name": "Ada Lovelace", "age": 36}])
+        assert cluster.read(["state"]) == [0, 0, ["Lovelace"]]
+
+
+@pytest.mark.parametrize("cure", ["code", "data", "going back"])
+def test_after_a_migration_has_raised_the_cluster_goes_on_as_before(hotel, cure):
+    @define
+    class Curable(Hotel):
+        @command
+        def drop(self, number: int) -> None:
+            del self.guests[number]
+
+    @define
+    class Failing(Renamed):
+        @command
+        def drop(self, number: int) -> None:
+            del self.guests[number]
+
+    @define
+    class Working(Failing):
+        person = Corrected.person
+
+    roll_out(hotel, Curable)
+    add(hotel, "Plato")
+    roll_out(hotel, Failing)
+    hotel.advance(5)
+    add(hotel, "Alan Turing")
+    assert (hotel.read(["state"]), hotel.problems()) == ([0, 3, []], ["migration"])
+    error = hotel.nodes[hotel.leader].status()["migration_error"]
+    assert "split_names() raised TypeError in " in error
+    assert "test_migrations.py:" in error
+    assert "Plato" not in error
+
+    if cure == "going back":
+        roll_out(hotel, Curable)
+        restart_all(hotel)
+        assert len(hotel.read(["everyone"])) == 3
+    elif cure == "code":
+        roll_out(hotel, Working)
+        restart_all(hotel)
+        assert hotel.read(["state"]) == [1, 0, ["Lovelace", "", "Turing"]]
+    else:
+        with pytest.raises(Refused, match="did not happen: the migration split_names"):
+            hotel.run(hotel.caller.finalize_upgrade())
+        hotel.write(["drop", {"number": 2}])
+        hotel.run(hotel.caller.finalize_upgrade())
+        restart_all(hotel)
+        assert hotel.read(["state"]) == [1, 0, ["Lovelace", "Turing"]]
+    assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+def test_a_failed_migration_stays_failed_when_all_nodes_get_corrected_code_at_once(hotel):
+    add(hotel, "Plato")
+    roll_out(hotel, Renamed)
+    add(hotel, "Alan Turing")
+    hotel.code = Corrected
+    restart_all(hotel)
+    assert hotel.read(["state"]) == [1, 0, ["Lovelace", "", "Turing"]]
+    assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+def test_a_migration_that_stops_the_nodes_can_be_skipped(hotel):
+    @define
+    class Stopping(Renamed):
+        def person(self, name: str) -> Person:
+            raise OSError("on every node")
+
+    roll_out(hotel, Stopping)
+    skip_the_failure(hotel)
+    assert hotel.read(["state"]) == [0, 1, []]
+    roll_out(hotel, Renamed)
+    hotel.advance(3)
+    assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
+
+
+def test_a_node_whose_migration_gives_another_result_stops(hotel):
+    @define
+    class Shouting(Renamed):
+        def person(self, name: str) -> Person:
+            return Person(*name.upper().split())
+
+    for id, code in (("n1", Shouting), ("n2", Renamed), ("n3", Renamed)):
+        hotel.install(id, code)
+        hotel.advance(2)
+    hotel.until(hotel.failures)
+    assert list(hotel.failures()) == ["n1"]
+
+
+def test_releases_that_a_cluster_leaves_out_migrate_in_order(hotel):
+    @define
+    class Third(Renamed, version=3):
+        @migration(3)
+        def abbreviate(self) -> None:
+            self.runs += 10
+            for number, person in self.people.items():
+                self.people[number] = Person(person.first, person.last[0])
+
+    roll_out(hotel, Third)
+    hotel.advance(3)
+    assert hotel.read(["state"]) == [11, 0, ["L"]]
+
+
+def test_code_without_a_migration_that_the_log_needs_does_not_start(hotel):
+    @define
+    class Forgetful(Renamed):
+        def split_names(self) -> None:
+            pass
+
+    roll_out(hotel, Renamed)
+    hotel.advance(3)
+    with pytest.raises(BadConfiguration, match="migration to version 2 is gone"):
+        hotel.install("n1", Forgetful)
+    hotel.install("n1", Renamed)
+    hotel.advance(2)
+    hotel.run(hotel.nodes["n1"].take_snapshot())
+    hotel.install("n1", Forgetful)
+
+
+def test_a_migration_that_would_never_run_is_refused(hotel):
+    @define
+    class Second(Hotel, version=2):
+        pass
+
+    @define
+    class Late(Second):
+        @migration(2)
+        def reset(self) -> None:
+            self.count = 0
+
+    roll_out(hotel, Second)
+    hotel.advance(3)
+    with pytest.raises(BadConfiguration, match="give the class and the migration version 3"):
+        hotel.install("n1", Late)
+
+
+def test_wrong_migrations_are_refused_at_the_start():
+    with pytest.raises(BadConfiguration, match=r"write @migration\(2\)"):
+        migration(lambda self: None)
+
+    @define
+    class Ahead(Hotel):
+        @migration(2)
+        def change(self) -> None: ...
+
+    @define
+    class Demanding(Hotel, version=2):
+        @migration(2)
+        def change(self, how) -> None: ...
+
+    @define
+    class Twice(Renamed):
+        @migration(2)
+        def change(self) -> None: ...
+
+    for code, text in ((Ahead, "version=2"), (Demanding, "without arguments"), (Twice, "join")):
+        with pytest.raises(BadConfiguration, match=text):
+            SimCluster(code)
+
+
+def test_a_migration_can_start_timers_for_the_rows_that_exist(hotel):
+    @define
+    class Expiring(Coordinated, version=2):
+        guests: Table[int, Guest] = Factory(Table)
+        count: int = 0
+
+        @command
+        def add(self, name: str, age: int) -> None:
+            self.count += 1
+            self.guests[self.count] = Guest(name, age)
+
+        @query
+        def everyone(self) -> list[Guest]:
+            return list(self.guests.values())
+
+        @migration(2)
+        def let_all_expire(self) -> None:
+            for number in self.guests:
+                self.start_timer(str(number), 60, self.leave, number)
+
+        @command
+        def leave(self, number: int) -> None:
+            del self.guests[number]
+
+    roll_out(hotel, Expiring)
+    hotel.advance(50)
+    assert len(hotel.read(["everyone"])) == 1
+    hotel.advance(20)
+    assert hotel.read(["everyone"]) == []
+
+
+@frozen
+class WideGuest:
+    name: str | None
+    age: int | float
+
+
+@define
+class Wide(Hotel):
+    guests: Table[int, WideGuest] = Factory(Table)
+    count: int | None = 0
+
+    @command
+    def add(self, name: str | None, age: int) -> None:
+        self.count = (self.count or 0) + 1
+        self.guests[self.count] = WideGuest(name, age)
+
+    @query
+    def everyone(self) -> list[WideGuest]:
+        return list(self.guests.values())
+
+
+def test_a_type_can_be_widened_by_a_rolling_upgrade(hotel):
+    hotel.install("n1", Wide)
+    add(hotel, "Bo")
+    with pytest.raises(CommandError, match="bad-argument"):
+        add(hotel, None)
+    roll_out(hotel, Wide)
+    hotel.advance(3)
+    add(hotel, None)
+    hotel.run(hotel.nodes["n2"].take_snapshot())
+    restart_all(hotel)
+    assert [each["name"] for each in hotel.read(["everyone"])] == ["Ada Lovelace", "Bo", None]
+    assert (hotel.failures(), hotel.problems()) == ({}, [])
+    with pytest.raises(BadConfiguration, match="cannot replay"):
+        hotel.install("n1", Hotel)
