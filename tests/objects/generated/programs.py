@@ -23,7 +23,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 from attrs import Factory, define, field, frozen, validators
 from msgspec import Meta, Struct
-from raft.objects import Refusal, Replicated, Table, command, query
+from raft.objects import *
 BERLIN, HOUR = ZoneInfo("Europe/Berlin"), timedelta(hours=1)
 class Sorry(Refusal):
     def __init__(self, what: str, number: int):
@@ -32,7 +32,7 @@ class Sorry(Refusal):
 """
 BASE = """
 @define{options}
-class Base(Replicated):
+class Base({base}):
     count: int = 0
     numbers: Table[float, int] = Factory(Table)
     @command
@@ -52,7 +52,7 @@ class Base(Replicated):
         for key, _ in self.numbers.range(start):
             del self.numbers[key]
 @define{options}
-class App(Base):
+class App(Base{keywords}):
 {fields}
     @command
     def bump(self, by: int = 1) -> None:
@@ -93,6 +93,37 @@ TABLE = """
     def drop_{name}(self, key: {key}) -> bool:
         return self.{name}.pop(key, self) is not self
 """
+TIMERS = """
+    @command
+    def later(self, name: str, seconds: float, amount: int, refuses: bool) -> None:
+        self.start_timer(name, seconds, self.ring, amount=amount)
+        self.enqueue("jobs", "started")
+        if refuses:
+            raise Sorry("refused", 7)
+    @command
+    def never(self, name: str) -> bool:
+        return self.cancel_timer(name)
+    @command
+    def ring(self, amount: int) -> None:
+        self.count += amount
+        self.enqueue("jobs", amount)
+        if amount < 0:
+            raise Sorry("refused", 7)
+"""
+LATER = """
+    @command
+    def later_{name}(self, {key}value: {kind}) -> None:
+        self.start_timer("value", 0.5, self.set_{name}, {passed}value)
+"""
+MIGRATION = """
+    @migration(2)
+    def move(self) -> None:
+        self.count += 1000
+        self.moved{copy}
+        if {fails}:
+            self.numbers.clear()
+            raise KeyError
+"""
 _numbers = count()
 
 
@@ -113,6 +144,8 @@ class Program:
     classes: list
     fields: list[Field]
     options: str
+    base: str = "Replicated"
+    keywords: str = ""
     bump: str = "by"
     more: str = ""
     more_fields: list[str] = field(default_factory=list)
@@ -132,7 +165,8 @@ class Program:
                     value = f"({key.wrong(rng) if is_odd else key.value(rng)}, {value})"
                 stored.append((value, is_right))
             fields.append(Field(f"f{number}", kind, key, kind.value(rng), kind.value(rng), stored))
-        return cls(drawn.classes, fields, rng.choice(["", "", "(slots=False)"]))
+        options = rng.choice(["", "", "(slots=False)"])
+        return cls(drawn.classes, fields, options, rng.choice(["Replicated", "Coordinated"]))
 
     @property
     def is_faulty(self) -> bool:
@@ -150,9 +184,13 @@ class Program:
                 key = each.key.annotation
                 declared.append(f"{each.name}: Table[{key}, {names['kind']}] = Factory(Table)")
                 methods.append(TABLE.format(**names, key=key))
+            if self.base == "Coordinated":
+                key, passed = (f"key: {each.key.annotation}, ", "key, ") if each.key else ("", "")
+                methods.append(LATER.format(**names, key=key, passed=passed))
+        methods.append(TIMERS if self.base == "Coordinated" else "")
         stored = {each.name: [value for value, _ in each.stored] for each in self.fields}
         lines = "".join(f"    {each}\n" for each in declared)
-        base = BASE.format(options=self.options, bump=self.bump, fields=lines)
+        base = BASE.format(**{**vars(self), "fields": lines})
         classes = "".join(each.source() for each in self.classes)
         return f"{HEAD}STORED = {stored!r}\n{classes}{base}{''.join(methods)}{self.more}"
 
@@ -179,6 +217,32 @@ def _change_type(program: Program) -> None:
     first.kind, first.default, first.argument_default = Scalar("str"), "''", "''"
 
 
+def _widen(program: Program) -> None:
+    first = program.fields[0]
+    first.kind = Wider(first.kind)
+
+
+def _migrate(program: Program, fails: bool = False) -> None:
+    """Move the first field's content into a new field."""
+    first = program.fields[0]
+    kind, default, copied = first.kind.annotation, first.default, f" = self.{first.name}"
+    if first.key is not None:
+        kind, default = f"Table[{first.key.annotation}, {kind}]", "Factory(Table)"
+        copied = f".update(self.{first.name}.items())"
+    program.more_fields.append(f"moved: {kind} = {default}")
+    program.keywords = f", version=2, retired=[{first.name!r}]"
+    program.more = MIGRATION.format(copy=copied, fails=fails)
+
+
+@dataclass
+class Wider:
+    inner: object
+
+    @property
+    def annotation(self) -> str:
+        return f"Optional[{self.inner.annotation}]"
+
+
 LITERAL = "    @command\n    def confirm(self) -> Literal[True]:\n        return True\n"
 ANY_CLASS = {
     "reorder the class": lambda it: it.fields.reverse(),
@@ -187,6 +251,10 @@ ANY_CLASS = {
     "change a body": lambda it: setattr(it, "bump", "min(by, 3)"),
     "remove a field": lambda it: it.fields.pop(),
     "change a type": _change_type,
+    "widen a type": _widen,
+    "become coordinated": lambda it: setattr(it, "base", "Coordinated"),
+    "migrate": _migrate,
+    "fail to migrate": lambda it: _migrate(it, fails=True),
     "change a default": lambda it: setattr(it.fields[0], "default", it.fields[0].argument_default),
 }
 WITH_ENUM = {
@@ -202,6 +270,10 @@ WITH_RECORD = {
     "add a changing hook": lambda it: setattr(it, "hook", "repeats"),
 }
 HARMLESS = {
+    "widen a type",
+    "become coordinated",
+    "fail to migrate",
+    "migrate",
     "reorder the class",
     "add a field",
     "append a member",

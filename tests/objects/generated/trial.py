@@ -1,7 +1,8 @@
 """Runs generated classes on nodes with different histories, beside a plain model.
 
 A class is refused at the start, or equals the model. An edit is refused, or keeps every stored
-value. No node stops. For a long search: `python -m tests.objects.generated.trial --minutes 30`.
+value. Timers and migrations run once, and each job arrives once. No node stops.
+For a long search: `python -m tests.objects.generated.trial --minutes 30`.
 """
 
 from __future__ import annotations
@@ -141,7 +142,9 @@ class Trial:
     def step(self):
         rng, model = self.rng, self.model
         drawn = rng.choice("field field field field bump survive delete fill cut history".split())
-        if drawn == "field":
+        if self.program.base == "Coordinated" and rng.random() < 0.1:
+            self.timers()
+        elif drawn == "field":
             self.change(rng.choice(self.program.fields))
         elif drawn == "bump":
             model["count"] += 10 * len(self.call("bump", 5))
@@ -165,6 +168,39 @@ class Trial:
             self.cluster.run(self.cluster.nodes[id := rng.choice(["n2", "n3"])].take_snapshot())
             self.restart(id)
 
+    def timers(self):
+        """Start, replace and cancel timers, restart a node meanwhile, and get the jobs."""
+        rng, pending, expected = self.rng, {}, []
+        for _ in range(rng.randrange(1, 8)):
+            name, amount, refuses = rng.choice("abc"), rng.randrange(-3, 99), rng.random() < 0.2
+            if rng.random() < 0.25:
+                if self.call("never", name) != [pending.pop(name, None) is not None]:
+                    raise Fault("cancel_timer gives a wrong result", name)
+            elif self.call(
+                "later", name, rng.uniform(3, 5), amount, refuses, must_work=not refuses
+            ):
+                pending[name] = amount
+                expected.append("started")
+        self.cluster.advance(rng.uniform(0, 5))
+        if (id := rng.choice(sorted(self.cluster.nodes))) != "n1":
+            self.cluster.run(self.cluster.nodes[id].take_snapshot())
+        self.restart(id)
+        self.cluster.advance(12)
+        rung = [each for each in pending.values() if each >= 0]
+        self.model["count"] += sum(rung)
+        self.check("a timer is lost, or runs twice")
+        if Counter(found := self.cluster.run(self.jobs())) != Counter(expected + rung):
+            raise Fault("a job is lost, or comes twice", found, expected + rung)
+        self.counts["timers"] += len(pending)
+
+    async def jobs(self):
+        coordination, found = self.cluster.coordination(), []
+        for _ in range(sum((await coordination.queue("jobs").counts()).values())):
+            async with await coordination.queue("jobs").get() as item:
+                found.append(item.value)
+        await coordination.close()
+        return found
+
     def change(self, field):
         rng, names, name = self.rng, vars(self.module), field.name
         if rng.random() < 0.5:
@@ -179,7 +215,13 @@ class Trial:
             was_there = self.model[name].pop(described(given[0]), self) is not self
             if self.call(f"drop_{name}", given[0]) not in ([was_there], []):
                 raise Fault("a look-up is wrong", given)
-        elif self.call(*call, must_work=is_right and (not field.key or is_ordered(given[0]))):
+            return
+        is_storable = not field.key or is_ordered(given[0])
+        if self.program.base == "Coordinated" and is_storable and rng.random() < 0.3:
+            is_timer = call[0].startswith("set") and not self.program.is_faulty
+            call = (f"later_{name}", *call[1:]) if is_timer else call
+        if self.call(*call, must_work=is_right and is_storable):
+            self.cluster.advance(call[0].startswith("later") * 1.5)
             self.stored(field, given)
 
     def stored(self, field, given):
@@ -248,11 +290,24 @@ class Trial:
                 self.counts["edits refused"] += 1
                 self.module = former
                 self.cluster.restart(id)
+            if name == "migrate" and id == "n3" and self.module is new:
+                self.expect_migration()
+                break
             self.check(f"the edit '{name}' changes the state")
             if name in HARMLESS:
                 self.module = former
                 self.change(self.rng.choice(self.program.fields))
         self.check(f"the edit '{name}' changes the state")
+
+    def expect_migration(self):
+        """Let the model hold the first field's content in the new field, also after a replay."""
+        first = self.program.fields[0]
+        self.model["moved"] = self.model.pop(first.name)
+        self.model["count"] += 1000
+        first.name = "moved"
+        self.cluster.advance(5)
+        self.restart("n1")
+        self.counts["migrations"] += 1
 
 
 def run_seed(seed, counts):
