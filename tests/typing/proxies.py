@@ -6,9 +6,20 @@ from attrs import Factory, define
 from twisted.internet.defer import Deferred
 
 from raft import RaftClient, RaftService
-from raft.aio import AsyncClient
-from raft.blocking import BlockingClient
-from raft.objects import AsyncProxy, BlockingProxy, DeferredProxy, Replicated, Table, command, query
+from raft.aio import AsyncClient, AsyncCoordination
+from raft.blocking import BlockingClient, BlockingCoordination
+from raft.coordination import Coordination
+from raft.objects import (
+    AsyncProxy,
+    BlockingProxy,
+    Coordinated,
+    DeferredProxy,
+    Replicated,
+    Table,
+    command,
+    migration,
+    query,
+)
 
 
 @define
@@ -60,3 +71,43 @@ async def with_threads(client: BlockingClient, other: AsyncClient) -> int:
     hall = BlockingHall(client)
     await hall.book("A1")  # rejected
     return hall.book(seat="A1")
+
+
+@define
+class Desk(Coordinated, version=2):
+    @command
+    def remind(self, seat: str, times: int = 1) -> None:
+        self.start_timer(seat, 600, self.remind, seat, times=times + 1)
+        self.start_timer(seat, 600, self.remind)  # rejected
+        self.start_timer(seat, 600, self.remind, 7)  # rejected
+        self.start_timer(seat, 600, self.remind, seat, tims=2)  # rejected
+
+    @migration(2)
+    def begin(self) -> None:
+        self.cancel_timer("old")
+
+
+class DeferredDesk(DeferredProxy, Desk): ...
+
+
+class AsyncDesk(AsyncProxy, Desk): ...
+
+
+class BlockingDesk(BlockingProxy, Desk): ...
+
+
+async def deferred_terms(desk: DeferredDesk, cluster: Coordination) -> None:
+    hold, item = await cluster.lock("a").acquire(), await cluster.queue("b").get()
+    await desk.using(holding=hold, finishing=item).remind("A1")
+    desk.using(holding=cluster.lock("a"))  # rejected
+    desk.using(finishing=hold)  # rejected
+
+
+async def async_terms(desk: AsyncDesk, cluster: AsyncCoordination) -> None:
+    hold, item = await cluster.lock("a").acquire(), await cluster.queue("b").get()
+    await desk.using(holding=hold, finishing=item).remind("A1")
+
+
+def blocking_terms(desk: BlockingDesk, cluster: BlockingCoordination) -> None:
+    with cluster.lock("a") as hold, cluster.queue("b").get() as item:
+        desk.using(holding=hold, finishing=item).remind("A1")

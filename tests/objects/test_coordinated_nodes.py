@@ -1,0 +1,107 @@
+"""A `Coordinated` class under twistd, with the commands that an operator types."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import pytest_twisted
+
+from raft.testing.processes import ProcessCluster
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(180)]
+
+FIRST = """
+import time
+from attrs import Factory, define
+from raft.objects import Coordinated, Table, command, migration, query
+
+@define
+class App(Coordinated):
+    rows: Table[int, int] = Factory(Table)
+
+    @command
+    def fill(self, first: int, end: int) -> None:
+        self.rows.update((each, each) for each in range(first, end))
+
+    @command
+    def later(self, name: str, seconds: float) -> None:
+        self.start_timer(name, seconds, self.share, name)
+
+    @command
+    def share(self, name: str) -> None:
+        self.enqueue("shares", 60 // len(self.rows))
+
+    @query
+    def row(self, key: int) -> int:
+        return self.rows[key]
+"""
+SECOND = """
+    @migration(2)
+    def divide(self) -> None:
+        for key, row in self.rows.items():
+            time.sleep(0.004)
+            self.rows[key] = 1000 // {divisor}
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    (tmp_path / "app.py").write_text(FIRST)
+    paths = [str(tmp_path), *filter(None, [os.environ.get("PYTHONPATH")])]
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(paths))
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    cluster = ProcessCluster(tmp_path / "nodes", machine="app:App")
+    monkeypatch.setenv("RAFT_ENDPOINTS", ",".join(cluster.addresses))
+    yield cluster
+    cluster.destroy()
+
+
+def raft(*words, code=0):
+    texts = [each if isinstance(each, str | Path) else json.dumps(each) for each in words]
+    command = [Path(sys.executable).with_name("raft"), *texts]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_operator_handles_timers_locks_and_queues(cluster):
+    await cluster.start()
+    for name, seconds in (("failing", 0), ("waiting", 600)):
+        raft("write", ["later", {"name": name, "seconds": seconds}])
+    failing, waiting = json.loads(raft("timers", "list", "--json"))
+    assert (failing["error"], 500 < waiting["seconds"] <= 600) == ("ZeroDivisionError", True)
+    assert "waiting" not in raft("timers", "list", "--failing")
+    assert "raft timers list --failing" in raft("status")
+
+    raft("write", ["fill", {"first": 0, "end": 3}])
+    raft("timers", "resume", "failing")
+    raft("timers", "cancel", "waiting")
+    assert "there is no timer waiting" in raft("timers", "cancel", "waiting", code=1)
+    assert json.loads(raft("timers", "list", "--json")) == []
+    assert "shares" in raft("coordination", "queues")
+    assert raft("lock", "import", "--", "echo", "locked") == "locked\n"
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(cluster, tmp_path):
+    await cluster.start()
+    raft("write", ["fill", {"first": 0, "end": 1000}])
+    await cluster.stop()
+    replay = "replay", "--config", cluster.node("node1").config_path, "--migrate"
+    second = FIRST.replace("(Coordinated)", "(Coordinated, version=2)") + SECOND
+    (tmp_path / "app.py").write_text(second.format(divisor="row"))
+    assert "divide() raised ZeroDivisionError in " in raft(*replay, code=1)
+    (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
+    assert "The switch to this code succeeds" in raft(*replay)
+
+    leader = await cluster.start()
+    term = (await cluster.status(leader))["term"]
+    while raft("read", ["row", {"key": 1}], "--timeout", "30") != "500\n":
+        pass
+    assert (await cluster.status(leader))["term"] == term <= 2
