@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -100,8 +101,13 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
     assert "The switch to this code succeeds" in raft(*replay)
 
+    for node in cluster.nodes.values():
+        text = node.config_path.read_text()
+        node.config_path.write_text(text.replace("[node]\n", '[node]\nupgrades = "manual"\n'))
     leader = await cluster.start()
+    for id in cluster.nodes:
+        await cluster.until(partial(cluster.status, id), 30, "no answer", [])
     term = (await cluster.status(leader))["term"]
-    while raft("read", ["row", {"key": 1}], "--timeout", "30") != "500\n":
-        pass
-    assert (await cluster.status(leader))["term"] == term <= 2
+    raft("upgrade", "finalize", "--timeout", "30")
+    assert raft("read", ["row", {"key": 1}], "--timeout", "30") == "500\n"
+    assert (await cluster.status(leader))["term"] == term

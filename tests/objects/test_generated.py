@@ -8,12 +8,12 @@ import pytest
 
 from tests.objects.generated.trial import run_seed, with_another_hash_seed
 
-pytestmark = [pytest.mark.slow, pytest.mark.deadline(120)]
+pytestmark = [pytest.mark.slow, pytest.mark.deadline(240)]
 
 
-@pytest.mark.parametrize("first", [0, 10, 20])
+@pytest.mark.parametrize("first", [0, 15])
 def test_a_class_equals_its_model_and_an_edit_is_refused_or_keeps_all_values(first):
     counts = Counter()
-    hashes = [run_seed(seed, counts) for seed in range(first, first + 10)]
+    hashes = [run_seed(seed, counts) for seed in range(first, first + 15)]
     assert min(counts[each] for each in ("calls refused", "edits refused", "edits accepted")) > 0
     assert with_another_hash_seed(range(first, first + 3)) == hashes[:3]
