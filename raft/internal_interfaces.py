@@ -21,8 +21,8 @@ class IClassMachine(ISchemaStateMachine):
         "bytes for those changes, and whether every member of the cluster records them."
     )
 
-    def check_switch(before: bytes, after: bytes) -> None:
-        """Raise `BadConfiguration` unless this code has the migrations of a switch."""
+    def checking(chunks: Iterator[bytes]) -> Iterator[None]:
+        """Do as `check_start` for a backup, in steps, and change nothing."""
 
     def check_start(schema: bytes) -> None:
         """Raise `BadConfiguration` if this code would lose or change stored values.
@@ -72,4 +72,4 @@ class IUpgradeService(Interface):
 
 
 class NewerState(BadConfiguration):
-    """A state was written by a later release of this class, which other members may run."""
+    """This code cannot read a state, and that of other members may: it must not be a result."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import dis
 import inspect
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import cached_property
+from itertools import pairwise
 from types import CodeType
 from typing import Any, Final
 
@@ -39,12 +41,17 @@ def check_instance(plan: Plan, instance: Any) -> None:
     for name, value in getattr(instance, "__dict__", {}).items():
         if isinstance(value, _DATA) and looks_like_state(plan, type(instance), name):
             raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
-    for kind in type(instance).__mro__:
-        for name, value in vars(kind).items():
-            # A container with content, or with a name in capitals, is taken for a constant.
-            is_empty = isinstance(value, _CONTAINERS) and not value and not name.isupper()
-            if is_empty and not name.startswith("_"):
-                raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
+    declared = {
+        name
+        for kind in type(instance).__mro__
+        for name, annotation in inspect.get_annotations(kind).items()
+        if "ClassVar" in str(annotation)
+    }
+    for name, value in inspect.getmembers_static(type(instance)):
+        # A container with content, a name in capitals or a ClassVar is not meant as state.
+        is_empty = isinstance(value, _CONTAINERS) and not value and not name.isupper()
+        if is_empty and not name.startswith("_") and name not in declared:
+            raise BadConfiguration(f"{plan.name}.{name} {NO_FIELD}")
 
 
 def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
@@ -76,9 +83,9 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
 
 
 def _names_used(kind: type, function: Any, seen: set[str]) -> Iterator[str]:
-    """Yield the attributes that a function and its helpers use, unless they ask for the version."""
+    """Yield the attributes of `self` that a method and its helpers use, unless by the version."""
     code = getattr(inspect.unwrap(function), "__code__", None)
-    names = _names_in(code) if code is not None else ()
+    names = set(_names_in(code, code.co_varnames[0])) if code and code.co_argcount else ()
     for name in () if "active_version" in names else names:
         if name not in seen:
             seen.add(name)
@@ -90,6 +97,12 @@ def _names_used(kind: type, function: Any, seen: set[str]) -> Iterator[str]:
                 yield from _names_used(kind, getattr(member, "fget", member), seen)
 
 
-def _names_in(code: CodeType) -> Collection[str]:
-    inner = (each for each in code.co_consts if isinstance(each, CodeType))
-    return {*code.co_names, *(name for each in inner for name in _names_in(each))}
+def _names_in(code: CodeType, own: str) -> Iterator[str]:
+    steps = (each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG")
+    for first, second in pairwise(steps):
+        loaded = first.argval[-1:] if isinstance(first.argval, tuple) else (first.argval,)
+        if loaded == (own,) and second.opname.endswith(("_ATTR", "_METHOD")):
+            yield second.argval
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from _names_in(each, own)

@@ -11,7 +11,6 @@ snapshot then has its slices behind those of the class.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
 from itertools import chain
 from typing import Any, Final
 
@@ -140,13 +139,11 @@ class CoordinatedMachine(ObjectMachine):
         options = {"delay": checks.seconds("delay", delay), "attempts": attempts}
         self._operations.append(["put", checks.name(queue), plain_of(value, "a job"), options])
 
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
+    def run_nested(self, command: Callable[[], Any]) -> Any:
         """See `ObjectMachine`."""
         count = len(self._operations)
         try:
-            with super().savepoint():
-                yield
+            return super().run_nested(command)
         except BaseException:
             del self._operations[count:]
             raise

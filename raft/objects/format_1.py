@@ -6,7 +6,9 @@ faults of that format stay until the leader switches to format 2. The difference
 - Values are encoded by their instance instead of their annotation, and keys are not checked.
 - The schema has no names of enum members, and has null for a default that is not finite.
 - A command that another one calls is not undone by itself.
-- `super()` fails in a command, and so does every command after one that has deleted a field.
+- `super()` and `Base.method(self)` fail in a command, and so does every command after one that has
+  deleted a field.
+- The hooks of a field's value run in the application's decimal context.
 - A command may assign attributes that are no fields.
 - A refusal without fields carries only its `args`.
 - The effects of commands are not part of the digest that nodes compare.
@@ -14,13 +16,14 @@ faults of that format stay until the leader switches to format 2. The difference
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from types import CellType
 from typing import Any
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
+from raft.interfaces import Value
 from raft.objects.shapes import NOT_FINITE, Field, Shape, from_plain, projected, to_plain
 from raft.objects.values import Converter, Use, encode_as_given
 
@@ -31,6 +34,7 @@ class InstanceConverter(Converter):
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
         super().__init__(annotation, path, use, shape_of(own), shape_of(active))
         self._needs_decoding = True
+        self._has_lists = any(each.kind == "list" for each in own.walk())
 
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
         """See `Converter`."""
@@ -42,8 +46,15 @@ class InstanceConverter(Converter):
         return plain, content, self.decode(content)
 
     def canonical(self, content: bytes) -> bytes:
-        """See `Converter`."""
-        return self.sorted_again(content)
+        """See `Converter`; a tuple may have the order of a set, so its order does not count."""
+        content = self.sorted_again(content)
+        return encode_as_given(_sorted(msgpack.decode(content))) if self._has_lists else content
+
+
+def _sorted(plain: Any) -> Any:
+    if isinstance(plain, dict):
+        return {name: _sorted(each) for name, each in plain.items()}
+    return sorted(map(_sorted, plain), key=encode_as_given) if isinstance(plain, list) else plain
 
 
 def shape_of(shape: Shape) -> Shape:
@@ -66,14 +77,13 @@ def _with_nulls(default: Any) -> Any:
     return None if default in NOT_FINITE else default
 
 
-@contextmanager
-def without_super(cells: Sequence[tuple[CellType, type]]) -> Iterator[None]:
-    """Let `super()` in commands refer to the class that attrs has replaced, so that it fails."""
+def without_super(cells: Sequence[tuple[CellType, type]], run: Callable[[], Value]) -> Value:
+    """Call `run` while `super()` in commands refers to the class that attrs has replaced."""
     repaired = [cell.cell_contents for cell, _ in cells]
     for cell, replaced in cells:
         cell.cell_contents = replaced
     try:
-        yield
+        return run()
     finally:
         for (cell, _), kind in zip(cells, repaired, strict=True):
             cell.cell_contents = kind

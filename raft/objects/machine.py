@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
-from typing import Any, Final
+from contextlib import AbstractContextManager, suppress
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from attrs import frozen
@@ -29,26 +29,14 @@ from raft.objects.methods import Refusal
 from raft.objects.plan import Operation, cached_names, plan_of
 from raft.objects.schema import Schema, Signature
 from raft.objects.shapes import BYTES, PLAIN_ERRORS, Shape, from_plain, strict_type, to_plain
-from raft.objects.state import FORMAT, NO_ROW, State
+from raft.objects.state import FORMAT, NO_ROW, Content, State
 from raft.objects.table import MISSING
-from raft.objects.values import BadValue, Converter, Use
+from raft.objects.values import DECIMALS, BadValue, Converter, Use, runs_code
 
 _log = Logger()
 
 CHUNK_BYTES: Final = 1 << 20
 MOST_LOGGED: Final = 100
-
-DECIMALS: Final = decimal.Context(
-    prec=28,
-    rounding=decimal.ROUND_HALF_EVEN,
-    Emin=-999_999,
-    Emax=999_999,
-    capitals=1,
-    clamp=0,
-    flags=[],
-    traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
-)
-"""Python's default context. The application may change that of its thread, on one node only."""
 
 _asdict: Final = msgspec.structs.asdict
 _convert: Final = msgspec.convert
@@ -146,6 +134,7 @@ class ObjectMachine:
         }
         self.is_migrating = False
         self._unreadable = ""
+        self._tolerated: tuple[str, ...] = ()
         self._last_refusal: CommandError | None = None
         self._logged: set[str] = set()
         self._follow(plan.schema)
@@ -161,20 +150,29 @@ class ObjectMachine:
         """See `ISchemaStateMachine`."""
         self.plan.abilities.check_replays(Schema.decode(schema), self.plan.name)
 
-    def check_switch(self, before: bytes, after: bytes) -> None:
-        """See `IClassMachine`."""
-        list(migrations.due(self.plan.migrations, Schema.decode(before), Schema.decode(after)))
-
     def check_start(self, schema: bytes) -> None:
         """See `IClassMachine`."""
-        last = Schema.decode(schema) if schema else self.plan.schema
-        class_checks.check_retired(self.plan, type(self._instance), last)
-        migrations.check_versions(self.plan.name, self.plan.schema, last)
-        if self._unreadable and last.format > 1:
+        self._check_switch_from(Schema.decode(schema) if schema else self.plan.schema)
+        if self._unreadable:
             raise self._unreadable_error(self._unreadable)
 
+    def checking(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        """See `IClassMachine`."""
+        slices: Iterator[list[Any]] = unpacked(chunks)
+        head = _head(slices)
+        stored = Schema.decode(head.schema) if head.schema else self.plan.schema
+        self._check_switch_from(stored)
+        if any(runs_code(each.types[-1]) for each in self.plan.fields):
+            content = yield from self._state.reading(stored, slices, keeps=False)
+            if problem := head.new_problem(content):
+                raise self._unreadable_error(problem)
+
+    def _check_switch_from(self, stored: Schema) -> None:
+        class_checks.check_retired(self.plan, type(self._instance), stored)
+        migrations.check_versions(self.plan.name, self.plan.schema, stored)
+
     def _unreadable_error(self, problem: str) -> BadConfiguration:
-        return BadConfiguration(
+        return NewerState(
             f"{self.plan.name} cannot read the stored data: {problem}. Run the former code, or "
             "undo the change of that validator or hook. To add one, first correct the stored "
             "values with a command, and take a snapshot on each node (raft snapshot)"
@@ -197,18 +195,29 @@ class ObjectMachine:
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`."""
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
-        due = [] if is_first else list(migrations.due(self.plan.migrations, before, after))
+        due = [] if is_first else migrations.due(self.plan.migrations, before, after)
         self._state.put_back_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._follow(after)
-        self._state.follow(after, resets=is_first)
+        with _decimals(after):
+            self._state.follow(after, resets=is_first)
         self._drop_cached_properties()
         self.active_schema = schema
         has_erased = not is_first and not before.state.keys() <= after.state.keys()
         if context is not None and after.format > 1 and (has_erased or due):
             self.changes.reset(context.index, self.changes.history)
-            if effects:
-                self.record_effects(context.index, effects, True)
+        if before.format < after.format:
+            effects += self._tolerate_stored_values()
+        if context is not None and effects:
+            self.record_effects(context.index, effects, True)
+
+    def _tolerate_stored_values(self) -> bytes:
+        """Note the fields in which txraft 0.1 has left values that must not prevent a start."""
+        found = self._state.unreadable_fields()
+        for problem in found.values():
+            _log.warn("{name}: {problem}; correct it", name=self.plan.name, problem=problem)
+        self._tolerated = tuple(found)
+        return " ".join(found).encode()
 
     def _migrate(self, due: list[Any], during: Schema, context: Context | None) -> bytes:
         """Run migrations as a whole or not at all; return their effects."""
@@ -262,6 +271,8 @@ class ObjectMachine:
         decimal.setcontext(DECIMALS.copy())
         try:
             result = work(*words)
+            if self.active.format == 1:
+                decimal.setcontext(outer)
             keys, effects = state.commit(self._finish)
         except BaseException as error:
             state.roll_back()
@@ -276,17 +287,18 @@ class ObjectMachine:
             self.record_effects(context.index, effects, self.active.format > 1)
         return result
 
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
-        """Undo the changes of a block within a command if it raises."""
+    def run_nested(self, command: Callable[[], Any]) -> Any:
+        """Run a command within another one, and undo its changes if it raises."""
         if self.is_migrating:
             raise BadValue("a migration cannot call a command, whose body may change later")
-        savepoint = self._state.savepoint() if self.active.format > 1 else None
+        if self.active.format == 1:
+            return command()
+        savepoint = self._state.savepoint()
         try:
-            yield
+            return command()
         except BaseException:
-            if savepoint is not None:
-                self._state.roll_back(savepoint)
+            self._state.roll_back(savepoint)
+            self._drop_cached_properties()
             raise
 
     def query(self, query: Value) -> Value:
@@ -333,8 +345,7 @@ class ObjectMachine:
         return error is self._last_refusal
 
     def _run_without_super(self, method: _Callable, given: Any) -> Value:
-        with format_1.without_super(self.plan.repaired_cells):
-            return self._run(method, given)
+        return format_1.without_super(self.plan.repaired_cells, lambda: self._run(method, given))
 
     def _run_guarding_attributes(self, method: _Callable, given: Any) -> Value:
         """Run a command, refuse state outside the fields, and let no cached property outlive it."""
@@ -405,7 +416,7 @@ class ObjectMachine:
     def snapshot(self) -> Iterator[bytes]:
         """See `IStateMachine`."""
         head = [self.active_schema, self.changes.revision, self.changes.history]
-        slices = self._state.snapshot(head)
+        slices = self._state.snapshot([*head, self._tolerated] if self._tolerated else head)
         return (
             each[at : at + CHUNK_BYTES]
             for each in slices
@@ -420,8 +431,8 @@ class ObjectMachine:
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
         """See `IGradualStateMachine`; raise `BadConfiguration` for a state that does not fit."""
         slices: Iterator[list[Any]] = unpacked(chunks)
-        schema, revision, history = _head(slices)
-        stored = Schema.decode(schema) if schema else self.plan.schema
+        head = _head(slices)
+        stored = Schema.decode(head.schema) if head.schema else self.plan.schema
         try:
             self.plan.abilities.check_replays(stored, self.plan.name)
         except BadConfiguration as error:
@@ -429,23 +440,28 @@ class ObjectMachine:
                 raise NewerState(str(error)) from error
             raise
         content = yield from self._state.reading(stored, slices)
-        # txraft 0.1 took such a backup, and its log must replay alike.
-        is_checked = (schema and stored.format > 1) or (
-            self.active_schema and self.active.format > 1
-        )
-        if content.problem and is_checked:
-            raise self._unreadable_error(content.problem)
-        self._follow(stored)
-        self.active_schema, self._unreadable = schema, content.problem
-        former = self._state.replace(stored, content)
+        # Members may differ in their validators, so these must not decide whether a restore works.
+        problem = head.new_problem(content)
+        with _decimals(stored):
+            try:
+                scalars = {name: by.decode(each) for name, (by, each) in content.scalars.items()}
+            except Exception as error:
+                if problem:
+                    raise self._unreadable_error(problem) from error
+                raise
+            self._follow(stored)
+            former = self._state.replace(stored, content.tables, scalars)
+        if problem and self.active_schema:
+            _log.error("{error}", error=self._unreadable_error(problem))
+        self.active_schema, self._unreadable, self._tolerated = head.schema, problem, head.tolerated
         self._drop_cached_properties()
-        self.changes.reset(revision, history)
+        self.changes.reset(head.revision, head.history)
         for rows in former:
             yield from rows.dropping()
 
     def schema_in(self, chunks: Iterator[bytes]) -> bytes:
         """See `IClassMachine`."""
-        return _head(unpacked(chunks))[0]
+        return _head(unpacked(chunks)).schema
 
     def is_covered(self, schema: bytes) -> bool:
         """See `IClassMachine`."""
@@ -453,12 +469,29 @@ class ObjectMachine:
         return bool(self.active_schema) and found.format <= active.format and active.replays(found)
 
 
-def _head(slices: Iterator[list[Any]]) -> tuple[bytes, int, int]:
-    """Return the schema, the revision and the history at the beginning of a snapshot."""
+def _decimals(schema: Schema) -> AbstractContextManager[object]:
+    return decimal.localcontext(DECIMALS if schema.format > 1 else None)
+
+
+class _Head(NamedTuple):
+    """The beginning of a snapshot; see `raft.objects.state`."""
+
+    schema: bytes
+    revision: int
+    history: int
+    tolerated: tuple[str, ...] = ()
+
+    def new_problem(self, content: Content) -> str:
+        """Return a problem of the content that the code which stored it did not have."""
+        found = (text for name, text in content.problems.items() if name not in self.tolerated)
+        return next(found, "")
+
+
+def _head(slices: Iterator[list[Any]]) -> _Head:
     head: list[Any] = next(slices, [None])
     if len(head) != 2 or head[0] != FORMAT:
         raise ValueError("it is no snapshot of a replicated class")
-    return msgspec.msgpack.decode(head[1], type=tuple[bytes, int, int])
+    return msgspec.msgpack.decode(head[1], type=_Head)
 
 
 def named_call(request: Any, known: dict[str, _Callable], what: str) -> tuple[_Callable, Any]:

@@ -7,7 +7,7 @@ method is a descriptor whose type depends on the instance through which it is re
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from functools import partial, update_wrapper
+from functools import cached_property, partial, update_wrapper
 from types import CellType, FunctionType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
@@ -61,14 +61,14 @@ class Method(Generic[P, R]):
         self.name = ""
         self.repaired_cells: list[tuple[CellType, type]] = []
         self._owner: type | None = None
-        update_wrapper(self, function)  # type: ignore[arg-type]
+        update_wrapper(self, function)
 
     def __set_name__(self, owner: type, name: str) -> None:
         replaced, self._owner, self.name = self._owner, owner, name
         if replaced is None or replaced.__name__ != owner.__name__ or replaced in owner.__mro__:
             return
         # attrs has made the class anew. It repairs `super()` only in the functions that it sees.
-        seen = [cell for each in vars(owner).values() for cell in _cells(_function_of(each))]
+        seen = [cell for each in vars(replaced).values() for cell in _cells(_function_of(each))]
         function = self.function
         while function is not None:
             for cell in _cells(function):
@@ -105,13 +105,21 @@ class Method(Generic[P, R]):
             return self.function(instance, *args, **named)
         if machine.context is None:
             raise TypeError(f"{self.name} is a command; call it through a proxy, or from a command")
-        with machine.savepoint():
-            return self.function(instance, *args, **named)
+        return machine.run_nested(partial(self.function, instance, *args, **named))
+
+    def __call__(self, instance: Any, /, *args: P.args, **named: P.kwargs) -> R:
+        """Call the method through its class, as in `Base.method(self)`."""
+        machine = None if isinstance(instance, Remote) else instance._machine
+        if machine is not None and machine.context is not None and machine.active.format == 1:
+            raise TypeError("'Method' object is not callable")
+        return self.__get__(instance, type(instance))(*args, **named)  # type: ignore[no-any-return]
 
 
 def _function_of(member: object) -> object:
     if isinstance(member, classmethod | staticmethod):
         return member.__func__
+    if isinstance(member, cached_property):
+        return member.func
     return member.fget if isinstance(member, property) else member
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -28,6 +28,9 @@ def migration(version: int) -> Callable[[Function], Function]:
     It runs once on every node, when the cluster switches from a lower version, and must be
     deterministic. It can read the fields that this release retires. If it raises, all its changes
     are undone and the switch does not happen.
+
+    Keep the method for ever. Once each node has a snapshot from after the switch, its body may
+    become `raise NotImplementedError`; an older backup then stays at its own version.
     """
     if type(version) is not int or version < 2:
         raise BadConfiguration("write @migration(2), with the version for which it runs")
@@ -57,16 +60,9 @@ def migrations_of(kind: Any) -> dict[int, Any]:
     return dict(sorted(found.items()))
 
 
-def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> Iterator[Any]:
-    """Yield the migrations of a switch; raise `BadConfiguration` if the code lacks one."""
-    for version in after.migrations:
-        if version > before.version:
-            if version not in migrations:
-                raise BadConfiguration(
-                    f"the migration to version {version} is gone; keep it until each node has "
-                    "taken a snapshot after the switch (raft snapshot)"
-                )
-            yield migrations[version]
+def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> list[Any]:
+    """Return the migrations of a switch."""
+    return [migrations[version] for version in after.migrations if version > before.version]
 
 
 def check_versions(name: str, own: Schema, stored: Schema) -> None:

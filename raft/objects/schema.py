@@ -113,6 +113,9 @@ class Schema(Struct, frozen=True, omit_defaults=True):
     def _differences(self, stored: Schema) -> Iterator[str]:
         if stored.version > self.version:
             yield f"its version was {stored.version}, and is {self.version}"
+        for version in sorted({*stored.migrations} - {*self.migrations}):
+            # Without it, an older backup would be taken for migrated.
+            yield f"the migration to version {version} is gone (its body may become a `raise`)"
         for name, field in stored.state.items():
             if name not in self.state:
                 yield f"the field {name} is gone"

@@ -4,13 +4,15 @@ Each stored value passes through its encoder and decoder, so a running node hold
 restored one will. While an older schema is in force, a value loses what that schema lacks.
 
 A snapshot is a row of slices (`raft.machines.slices`). The first is `"objects 1"` with the encoded
-`[schema, revision, history]`. Each further one is a field's name with its encoded value, or with
-the encoded pair of some keys and their rows. The last one is `["$end"]`.
+`[schema, revision, history]`, and behind them the names of `State.unreadable_fields` at the switch
+from format 1, if any. Each further slice is a field's name with its encoded value, or with the
+encoded pair of some keys and their rows. The last one is `["$end"]`.
 `raft/objects/schema.py` has the schema's JSON.
 """
 
 from __future__ import annotations
 
+import decimal
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter, is_not
 from typing import Any, Final
@@ -28,7 +30,7 @@ from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
 from raft.objects.table import LEAF_ROWS, MISSING, SortedRows, Storage, Table
-from raft.objects.values import BadValue, Converter, Use
+from raft.objects.values import DECIMALS, BadValue, Converter, Use
 from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
@@ -63,6 +65,7 @@ class TableStorage(Storage):
     Attributes:
         is_active: whether the schema in force has the table. If not, its changes are undone.
         is_visible: whether a `Change` names its keys.
+        has_times: whether its keys have datetimes, some of which MessagePack cannot encode.
         values: the converter of the rows.
     """
 
@@ -71,7 +74,7 @@ class TableStorage(Storage):
         self.field, self._state, self._owner = field, state, plan.name
         key_type, key_shape = field.types[0], field.field.shape.items[0]
         self.decode_keys = msgspec.msgpack.Decoder(tuple[key_type, ...]).decode  # type: ignore[valid-type]
-        self._has_times = any("time" in each.kind for each in key_shape.walk())
+        self.has_times = any("time" in each.kind for each in key_shape.walk())
         self._comparable = comparable(key_shape, f"{plan.name}.{field.name}")
         self.is_visible = not field.is_hidden
         self._ordered_type = {"str": str, "int": int}.get(key_shape.kind)
@@ -113,7 +116,7 @@ class TableStorage(Storage):
         found = 0
         for key, row in self.rows.forwards(MISSING):
             self._state.progress += 1
-            found = crc32(_encode((key, self.values.sorted_again(row))), found)
+            found = crc32(_encode((to_plain(key), self.values.sorted_again(row))), found)
         return found
 
     def encoded(self, key: Any, value: Any) -> tuple[Any, bytes]:
@@ -121,7 +124,7 @@ class TableStorage(Storage):
         if not (self._has_text_keys and type(key) is str and key.isascii()):
             given = self.bound(key)
             key = self._keys.checked(given)[2]
-            if key != given or (self._has_times and _is_naive(key)):
+            if key != given or (self.has_times and _is_naive(key)):
                 raise ValueError(f"{self.field.name}: the key {given!r} has no place in the order")
         plain, content = self.values.checked_row(value)
         self._state.last_row = value, self.values.rules, plain
@@ -290,10 +293,11 @@ class State:
                 continue
             if storage.is_visible:
                 keys.append((storage.field.name, key))
+            plain = to_plain(key) if storage.has_times else key
             if row is not MISSING:
-                effects.append((storage.field.stored_name, key, storage.values.canonical(row)))
+                effects.append((storage.field.stored_name, plain, storage.values.canonical(row)))
             elif before is not MISSING:
-                effects.append((storage.field.stored_name, key, b""))
+                effects.append((storage.field.stored_name, plain, b""))
         for at, found in enumerate(self._read(instance)):
             if found is not values[at]:
                 name = self._names[at]
@@ -349,10 +353,13 @@ class State:
 
         return slices()
 
-    def reading(self, active: Schema, slices: Iterator[list[Any]]) -> Steps[Content]:
+    def reading(
+        self, active: Schema, slices: Iterator[list[Any]], keeps: bool = True
+    ) -> Steps[Content]:
         """Read the slices behind the head, one in each step; raise ValueError if they are cut.
 
-        The present state stays as it is, because an application may read it meanwhile.
+        The present state stays as it is, because an application may read it meanwhile. Unless it
+        `keeps` the values, the result has only their problems.
         """
         found = Content({name: SortedRows() for name in self._tables if name in active.state})
         fields = {each.stored_name: each for each in self._plan.fields}
@@ -362,28 +369,50 @@ class State:
         for name, *content in slices:
             if name == END:
                 return found
-            field, converter = fields[name], converters[name]
+            field, converter, values = fields[name], converters[name], tuple(content)
             if field.is_table:
                 keys, encoded = _decode_pair(content[0])
-                rows = _decode_rows(encoded)
-                found.tables[name].extend(self._tables[name].decode_keys(keys), rows)
-                found.check(field, converter, rows)
-            else:
-                found.check(field, converter, content)
-                found.scalars[field.name] = converter.decode(content[0])
+                values = _decode_rows(encoded)
+                if keeps:
+                    found.tables[name].extend(self._tables[name].decode_keys(keys), values)
+            elif keeps:
+                found.scalars[field.name] = converter, content[0]
+            is_checked = active.format > 1 and name not in found.problems
+            if is_checked and (problem := _problem(field, converter, values)):
+                found.problems[name] = problem
             yield
         raise ValueError("the snapshot is cut off")
 
-    def replace(self, active: Schema, content: Content) -> list[SortedRows]:
-        """Hold what `reading` has returned; return the former rows."""
+    def unreadable_fields(self) -> dict[str, str]:
+        """Return, by stored name, the fields with values that this code does not let through."""
+
+        def rows(storage: TableStorage) -> Iterator[bytes]:
+            for _, row in storage.rows.forwards(MISSING):
+                self.progress += 1
+                yield row
+
+        found = {
+            name: _problem(each.field, each.values, rows(each))
+            for name, each in self._tables.items()
+            if each.is_active
+        }
+        for each, value in zip(self._scalars, self._values, strict=False):
+            if (converter := self._converters.get(each.stored_name)) is not None:
+                found[each.stored_name] = _problem(each, converter, map(converter.encode, [value]))
+        return {name: problem for name, problem in sorted(found.items()) if problem}
+
+    def replace(
+        self, active: Schema, tables: dict[str, SortedRows], scalars: dict[str, Any]
+    ) -> list[SortedRows]:
+        """Hold what `reading` has found; return the former rows."""
         former = [each.rows for each in self._tables.values()]
         for each in self._tables.values():
             each.rows = SortedRows()
         self.put_back_fields()
         self.follow(active, resets=True)
-        for name, rows in content.tables.items():
+        for name, rows in tables.items():
             self._tables[name].rows = rows
-        for name, value in content.scalars.items():
+        for name, value in scalars.items():
             _assign(self._instance, name, value)
         self._values = self._read(self._instance)
         return former
@@ -394,24 +423,28 @@ class Content:
     """The fields in a snapshot.
 
     Attributes:
-        problem: names a stored value that the validators or hooks of this code do not let through.
+        scalars: the converter and the bytes of each field that is no table.
+        problems: by stored name, why this code does not let a value of that field through.
     """
 
     tables: dict[str, SortedRows]
-    scalars: dict[str, Any] = Factory(dict)
-    problem: str = ""
+    scalars: dict[str, tuple[Converter, bytes]] = Factory(dict)
+    problems: dict[str, str] = Factory(dict)
 
-    def check(self, field: StateField, converter: Converter, values: Iterable[bytes]) -> None:
-        """Look for a `problem` in the stored values of a field."""
-        try:
-            for each in values if converter.runs_code and not self.problem else ():
+
+def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -> str:
+    """Return why validators or hooks do not let stored values through, or an empty string."""
+    try:
+        with decimal.localcontext(DECIMALS):
+            for each in values if converter.runs_code else ():
                 converter.check_stored(each)
-        except (MemoryError, RecursionError, OSError):
-            raise
-        except BadValue:
-            self.problem = f"__post_init__ changes a value that is stored in {field.name}"
-        except Exception as error:
-            self.problem = f"a value that is stored in {field.name} raises {type(error).__name__}"
+    except (MemoryError, RecursionError, OSError):
+        raise
+    except BadValue:
+        return f"__post_init__ changes a value that is stored in {field.name}"
+    except Exception as error:
+        return f"a value that is stored in {field.name} raises {type(error).__name__}"
+    return ""
 
 
 class _WrittenTables(list[Any]):

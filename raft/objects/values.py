@@ -6,6 +6,7 @@ class's fields, or an int in a float field cannot make the bytes of two nodes di
 
 from __future__ import annotations
 
+import decimal
 import enum
 import math
 from collections.abc import Callable, Iterator
@@ -45,6 +46,17 @@ _FINAL: Final[dict[type, type]] = {
     types.UUIDType: UUID,
     types.DateType: date,
 }
+DECIMALS: Final = decimal.Context(
+    prec=28,
+    rounding=decimal.ROUND_HALF_EVEN,
+    Emin=-999_999,
+    Emax=999_999,
+    capitals=1,
+    clamp=0,
+    flags=[],
+    traps=[decimal.InvalidOperation, decimal.DivisionByZero, decimal.Overflow],
+)
+"""Python's default context. The application may change that of its thread, on one node only."""
 _RECORD_MARKS: Final = ("__attrs_attrs__", "__dataclass_fields__", "__struct_fields__")
 _MINUTE: Final = timedelta(minutes=1)
 _to_builtins: Final = msgspec.to_builtins
@@ -59,7 +71,7 @@ class BadValue(TypeError, ValueError):
 class Use(enum.Enum):
     """What a value is for, which decides how far it may differ from its annotation."""
 
-    STORED = "It must come back equal."
+    STORED = "It must come back equal, or with the same plain form."
     ARGUMENT = "It may also be in its plain form, such as a string for a UUID."
     RESULT = "It may also be of a subclass, which is cut to the annotated class."
     ANSWER = "The result of a query, which only one node computes, may also be a set."
@@ -112,8 +124,8 @@ class _Builder:
                     converted = from_plain(to_plain(value), kind)
                 except PLAIN_ERRORS:
                     return self._unexpected(value, kind.__name__, path)
-                # As in JSON, a number or a string stands for a Decimal.
-                if kind is not Decimal and converted != value:
+                # As in JSON, a number stands for a Decimal, and a UUID and its text for each other.
+                if kind is not Decimal and to_plain(converted) != to_plain(value):
                     return self._unexpected(value, kind.__name__, path)
                 value = converted
             return value if normal is None else normal(value, path)
@@ -132,6 +144,8 @@ class _Builder:
         def flatten(value: Any) -> Any:
             if isinstance(value, tuple | list):
                 return list(map(item, value))
+            if isinstance(value, set | frozenset) and self._use is Use.ARGUMENT:
+                return sorted(map(item, value), key=content_of)
             return self._unexpected(value, "a sequence", path)
 
         return flatten
@@ -316,9 +330,10 @@ def has_post_init(annotation: Any) -> bool:
     return any(hasattr(kind, hook) for kind in _classes(annotation) for hook in hooks)
 
 
-def _has_validators(annotation: Any) -> bool:
-    kinds = _classes(annotation)
-    return any(each.validator for kind in kinds for each in getattr(kind, "__attrs_attrs__", ()))
+def runs_code(annotation: Any) -> bool:
+    """Tell whether decoding a value runs validators or hooks of the application."""
+    fields = (each for it in _classes(annotation) for each in getattr(it, "__attrs_attrs__", ()))
+    return has_post_init(annotation) or any(each.validator for each in fields)
 
 
 def changed_by_post_init(path: str) -> BadValue:
@@ -349,7 +364,7 @@ class Converter:
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_records = any(each.kind == "record" for each in active.walk())
         self._has_post_init = has_post_init(annotation)
-        self.runs_code = self._has_post_init or _has_validators(annotation)
+        self.runs_code = runs_code(annotation)
         # Flattening a stored value has checked its types; the decoder checks all else.
         is_limited = any(each.limits or each.values for each in own.walk())
         is_flat = use is Use.STORED and not (self.runs_code or is_limited or active != own)
@@ -415,4 +430,5 @@ def _agree(pattern: Any, first: Any, second: Any) -> bool:
         )
     if isinstance(pattern, list) and isinstance(second, list | tuple):
         return len(pattern) == len(second) and all(map(_agree, pattern, first, second))
-    return encode_as_given(first) == encode_as_given(second)
+    is_nan = first != first and second != second
+    return is_nan or encode_as_given(first) == encode_as_given(second)

@@ -77,7 +77,7 @@ def check_log(
         if record.kind == Kind.SCHEMA:
             replaced, _ = decode_schema(record.payload)
             if (replaced or is_blank) and record.index not in skipped:
-                last = _checked(machine, last, record) or last
+                last = _checked(machine, record) or last
             is_blank = False
         elif record.kind == Kind.RESTORE:
             is_blank = False
@@ -89,14 +89,12 @@ def check_log(
     return last
 
 
-def _checked(machine: ISchemaStateMachine, before: bytes, record: Record) -> bytes:
+def _checked(machine: ISchemaStateMachine, record: Record) -> bytes:
     (replaced, schema), index = decode_schema(record.payload), record.index
     try:
         if _is_ignored(machine, replaced, schema):
             return b""
         machine.check_schema(schema)
-        if replaced and replaced == fingerprint(before) and IClassMachine.providedBy(machine):
-            IClassMachine(machine).check_switch(before, schema)
     except BadConfiguration as error:
         raise BadConfiguration(f"entry {index} of the log: {error}") from error
     return schema

@@ -12,7 +12,7 @@ from attrs import Factory, define, field, frozen, validators
 from zope.interface import implementer
 
 from raft import IStateMachine
-from raft.errors import BadConfiguration, Diverged
+from raft.errors import BadBackup, BadConfiguration, Diverged
 from raft.formats.checkpoint import Checkpoint
 from raft.machines.coordination import CoordinationMachine
 from raft.machines.sqlite import SQLiteDatabase
@@ -260,3 +260,56 @@ def test_different_versions_of_sqlite_are_named(databases, logged_texts):
     (problem,) = databases.nodes[databases.leader].status()["problems"]
     assert f"{id} has SQLite 9.9" in problem["effect"]
     assert any(f"{id} runs SQLite 9.9" in each for each in logged_texts)
+
+
+@pytest.mark.parametrize("has_leader_validator", [True, False])
+def test_validators_decide_about_a_backup_only_before_it_is_restored(
+    has_leader_validator, tmp_path
+):
+    with Deployment(Till) as cluster:
+        cluster.write(SELL)
+        cluster.run(cluster.caller.backup(tmp_path / "full"))
+        with Deployment(Till, nodes=1) as empty:
+            empty.write(["reset"])
+            empty.run(empty.caller.backup(tmp_path / "empty"))
+        cluster.run(cluster.caller.restore(tmp_path / "empty", replace=True))
+        cluster.advance(2)
+        for id in sorted(cluster.nodes):
+            cluster.run(cluster.nodes[id].take_snapshot())
+            if has_leader_validator or id != cluster.leader:
+                cluster.install(id, StrictTill)
+                cluster.advance(2)
+        restoring = cluster.caller.restore(tmp_path / "full", replace=True)
+        if has_leader_validator:
+            with pytest.raises(BadBackup, match="stored in sales raises ValidationError"):
+                cluster.run(restoring)
+        else:
+            cluster.run(restoring)
+        cluster.advance(3)
+        totals = {node.replica.machine.query(["takings"]) for node in cluster.nodes.values()}
+        assert (totals, cluster.failures()) == ({0 if has_leader_validator else 250}, {})
+
+
+def test_a_backup_is_refused_if_its_data_would_be_erased_before_it_is_moved(tmp_path):
+    @define
+    class Moved(Till, retired=["total"]):
+        counts: Table[int, int] = Factory(Table)
+
+        @command
+        def unrelated(self, till: str) -> None:
+            self.counts[0] = till.total
+
+    @define
+    class Moving(Till, retired=["total"]):
+        counts: Table[int, int] = Factory(Table)
+
+        @command
+        def move(self) -> None:
+            self.counts[0] = self.total
+
+    with Deployment(Till, nodes=1) as cluster:
+        cluster.write(SELL)
+        cluster.run(cluster.caller.backup(tmp_path / "backup"))
+        cluster.install("n1", Moved)
+    with Deployment(Moving, nodes=1) as cluster, pytest.raises(BadBackup, match="would erase"):
+        cluster.run(cluster.caller.restore(tmp_path / "backup"))

@@ -211,20 +211,35 @@ def test_releases_that_a_cluster_leaves_out_migrate_in_order(hotel):
     assert hotel.read(["state"]) == [11, 0, ["L"]]
 
 
-def test_code_without_a_migration_that_the_log_needs_does_not_start(hotel):
+def test_a_migration_stays_declared_so_that_an_old_backup_is_not_taken_for_migrated(
+    hotel, tmp_path
+):
     @define
     class Forgetful(Renamed):
         def split_names(self) -> None:
             pass
 
+    @define
+    class Emptied(Renamed):
+        @migration(2)
+        def split_names(self) -> None:
+            raise NotImplementedError
+
+    hotel.run(hotel.caller.backup(tmp_path / "backup"))
     roll_out(hotel, Renamed)
     hotel.advance(3)
     with pytest.raises(BadConfiguration, match="migration to version 2 is gone"):
         hotel.install("n1", Forgetful)
+    with pytest.raises(BadConfiguration, match="raft replay"):
+        hotel.install("n1", Emptied)
     hotel.install("n1", Renamed)
     hotel.advance(2)
-    hotel.run(hotel.nodes["n1"].take_snapshot())
-    hotel.install("n1", Forgetful)
+    for node in hotel.nodes.values():
+        hotel.run(node.take_snapshot())
+    roll_out(hotel, Emptied)
+    hotel.run(hotel.caller.restore(tmp_path / "backup", replace=True))
+    hotel.advance(15)
+    assert (hotel.read(["state"]), hotel.problems()) == ([0, 1, []], ["migration"])
 
 
 def test_a_migration_that_would_never_run_is_refused(hotel):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import decimal
 import math
 import sys
 from datetime import UTC, datetime
@@ -19,7 +20,10 @@ from tests.objects.test_schema import load
 
 IMPORTS = """
 import dataclasses, functools, math, raft
+from datetime import *
 from decimal import Decimal
+from typing import ClassVar
+from uuid import UUID
 from zope.interface import implementer
 """
 
@@ -55,7 +59,7 @@ TAXED = (
         (storing("tuple[int, ...]", "{1}"), "App.rows: expected a sequence, got set.*sort it"),
         (storing("Event", "Paid('a', 1)", EVENTS), "a Paid would come back as a Event"),
         (storing("Price", "Price(1)", TAXED), "__post_init__ changes the value"),
-        (storing("str", "Decimal(1)"), "expected str, got Decimal"),
+        (storing("UUID", "'0' * 32"), "expected UUID, got str"),
         (storing("float", "2**53 + 1"), "expected float, got int"),
     ],
     ids=["set", "subclass", "hook", "str", "float"],
@@ -227,7 +231,7 @@ def test_a_proxy_refuses_an_argument_that_would_arrive_changed():
     source = f"{EVENTS}{TAXED}@define\nclass App(Replicated):\n    @command\n"
     source += "    def put(self, a: Event | None = None, b: tuple[Price, ...] = ()) -> None: ...\n"
     proxy, module = proxy_of(source, node_of(source))
-    for named in ({"a": module.Paid("a", 1)}, {"b": (module.Price(1),)}, {"b": set()}):
+    for named in ({"a": module.Paid("a", 1)}, {"b": (module.Price(1),)}, {"a": set()}):
         with pytest.raises(BadCommand, match=f"put\\(\\): {next(iter(named))}: "):
             proxy.put(**named)
     proxy.put({"by": "a"})
@@ -323,3 +327,96 @@ def test_a_restore_shows_the_former_rows_until_it_has_all_new_ones():
     assert [len(node.instance.rows) for _ in steps][::3] == [1000] * 5
     with pytest.raises(RuntimeError, match="replaced by a restore"):
         next(rows)
+
+
+@pytest.mark.parametrize("format", [1, 2])
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [("str", "UUID(int=1)"), ("date", "'2030-01-02'"), ("enum.Enum('E', {'A': 'a'})", "'a'")],
+)
+def test_a_value_with_the_plain_form_of_its_annotation_is_stored(annotation, value, format):
+    node = node_of(f"import enum\nKind = {annotation}\n" + storing("Kind", value), format)
+    node.write(["put"])
+    assert len(node.instance.rows) == 1
+
+
+NESTED = """
+@dataclasses.dataclass(frozen=True)
+class No(Refusal):
+    why: str
+@define
+class Base(Replicated):
+    limits: ClassVar[dict] = {}
+    n: int = 0
+    ends: Table[datetime, int] = Factory(Table)
+    @command
+    def add(self) -> int:
+        self.n += 1
+        return self.n
+@define
+class App(Base):
+    @functools.cached_property
+    def double(self) -> int: return super().__sizeof__() and 2 * self.n
+    @command
+    def add(self) -> int: return super().add()
+    @command
+    def by_class(self) -> int: return Base.add(self)
+    @command
+    def refuse(self) -> None:
+        self.n = 100
+        raise No(str(self.double))
+    @command
+    def catch(self) -> int:
+        try: self.refuse()
+        except No: return self.double
+    @command
+    def never(self) -> int:
+        self.ends[datetime.max.replace(tzinfo=timezone(timedelta(hours=-5)))] = 1
+        return len(self.ends)
+"""
+
+
+def test_frozen_refusals_cached_properties_and_extreme_keys_work_in_both_formats():
+    old, new = node_of(NESTED, 1), node_of(NESTED, 2)
+    assert [old.write([name]) for name in ("add", "never", "catch")] == [1, 1, 200]
+    assert outcomes(old, "by_class") == ["TypeError"]
+    assert [new.write([name]) for name in ("add", "never", "by_class", "catch")] == [1, 1, 2, 4]
+
+
+ROUNDED = (
+    "@dataclasses.dataclass(frozen=True)\nclass Price:\n    net: Decimal\n"
+    "    gross: Decimal = Decimal()\n"
+    "    spread: float = math.inf - math.inf\n    def __post_init__(self):\n"
+    "        object.__setattr__(self, 'gross', (self.net / 10).quantize(Decimal('.01')))\n"
+)
+
+
+def restarted(node, source):
+    machine = IStateMachine(load(IMPORTS + source).App())
+    machine.restore(iter([node.snapshot()]))
+    machine.check_start(machine.active_schema)
+    return machine
+
+
+@pytest.mark.parametrize("format", [1, 2])
+@pytest.mark.parametrize("row", ["Price(Decimal('1.25'))", "Price(1)"], ids=["rounded", "doubled"])
+def test_unchanged_code_starts_on_its_own_snapshot(row, format):
+    source = storing("Price", row, ROUNDED if "Decimal" in row else TAXED)
+    with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
+        node = node_of(source, 1 if "Decimal" not in row else format)
+        node.write(["put"])
+        node.machine.switch_schema(node.machine.schema)
+        assert b"".join(restarted(node, source).snapshot()) == node.snapshot()
+    assert bool(node.machine._tolerated) == ("Decimal" not in row)
+
+
+def test_the_order_of_a_set_is_no_effect_under_format_1():
+    first, second = (storing("tuple[int, ...]", each) for each in ("(1, 2)", "(2, 1)"))
+    assert effects_of(first, 1) == effects_of(second, 1)
+    assert effects_of(first, 2) != effects_of(second, 2)
+
+
+def test_a_proxy_sorts_a_set():
+    source = "@define\nclass App(Replicated):\n    @query\n"
+    source += "    def echo(self, names: list[str]) -> list[str]: return names\n"
+    assert proxy_of(source, node_of(source))[0].echo({"b", "c", "a"}) == ["a", "b", "c"]

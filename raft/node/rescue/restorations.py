@@ -6,24 +6,29 @@ silent for too long, an entry gives it up, and snapshots may be taken again.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
 from attrs import define
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raft.codec import Codec
+from raft.codec import UNREADABLE, Codec
 from raft.core.outputs import Refusal, Role
 from raft.errors import (
     BadBackup,
     BadCommand,
+    BadConfiguration,
     NotAppended,
     RaftError,
     RestoreAbandoned,
     RestoreInProgress,
+    StateMachineFailed,
     WouldReplace,
+    cause_of,
 )
 from raft.formats.backup_file import BackupMeta, decode_meta
 from raft.formats.records import Kind, decode
@@ -34,11 +39,14 @@ from raft.node.requests.answers import Outcome, error_of
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
+from raft.replica.backups import machine_chunks
 from raft.replica.restoration import ID_BYTES, PIECE_BYTES, End, GiveUp, Piece, Step, encode_step
 
 IDLE_SECONDS: Final = 60.0
 """A restoration of which nothing is heard for so long is given up."""
 GIVE_UP_SECONDS: Final = 10.0
+CHECK_SECONDS: Final = 0.01
+"""How long a backup's values are checked before the node serves others."""
 LOOKED_AT: Final = 10_000
 """A log with more entries than this is not looked through for one that changed the machine."""
 LOOK_BYTES: Final = 1 << 20
@@ -150,11 +158,33 @@ class Restorations:
             self.versions.check_backup(current.meta)
             content = replica.restorations.content(replica.last_applied + 1)
             self.context.calls.run("check_schema", self.versions.check_backup_schema, content)
+            await self._check_values(
+                current, replica.restorations.content(replica.last_applied + 1)
+            )
         except BadBackup:
             with suppress(RaftError):
                 await self._propose(current, GiveUp(current.id), timeout_seconds)
                 self._end(current)
             raise
+
+    async def _check_values(self, current: Current, content: Iterator[bytes]) -> None:
+        """Raise `BadBackup` if a class would refuse to start on the data of a backup."""
+        context, machine = self.context, self.context.replica.class_machine
+        if machine is None:
+            return
+        current.is_busy = True
+        try:
+            steps, pause_at = machine.checking(machine_chunks(content)), 0.0
+            while context.calls.run("check_schema", next, steps, False) is None:
+                if context.clock() >= pause_at:
+                    await deferLater(context.reactor, 0)
+                    if self._of_this_term() is not current:
+                        raise RestoreAbandoned("its leader has changed: begin anew")
+                    pause_at = context.clock() + CHECK_SECONDS
+        except (BadConfiguration, StateMachineFailed, *UNREADABLE) as error:
+            raise BadBackup(cause_of(error)) from error
+        finally:
+            current.is_busy = False
 
     def _end(self, current: Current) -> None:
         """Forget a restoration of which the log has the end; others are given up in time."""

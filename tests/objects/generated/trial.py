@@ -22,6 +22,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 
 import attrs
+from msgspec import to_builtins
 from twisted.logger import globalLogBeginner
 
 from raft.errors import BadConfiguration, NodeFailed, Refused
@@ -63,11 +64,13 @@ def described(value):
 
 
 def is_kept(given, found):
-    """Tell whether a value came back equal; a number or a string may stand for a Decimal."""
+    """Tell whether a value came back equal; a value and its text may stand for each other."""
     if given == found:
         return True
     if isinstance(found, Decimal) and isinstance(given, str | float):
         return Decimal(str(given)) == found
+    if isinstance(given, str) != isinstance(found, str) and not isinstance(found, tuple):
+        return to_builtins(given) == to_builtins(found)
     if not isinstance(found, tuple):
         return False
     if isinstance(given, int | str):
