@@ -121,7 +121,7 @@ blocking            bridge client clock codec coordination errors formats interf
 blocking            machines security transport runtime
 replay              codec errors formats interfaces machines objects replica security storage
 replay              internal_interfaces runtime
-testing             coordination node.service node.ticks runtime
+testing             aio blocking bridge coordination node.service node.ticks runtime
 testing             client codec config core errors formats interfaces node.bounds node.callers
 testing             node.context node.health node.requests node.settings
 testing             node.turn numbering replica storage transport security

@@ -11,7 +11,7 @@ from attrs import frozen
 from twisted.internet.defer import Deferred
 
 from raft.bridge.remote import Bound, PerProcess, RemoteClient
-from raft.bridge.thread import Call, ReactorThread, current_thread
+from raft.bridge.thread import Call
 from raft.coordination import Coordination, Elected, Hold, Item, Lease, Lock
 from raft.coordination.blocks import Claim, Conflict, ErrorType, LockUsers, Owner
 from raft.coordination.elections import Succession
@@ -36,12 +36,8 @@ class RemoteCoordination(PerProcess[Coordination]):
             lambda _: Coordination(client.get(), lease_seconds=seconds), Coordination.close
         )
         self.client = client
-
-    def thread(self) -> ReactorThread:
-        """See `Remote`; the client counts as used too."""
-        thread = current_thread()
-        self.user_pid = self.client.user_pid = thread.pid
-        return thread
+        # So the client counts as used too.
+        self.find_thread = client.thread
 
     def lock(self, name: str, lease: LeaseOf) -> RemoteLock:
         """Return an exclusive lock."""

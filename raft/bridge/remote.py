@@ -118,6 +118,7 @@ class PerProcess(Remote[T]):
     Attributes:
         is_closed: whether `close` was called.
         user_pid: the process that has used it last.
+        find_thread: returns the thread of this process. `InProcessCluster` replaces it.
     """
 
     def __init__(self, make: Callable[[Any], T], close: Callable[[T], object]) -> None:
@@ -126,16 +127,17 @@ class PerProcess(Remote[T]):
         self._make, self._close = make, close
         self._made: dict[ReactorThread, T] = {}
         self.user_pid = 0
+        self.find_thread: Callable[[], ReactorThread] = current_thread
 
     def thread(self) -> ReactorThread:
         """See `Remote`."""
-        thread = current_thread()
+        thread = self.find_thread()
         self.user_pid = thread.pid
         return thread
 
     def get(self, thread: ReactorThread | None = None) -> T:
         """See `Remote`."""
-        thread = thread or current_thread()
+        thread = thread or self.find_thread()
         made = self._made.get(thread)
         if made is None:
             made = self._made[thread] = self._make(thread.reactor)
@@ -148,7 +150,7 @@ class PerProcess(Remote[T]):
         self.is_closed = True
         if self.user_pid != os.getpid():
             return None
-        return Call(current_thread(), lambda: method(self.get()), is_release=True)
+        return Call(self.find_thread(), lambda: method(self.get()), is_release=True)
 
 
 class RemoteClient(PerProcess[RaftClient]):

@@ -43,8 +43,8 @@ class ReactorThread:
         releases: the number of releases that the end of the process waits for.
     """
 
-    def __init__(self) -> None:
-        self.reactor = SelectorReactor()
+    def __init__(self, reactor: Any) -> None:
+        self.reactor = reactor
         self.pid = os.getpid()
         self.is_inherited = False
         self.releases = 0
@@ -69,6 +69,14 @@ class ReactorThread:
         if number != self._woken_number:
             self.reactor.wakeUp()
             self._woken_number = number
+
+    def begin(self, call: Call[Any]) -> None:
+        """Let the thread start a call for which the caller is about to wait."""
+        self.submit(call.start)
+
+    def finish(self, call: Call[Any]) -> None:
+        """Let the caller of a call that has ended be woken; in this thread."""
+        self.finished.append(call)
 
     def release(self, function: Callable[[], object]) -> None:
         """Do as `submit` does, for something that gives back; its outcome is dropped."""
@@ -141,7 +149,7 @@ def current_thread() -> ReactorThread:
         raise NotAppended("the process is ending")
     # Some servers fork without Python's hooks.
     _after_fork(keep=pid)
-    made = ReactorThread()
+    made = ReactorThread(SelectorReactor())
     thread = _threads.setdefault(pid, made)
     if thread is not made:
         made.reactor.close()
@@ -228,7 +236,7 @@ class Call(Generic[T]):
         lock = self.lock = threading.Lock()
         lock.acquire()
         try:
-            thread.submit(self.start)
+            thread.begin(self)
             lock.acquire()
         except BaseException:
             self.abandon()
@@ -261,7 +269,7 @@ class Call(Generic[T]):
     def start_async(self) -> asyncio.Future[None]:
         """Begin; return a future of the running loop that is done when there is an `outcome`."""
         future = self.future = asyncio.get_running_loop().create_future()
-        self._thread.submit(self.start)
+        self._thread.begin(self)
         return future
 
     def outcome(self) -> T:
@@ -303,7 +311,11 @@ class Call(Generic[T]):
             self._result, self._has_result = result, True
         self._is_done, self._deferred = True, None
         self._thread.releases -= self._is_release
-        self._thread.finished.append(self)
+        self._thread.finish(self)
+
+    def give_up(self, error: Exception) -> None:
+        """End a call whose thread is gone. A release has nothing left to give back."""
+        self._finish(None if self._is_release else Failure(error))
 
     def cancel(self) -> None:
         """Do what `abandon` asks for; in the background thread."""

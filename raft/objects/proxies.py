@@ -83,10 +83,21 @@ class AsyncCluster(Protocol):
 
 
 class BlockingCluster(Protocol):
-    """A `BlockingClient` or a `SimCluster`."""
+    """A `BlockingClient`."""
 
     def write(self, command: object, timeout: float = ..., /) -> Value:
         """Apply a command."""
+
+
+class SimulatedCluster(Protocol):
+    """A `SimCluster` or an `InProcessCluster`."""
+
+    def _proxy_client(self, is_async: bool, /) -> object:
+        """Return a client for a proxy. Its `_sleep(seconds)` lets the cluster's time pass."""
+
+
+def _client_of(via: Any, is_async: bool) -> Any:
+    return via._proxy_client(is_async) if hasattr(via, "_proxy_client") else via
 
 
 class _Proxy(Remote):
@@ -291,9 +302,10 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
 class AsyncProxy(_Proxy, ReturnsCoroutines):
     """The base of a proxy for asyncio: `class RemoteHall(AsyncProxy, Hall): ...`."""
 
-    def __init__(self, via: AsyncCluster) -> None:
-        """Call through an `AsyncClient`, or through a node in this program."""
-        self._connect(via, None)
+    def __init__(self, via: AsyncCluster | SimulatedCluster) -> None:
+        """Call through an `AsyncClient`, a node in this program, or a cluster of a test."""
+        self._connect(_client_of(via, is_async=True), None)
+        self._sleep = getattr(self._via, "_sleep", asyncio.sleep)
 
     async def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation(name)
@@ -304,14 +316,14 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
                 return self._result(await sent, operation)
             except CommandError as error:
                 if seconds := self._retry_seconds(error, call):
-                    await asyncio.sleep(seconds)
+                    await self._sleep(seconds)
 
     async def next_change(self, after: Change | None = None) -> Change:
         """Return what has changed after `after`; without it, at once the present revision.
 
         It waits through elections and outages, until it is cancelled.
         """
-        return await self._next_change(after, asyncio.sleep)
+        return await self._next_change(after, self._sleep)
 
     def changes(self) -> AsyncIterator[Change]:
         """Yield a change without keys, and then all later ones; see `next_change`."""
@@ -321,9 +333,10 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
 class BlockingProxy(_Proxy):
     """The base of a proxy for threads and tests: `class RemoteHall(BlockingProxy, Hall): ...`."""
 
-    def __init__(self, via: BlockingCluster) -> None:
-        """Call through a `BlockingClient`, or through a `SimCluster`."""
-        self._connect(via, None)
+    def __init__(self, via: BlockingCluster | SimulatedCluster) -> None:
+        """Call through a `BlockingClient`, or through a cluster of a test."""
+        self._connect(_client_of(via, is_async=False), None)
+        self._sleep = getattr(self._via, "_sleep", time.sleep)
 
     def _call(self, name: str, /, *args: object, **named: object) -> Any:
         operation = self._operation(name)
@@ -333,8 +346,7 @@ class BlockingProxy(_Proxy):
                 return self._result(self._send(operation, call), operation)
             except CommandError as error:
                 if seconds := self._retry_seconds(error, call):
-                    # A simulated cluster has a time of its own.
-                    getattr(self._via, "run", time.sleep)(seconds)
+                    self._sleep(seconds)
 
     def next_change(self, after: Change | None = None) -> Change:
         """Return what has changed after `after`; without it, at once the present revision.
@@ -348,7 +360,7 @@ class BlockingProxy(_Proxy):
             except RaftError as error:
                 if not self._is_passing(error, after):
                     raise
-                time.sleep(PAUSE_SECONDS)
+                self._sleep(PAUSE_SECONDS)
 
     def changes(self) -> Iterator[Change]:
         """Yield a change without keys, and then all later ones; see `next_change`."""

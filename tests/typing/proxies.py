@@ -20,6 +20,7 @@ from raft.objects import (
     migration,
     query,
 )
+from raft.testing import InProcessCluster, SimCluster
 
 
 @define
@@ -71,6 +72,13 @@ async def with_threads(client: BlockingClient, other: AsyncClient) -> int:
     hall = BlockingHall(client)
     await hall.book("A1")  # rejected
     return hall.book(seat="A1")
+
+
+async def in_tests(simulated: SimCluster[Hall], cluster: InProcessCluster) -> int:
+    DeferredHall(cluster)  # rejected
+    await AsyncHall(simulated).book("A1")
+    await AsyncHall(cluster.async_client()).book("A1")
+    return BlockingHall(simulated).book("A1") + BlockingHall(cluster).book("A1")
 
 
 @define

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import threading
 from collections import deque
 from collections.abc import Callable
 from itertools import count
@@ -22,10 +23,17 @@ TURN_SECONDS: Final = 0.00001
 
 @define(eq=False)
 class Room:
-    """The time and the network of some computers."""
+    """The time and the network of some computers.
+
+    Attributes:
+        mutex: held by the thread that lets time pass. Any thread may plan a call without it.
+        calling_thread: the thread that is in a delayed call, or None.
+    """
 
     now: float = 0.0
     ports: dict[int, MemoryPort] = Factory(dict)
+    mutex: threading.RLock = Factory(threading.RLock)
+    calling_thread: int | None = None
     _calls: list[tuple[float, int, Computer, DelayedCall]] = Factory(list)
     _numbers: count[int] = Factory(count)
 
@@ -35,10 +43,19 @@ class Room:
 
     def run(self, seconds: float, until: Callable[[], object]) -> bool:
         """Let up to `seconds` pass; tell whether `until` came true."""
-        end = self.now + seconds
+        with self.mutex:
+            outer = self.calling_thread
+            try:
+                return self._run(self.now + seconds, until)
+            finally:
+                self.calling_thread = outer
+
+    def _run(self, end: float, until: Callable[[], object]) -> bool:
+        thread = threading.get_ident()
         while not until():
             if not self._calls or self._calls[0][0] > end:
-                self.now = end
+                # A condition may itself have let time pass.
+                self.now = max(self.now, end)
                 return False
             due, _, computer, call = heapq.heappop(self._calls)
             self.now = max(self.now, due)
@@ -49,8 +66,9 @@ class Room:
             elif computer.is_paused:
                 computer.overdue.append(call)
             else:
-                call.called = 1
+                call.called, self.calling_thread = 1, thread
                 call.func(*call.args, **call.kw)
+                self.calling_thread = None
         return True
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
+import threading
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Any, Final, TypeVar
@@ -11,6 +13,9 @@ from typing import Any, Final, TypeVar
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from raft.aio import AsyncClient
+from raft.blocking import BlockingCoordination
+from raft.bridge.remote import RemoteClient
 from raft.client import RaftClient
 from raft.codec import PLAIN, Codec, codec_of
 from raft.coordination import Coordination, CoordinationMachine
@@ -22,22 +27,32 @@ from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.computers import Computer, Room
+from raft.testing.cluster.proxy_clients import BlockingCalls
+from raft.testing.cluster.threads import STEP_SECONDS, WAIT_SECONDS, SimulatedThread
 from raft.testing.cluster.world import NeverHappened
 
 T = TypeVar("T")
 
-WAIT_SECONDS: Final = 60.0
+POLL_SECONDS: Final = 0.25
+"""The time between two checks of a condition that calls the cluster."""
 
-Party = str | RaftClient | Coordination | None
+Party = str | RaftClient | Coordination | AsyncClient | BlockingCoordination | None
 """A node's id, or a client that the cluster has made."""
+
+
+class _AsyncClient(AsyncClient):
+    """A client whose proxies wait before a retry in the time of the cluster."""
+
+    _sleep: Callable[[float], Awaitable[None]]
 
 
 class InProcessCluster:
     """A cluster for tests of the programs that use one. It needs no reactor and opens no socket.
 
     Nodes are real services named n1, n2, ..., with logs in memory. Time passes only within `run`,
-    `until` and `advance`. Each client has a computer of its own, which can fail as a node does. Its
-    reactor is `client.reactor` or `coordination.clock`: give that to your timed calls.
+    `until` and `advance`, and while a blocking or asyncio call waits. Each client has a computer of
+    its own, which can fail as a node does. Its reactor is `client.reactor` or `coordination.clock`:
+    give that to your timed calls. A `BlockingProxy` or an `AsyncProxy` takes the cluster itself.
 
     Attributes:
         nodes: those that run, by id.
@@ -59,7 +74,7 @@ class InProcessCluster:
             raise BadConfiguration(f"nodes is {nodes}; give 1 to 9")
         self.nodes: dict[str, RaftService] = {}
         self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
-        self._room = Room()
+        self._room, self._test_thread = Room(), threading.get_ident()
         self._epoch = datetime.now(UTC).timestamp()
         self._members = tuple(
             Member(f"n{n}", "", f"tcp:127.0.0.1:700{n}", f"tcp:127.0.0.1:710{n}")
@@ -79,9 +94,8 @@ class InProcessCluster:
 
     def client(self, **options: Any) -> RaftClient:
         """Return a new client; `options` are those of `RaftClient`."""
-        computer, addresses = Computer(self._room), [each.client_address for each in self._members]
-        given = {"codec": self._codec, "chance": random.Random(len(self._computers)), **options}
-        client = RaftClient(addresses, reactor=computer, **given)
+        computer = Computer(self._room)
+        client = RaftClient(reactor=computer, **self._client_options() | options)
         self._computers[client] = computer
         return client
 
@@ -91,6 +105,56 @@ class InProcessCluster:
         coordination = Coordination(client, lease_seconds=lease_seconds)
         self._computers[coordination] = self._computers[client]
         return coordination
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """Return a new client for asyncio, which an `AsyncCoordination` takes too.
+
+        It works on any event loop. While one of its calls has to wait, for a lock or an election,
+        the time of the cluster follows the real clock; `advance_async` is faster.
+        """
+        client = _AsyncClient(**self._client_options() | options)
+        client._sleep = self.advance_async
+        self._simulate(client, client._remote)
+        return client
+
+    def blocking_coordination(self, lease_seconds: float = 10.0) -> BlockingCoordination:
+        """Return a new `BlockingCoordination`.
+
+        A call in the test's thread lets time pass as `run` does. While a call in another thread has
+        to wait, the time of the cluster follows the real clock.
+        """
+        coordination = BlockingCoordination(lease_seconds=lease_seconds, **self._client_options())
+        self._simulate(coordination, coordination._remote.client)
+        return coordination
+
+    def _client_options(self) -> dict[str, Any]:
+        addresses = [each.client_address for each in self._members]
+        chance = random.Random(len(self._computers))
+        return {"endpoints": addresses, "codec": self._codec, "chance": chance}
+
+    def _simulate(self, party: Party, client: RemoteClient) -> None:
+        """Let `client` run on a new computer, and not in the background thread of the process."""
+        self._computers[party] = Computer(self._room)
+        thread = SimulatedThread(self._computers[party], self._test_thread)
+        client.find_thread = lambda: thread
+
+    def _proxy_client(self, is_async: bool) -> AsyncClient | BlockingCalls:
+        if is_async:
+            return self.async_client()
+        remote = self.async_client()._remote
+
+        async def news(client: RaftClient, query: Any) -> Any:
+            # The query and the answer both have a revision and a history.
+            while (answer := await client.wait(query))[:2] == query[1:]:
+                pass
+            return answer
+
+        return BlockingCalls(
+            lambda *words: remote.call(lambda client: client.write(*words)).wait(),
+            lambda *words: remote.call(lambda client: client.read(*words)).wait(),
+            lambda query: remote.call(lambda client: news(client, query)).wait(),
+            self.advance,
+        )
 
     @property
     def leader(self) -> str | None:
@@ -127,16 +191,35 @@ class InProcessCluster:
 
     def until(self, condition: Callable[[], object], timeout: float = WAIT_SECONDS) -> None:
         """Let time pass until `condition` is true; raise an `AssertionError` after `timeout`."""
-        if not self._room.run(timeout, condition):
+        not_before = 0.0
+
+        def is_true() -> object:
+            nonlocal not_before
+            if (began := self.seconds) < not_before:
+                return False
+            found = condition()
+            if self.seconds > began:
+                not_before = self.seconds + POLL_SECONDS
+            return found
+
+        if not self._room.run(timeout, is_true):
             raise NeverHappened(f"did not happen within {timeout:g} s of the cluster's time")
 
     def advance(self, seconds: float) -> None:
         """Let time pass."""
         self._room.run(seconds, lambda: False)
 
+    async def advance_async(self, seconds: float) -> None:
+        """Let time pass, and let the other tasks of the asyncio loop run meanwhile."""
+        end = self.seconds + seconds
+        while (left := end - self.seconds) > 0:
+            await asyncio.sleep(0)
+            self.advance(min(left, STEP_SECONDS))
+
     def crash(self, party: Party) -> None:
         """End the process of a node or client at once."""
-        self._computer(party).kill()
+        with self._room.mutex:
+            self._computer(party).kill()
         if isinstance(party, str):
             del self._computers[party]
             self._disks[party] = self._disks[party].crash()
@@ -163,7 +246,8 @@ class InProcessCluster:
         )
         node.date = lambda: self._epoch + self.seconds
         try:
-            node.startService()
+            with self._room.mutex:
+                node.startService()
         except BaseException:
             # The disk must serve the next attempt, as with the former code.
             self._disks[id] = self._disks[id].crash()
@@ -184,9 +268,10 @@ class InProcessCluster:
 
     def heal(self) -> None:
         """End all pauses and cuts."""
-        for computer in self._computers.values():
-            computer.resume()
-            computer.reconnect()
+        with self._room.mutex:
+            for computer in self._computers.values():
+                computer.resume()
+                computer.reconnect()
 
     def _computer(self, party: Party) -> Computer:
         if party not in self._computers:

@@ -25,6 +25,7 @@ from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.auditor import NAME, Auditor
 from raft.testing.cluster.client import SimClient, serving
 from raft.testing.cluster.node import SWITCH_SECONDS, SimNode
+from raft.testing.cluster.proxy_clients import AsyncCalls, BlockingCalls
 from raft.testing.cluster.storm import Commands, Storm
 from raft.testing.cluster.whole_node import ELECTED_SECONDS, EPOCH
 from raft.testing.cluster.wire import Wire
@@ -166,6 +167,18 @@ class SimCluster(Generic[M]):
         answer = self._client.read(query, timeout)
         self._auditor.ask(self.codec.encode(query))
         return answer
+
+    def _proxy_client(self, is_async: bool) -> AsyncCalls | BlockingCalls:
+        def has_answer(query: object) -> bool:
+            node = serving(self.wire)
+            return node is not None and not node.machine.awaits(query)
+
+        def wait(query: object) -> Any:
+            self._run_until(lambda: has_answer(query), WAIT_SECONDS)
+            return self.read(query)
+
+        calls = BlockingCalls(self.write, self.read, wait, self.run)
+        return AsyncCalls(calls, has_answer) if is_async else calls
 
     # What befalls it.
 

@@ -1,0 +1,90 @@
+"""The background thread of the asyncio and blocking APIs, on a simulated computer.
+
+No thread is started: whoever waits for a call lets the time of the cluster pass. A blocking call of
+the test's own thread does so at once, because nothing else can happen meanwhile. A task or another
+thread may be a worker that waits all through the test, so it goes no faster than the real clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+
+from raft.bridge.thread import Call, ReactorThread
+from raft.testing.cluster.computers import Computer
+from raft.testing.cluster.world import NeverHappened
+
+WAIT_SECONDS: Final = 60.0
+STEP_SECONDS: Final = 0.02
+"""How much time passes at once. A call that needs only a few round trips ends within one step."""
+
+
+class SimulatedThread(ReactorThread):
+    """Runs the calls of one client on its computer."""
+
+    def __init__(self, computer: Computer, test_thread: int) -> None:
+        super().__init__(computer)
+        self._computer, self._room, self._test_thread = computer, computer.room, test_thread
+        self._waiting: dict[Call[Any], threading.Event] = {}
+
+    @property
+    def is_running_here(self) -> bool:
+        """See `ReactorThread`."""
+        return self._room.calling_thread == threading.get_ident()
+
+    def submit(self, function: Callable[[], object]) -> None:
+        """See `ReactorThread`."""
+        self._computer.callLater(0, function)
+
+    def begin(self, call: Call[Any]) -> None:
+        """Start a call, and let time pass until it has ended; for a task, from its loop."""
+        ended = self._waiting[call] = threading.Event()
+        self.submit(call.start)
+        if call.future is not None:
+            loop = call.future.get_loop()
+            loop.call_soon(self._step_in_loop, call, call.future, self._room.now + STEP_SECONDS)
+        elif threading.get_ident() != self._test_thread:
+            while not ended.is_set():
+                self._step(call, self._room.now + STEP_SECONDS)
+                ended.wait(STEP_SECONDS)
+        elif not self._let_pass(call, WAIT_SECONDS):
+            raise NeverHappened(
+                f"the call did not end within {WAIT_SECONDS:g} s of the cluster's time"
+            )
+
+    def finish(self, call: Call[Any]) -> None:
+        """See `ReactorThread`."""
+        super().finish(call)
+        self._deliver()
+        if (ended := self._waiting.pop(call, None)) is not None:
+            ended.set()
+
+    def _step_in_loop(self, call: Call[Any], future: asyncio.Future[None], end: float) -> None:
+        if future.done():
+            return
+        try:
+            self._step(call, end)
+        except Exception as error:
+            future.set_exception(error)
+        if call in self._waiting:
+            # The end is fixed now, so that the steps of many tasks do not add up.
+            end = self._room.now + STEP_SECONDS
+            future.get_loop().call_later(STEP_SECONDS, self._step_in_loop, call, future, end)
+
+    def _step(self, call: Call[Any], end: float) -> None:
+        """Let time pass until `end`, unless another thread lets it pass."""
+        if self._room.mutex.acquire(blocking=False):
+            try:
+                self._let_pass(call, end - self._room.now)
+            finally:
+                self._room.mutex.release()
+
+    def _let_pass(self, call: Call[Any], seconds: float) -> bool:
+        """Let up to `seconds` pass; return whether the call has ended."""
+        self._room.run(seconds, lambda: call not in self._waiting or not self._computer.is_alive)
+        if call in self._waiting and not self._computer.is_alive:
+            # It is no `RaftError`, so that it ends a worker that retries.
+            call.give_up(NeverHappened("the client has crashed, or its cluster is closed"))
+        return call not in self._waiting
