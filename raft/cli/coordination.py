@@ -36,7 +36,9 @@ def connect(cluster: Cluster) -> Iterator[BlockingClient]:
     """Yield a client of a cluster that has the coordination machine."""
     with cluster.connect() as client:
         if usage_of(client) is None:
-            raise click.ClickException('this needs a cluster with machine = "coordination"')
+            raise click.ClickException(
+                'this needs a cluster with machine = "coordination", or with a Coordinated class'
+            )
         yield client
 
 

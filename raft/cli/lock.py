@@ -91,7 +91,7 @@ def lock(
     The lock is held until COMMAND and all its descendants have ended. RAFT_LOCK_TOKEN has the
     fencing token. If the lease cannot be renewed, they all get SIGTERM, and SIGKILL a fifth of the
     ttl later; the exit code is 76. It is 75 if the lock was not granted in time. The cluster needs
-    machine = "coordination".
+    machine = "coordination", or a Coordinated class.
     """
     del as_json
     if no_wait and wait_seconds:

@@ -87,7 +87,8 @@ class Lease:
         try:
             self.id = await self._access.write("lease", self.seconds, owner)
         except CommandError as error:
-            text = f'{cause_of(error)}; to get leases, give the nodes machine = "coordination"'
+            remedy = 'give the nodes machine = "coordination", or a Coordinated class'
+            text = f"{cause_of(error)}; to get leases, {remedy}"
             raise BadConfiguration(text) from error
         if self.is_lost:
             await self.end()
