@@ -96,7 +96,9 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as path:
         directory = Path(path)
         for example in (ROOT / "examples").rglob("*"):
-            if example.suffix in (".py", ".tac"):
+            # Django has no annotations.
+            is_django = example.name == "manage.py" or "shop" in example.relative_to(ROOT).parts
+            if example.suffix in (".py", ".tac") and not is_django:
                 name = example.stem if example.suffix == ".py" else f"{example.stem}_tac"
                 is_taken = (directory / f"{name}.py").exists()
                 shutil.copy(example, directory / f"{name}{'_2' * is_taken}.py")

@@ -1,0 +1,34 @@
+from collections.abc import Callable
+
+from django.conf import settings
+from django.http import HttpRequest, JsonResponse
+from django.views.decorators.http import require_GET, require_POST
+from tickets import Unavailable
+
+from raft import RaftError
+from shop.cluster import tickets
+
+
+def answer(call: Callable[[], object]) -> JsonResponse:
+    try:
+        return JsonResponse({"result": call()})
+    except RaftError as error:
+        status = 409 if isinstance(error, Unavailable) else 503
+        return JsonResponse({"error": str(error)}, status=status)
+
+
+@require_POST
+def reserve(request: HttpRequest, seat: str) -> JsonResponse:
+    if not (email := request.POST.get("email")):
+        return JsonResponse({"error": "email is missing"}, status=400)
+    return answer(lambda: tickets.reserve(seat, email, settings.RESERVATION_SECONDS))
+
+
+@require_POST
+def pay(_: HttpRequest, order: str) -> JsonResponse:
+    return answer(lambda: tickets.pay(order))
+
+
+@require_GET
+def history(_: HttpRequest, order: str) -> JsonResponse:
+    return answer(lambda: tickets.history(order))
