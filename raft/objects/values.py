@@ -363,7 +363,8 @@ class Converter:
         self._flatten = flattener(annotation, path, use)
         self._flatten_decoded = flattener(annotation, path, Use.ANSWER)
         self._has_records = any(each.kind == "record" for each in active.walk())
-        self._has_post_init = has_post_init(annotation)
+        # A query stores nothing, and must be able to show what earlier code has stored.
+        self._has_post_init = use is not Use.ANSWER and has_post_init(annotation)
         self.runs_code = runs_code(annotation)
         # Flattening a stored value has checked its types; the decoder checks all else.
         is_limited = any(each.limits or each.values for each in own.walk())

@@ -416,6 +416,14 @@ def test_the_order_of_a_set_is_no_effect_under_format_1():
     assert effects_of(first, 2) != effects_of(second, 2)
 
 
+def test_a_query_shows_a_value_that_format_1_has_stored():
+    source = storing("Price", "Price(1)", TAXED)
+    node = node_of(source + "    @query\n    def get(self) -> Price: return self.rows[1]\n", 1)
+    node.write(["put"])
+    node.machine.switch_schema(node.machine.schema)
+    assert node.machine.query(["get"]) == {"cents": 4}
+
+
 def test_a_proxy_sorts_a_set():
     source = "@define\nclass App(Replicated):\n    @query\n"
     source += "    def echo(self, names: list[str]) -> list[str]: return names\n"
