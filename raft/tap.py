@@ -161,10 +161,8 @@ class NodeProcess(MultiService):
             # The terminal was closed, and the node ends with it.
             signal.raise_signal(signal.SIGTERM)
             return
-        if self.log is not None and self.log.file is not None:
-            _log.info("SIGHUP: the log goes on in {path}", path=self.log.file.path)
-        else:
-            _log.info("SIGHUP: the node goes on; only a log of twistd's --logfile is opened anew")
+        # The log file follows its path by itself, with the next line.
+        _log.info("SIGHUP: reloading certificates and reopening the log file, if there are any")
         if self.node.tls is not None:
             self.node.tls.reload()
 

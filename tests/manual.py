@@ -39,7 +39,6 @@ from raft.node.log import entries
 from raft.ops.api.routes import STATUSES
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
-from raft.ops.problems import KINDS
 from raft.tap import Options
 from raft.transport import boxes, commands
 from raft.transport.peer import network as peers
@@ -51,6 +50,7 @@ PAGES = [
     *sorted((ROOT / "docs").rglob("*.md")),
     *sorted((ROOT / "benchmarks").rglob("*.md")),
 ]
+JSON_API = "with `listen.http_api`, the writes and reads of the JSON API; otherwise 404"
 PART = re.compile(r"(<!-- generated: ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -471,10 +471,9 @@ PARTS: Mapping[str, Callable[[], str]] = {
     "status": status_keys,
     "entry": lambda: helped(entries.KEYS),
     "metrics": metrics,
-    "routes": lambda: table(("path", "answer"), ((f"`{at}`", text) for at, text in ROUTES.items())),
-    "problems": lambda: table(
-        ("kind", "level", "title"),
-        ((f"`{kind}`", level, title.format(id="node3")) for kind, (level, title) in KINDS.items()),
+    "routes": lambda: table(
+        ("path", "answer"),
+        ((f"`{at}`", text) for at, text in (ROUTES | {"/v1/...": JSON_API}).items()),
     ),
     "wire-bounds": wire_bounds,
     "questions": questions_of_clients,

@@ -14,6 +14,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.job }} knows a leader. Run raft status."
+      # A node that is cut off reports 0 while the others serve, so these take the best answer.
+      - alert: RaftWritesFail
+        expr: max by (job) (raft_writes_work) == 0 and max by (job) (raft_reads_work) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes to {{ $labels.job }} fail; reads work. Run raft status."
+      - alert: RaftWritesAndReadsFail
+        expr: max by (job) (raft_reads_work) == 0 and max by (job) (raft_leader_known) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has a leader, but writes and reads fail. Run raft status."
       - alert: RaftNodeFailed
         expr: raft_failed == 1
         labels: {severity: critical}

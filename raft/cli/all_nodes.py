@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from threading import Thread
 from typing import Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, interruptible
 from raft.client.route import FoundCluster
+from raft.client.search import is_same
 from raft.errors import RaftError, cause_of
 
 LONGEST_SECONDS = 5.0
@@ -59,10 +60,17 @@ def gather(cluster: Cluster) -> list[Row]:
         for id, address in members.items():
             if id not in rows and not address:
                 rows[id] = Row("", id, None, "the cluster knows no client address of it")
-            elif address in rows and rows[address].status is None:
+            for key in [key for key, row in rows.items() if _is_nameless_at(row, address)]:
                 # Given by address, did not answer, and is known by name now.
-                rows[id] = Row(address, id, None, rows.pop(address).error)
+                silent = evolve(rows.pop(key), id=id)
+                if id not in answered:
+                    rows[id] = silent
+                wanted.pop(address, None)
     return sorted(rows.values(), key=lambda row: (row.id == "", row.id, row.address))
+
+
+def _is_nameless_at(row: Row, address: str) -> bool:
+    return bool(address) and not (row.id or row.status) and is_same(row.address, address)
 
 
 def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import click
 
 from raft.cli import consent
+from raft.cli.certs import unused
 from raft.cli.cluster_options import Cluster, cluster_options_with, run, wait_option
 from raft.cli.json_output import moment, tell
 from raft.cli.key_options import key_options
@@ -45,6 +47,11 @@ def backup(
         found = verify(str(file), keys)
         tell(as_json, f"{file} is whole: {told(found)}.", **facts(found))
         return 0
+    # The node takes a snapshot for it, so a file that cannot be written is refused first.
+    if not os.access(unused(file).parent, os.W_OK):
+        raise click.ClickException(
+            f"this user may not write into {file.parent}; choose another directory"
+        )
 
     async def work(client: RaftClient) -> int:
         with progress("Saving") as done:

@@ -27,6 +27,7 @@ from raft.cli.reactor import perform
 from raft.cli.tables import harmless
 from raft.errors import BadConfiguration, RaftError
 from raft.security.credentials import Credentials, read_token
+from raft.transport.endpoints import parse_dial
 
 if TYPE_CHECKING:
     from raft.blocking.coordination import BlockingCoordination
@@ -146,6 +147,13 @@ class Cluster:
         return self
 
     def _settings(self) -> dict[str, Any]:
+        for address in () if self.tls or self.allow_plaintext else self.endpoints:
+            if not ((parsed := parse_dial(address)).is_private or parsed.is_encrypted):
+                raise BadConfiguration(
+                    f"{address} is on another host, so the connection needs TLS: give "
+                    "--certificate, such as admin.pem of `raft init --tls`. If the cluster has no "
+                    "TLS and you trust the network, give --allow-plaintext"
+                )
         return {
             "timeout_seconds": self.timeout_seconds,
             "connect_timeout_seconds": min(1.0, self.timeout_seconds),

@@ -87,7 +87,7 @@ class Model:
         renamed = re.sub(name, lambda found: found[1] + place.id, directory)
         if renamed == directory and (place.host == self.host or is_loopback(place.host)):
             renamed = str(Path(directory).parent / f"{place.id}-data")
-        shared = {table: self.tables.get(table, {}) for table in ("timings", "limits")}
+        shared = {table: self.tables.get(table, {}) for table in ("timings", "limits", "tls")}
         return {"node": node | {"data_directory": renamed}, **shared}
 
     def report_others(self, path: Path, text: str) -> None:
@@ -112,7 +112,7 @@ class Model:
     type=click.IntRange(1, NODES_END - 1),
     default=3,
     show_default=True,
-    help="The number of nodes; an odd number.",
+    help="The number of nodes. Four tolerate only one failure, like three.",
 )
 @click.option(
     "--base-port",
@@ -160,8 +160,9 @@ def init(
     It overwrites nothing, and prints the commands that start the nodes.
 
     With --join it writes one file, for a node that joins a running cluster: start the node, then
-    run `raft join`. --host is then the host of this node. The other options, the data directory,
-    the timings and the limits follow the files in DIRECTORY.
+    run `raft join`. --host is then the host of this node, and is required unless the others are on
+    the loopback. The other options, the data directory, the access file, the timings and the limits
+    follow the files in DIRECTORY.
     """
     model = None if joining is None else Model.found_in(directory)
     if model is not None:
@@ -200,7 +201,7 @@ def init(
     if tls:
         _explain_tls(directory / TLS_DIRECTORY, founders)
     if joining is not None:
-        _explain_join(paths[0])
+        _explain_join(paths[0], directory / TLS_DIRECTORY / "admin.pem" if tls else None)
 
 
 def _check_absent(paths: Sequence[Path]) -> None:
@@ -209,8 +210,9 @@ def _check_absent(paths: Sequence[Path]) -> None:
             raise click.ClickException(f"{path} is there already; choose another directory")
 
 
-def _explain_join(path: Path) -> None:
+def _explain_join(path: Path, admin: Path | None) -> None:
     join = f"raft join --config {shlex.quote(str(path))} -e ADDRESS"
+    join += f" --certificate {shlex.quote(str(admin))}" if admin else ""
     click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
 
 

@@ -79,6 +79,9 @@ class LazyGroup(click.Group):
         if not isinstance(command, click.Command):
             raise InvariantViolated(f"{module}:{name} is no command")
         add_examples(command, f"raft {cmd_name}")
+        for each in getattr(command, "commands", {}).values():
+            # click wraps a summary that it is given, and cuts off one that it derives.
+            each.short_help = each.get_short_help_str(limit=sys.maxsize)
         return command
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:

@@ -11,6 +11,7 @@ import click
 from attrs import evolve
 
 from raft.cli import consent
+from raft.cli.all_nodes import ask_all
 from raft.cli.cluster_options import (
     DEFAULT_ENDPOINTS,
     NODE_FILE,
@@ -24,10 +25,17 @@ from raft.cli.cluster_options import (
 )
 from raft.cli.json_output import tell, to_json
 from raft.cli.progress import progress
-from raft.cli.tables import print_table
+from raft.cli.tables import harmless, print_table
 from raft.config import NodeConfig, read_config
 from raft.config.addresses import refuse_everywhere
-from raft.errors import BadConfiguration, NotFound, Timeout
+from raft.errors import (
+    BadConfiguration,
+    ConfigurationAbandoned,
+    ConfigurationInProgress,
+    NotFound,
+    RaftError,
+    Timeout,
+)
 from raft.transport.endpoints import parse_dial, readable
 
 if TYPE_CHECKING:
@@ -48,41 +56,83 @@ def member() -> None:
     """Show and change the members of a running cluster."""
 
 
-def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> None:
-    """Carry out one change, and see that the leader reaches `newcomer`; explain a timeout."""
+def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> bool:
+    """Carry out one change, and explain a failure.
+
+    With a `newcomer`, see that the leader reaches it, and return whether it is a learner there.
+    """
 
     async def work(client: RaftClient) -> int:
-        await change(client, wait_seconds)
+        try:
+            await change(client, wait_seconds)
+        except Timeout as error:
+            if not error.appended:
+                raise
+            otherwise = f"{error} It may still go on: see raft member list."
+            raise click.ClickException(await _describe_joining(client) or otherwise) from error
+        except ConfigurationInProgress as error:
+            if joining := await _describe_joining(client):
+                raise click.ClickException(f"nothing is done, because {joining}") from error
+            raise
         return 0
 
     try:
         with progress("Changing the members"):
             run(cluster, work)
-    except Timeout as error:
-        if not error.appended:
-            raise
-        raise click.ClickException(f"{error} It may still go on: see raft member list.") from error
-    if newcomer:
-        _await_connection(cluster, newcomer)
+    except ConfigurationAbandoned as error:
+        hint = f"The leader's log says whether it could connect to {error.server}, and where."
+        raise click.ClickException(f"{error} {hint}") from error
+    return bool(newcomer) and _await_connection(cluster, newcomer)
 
 
-def _await_connection(cluster: Cluster, id: str) -> None:
-    """Raise unless the leader reaches a member. Adding a listed member changes nothing."""
+async def _describe_joining(client: RaftClient) -> str:
+    """Say which node the change in progress is waiting for; nothing if that is not known."""
+    try:
+        status: Any = await client.leader_status()
+    except RaftError:
+        return ""
+    row = next((each for each in status["members"] if each["role"] == "joining"), None)
+    if row is None:
+        return ""
+    if row["connected"]:
+        return f"{row['id']} is still catching up, and joins after that: see raft member list."
+    return (
+        f"{row['id']} has not joined yet: the leader has no connection with it at "
+        f"{readable(row['peer_address'])} ({row.get('refusal') or 'nothing answers there'}). "
+        "Start it at that address. If it stays silent, the leader cancels the change by itself."
+    )
+
+
+def _await_connection(cluster: Cluster, id: str) -> bool:
+    """Return whether a member is a learner; raise unless the leader reaches it.
+
+    Adding a listed member changes nothing, so a change that has succeeded does not show that.
+    """
     deadline = time.monotonic() + CONNECT_SECONDS
     with cluster.connect() as client:
         while True:
             status: Any = client.leader_status()
             row: Any = next((each for each in status["members"] if each["id"] == id), {})
             if row.get("connected"):
-                return
+                return row.get("voter") is False
             if row.get("refusal") or time.monotonic() >= deadline:
                 break
             time.sleep(0.2)
     cause = row.get("refusal") or f"no answer at {readable(row.get('peer_address', ''))}"
     raise click.ClickException(
         f"{id} is listed as a member, but the leader has no connection with it ({cause}). If it "
-        f"has lost its data, run `raft member remove {id}` first, and then add it again."
+        f"has lost its data, run `raft member remove {id}` first, and then add it again. If it is "
+        "only stopped, start it."
     )
+
+
+def _check_move(cluster: Cluster, id: str, clients: str) -> None:
+    """Warn unless the member answers at its new address. It may be started there afterwards."""
+    (row,) = ask_all(cluster, {clients: id})
+    if row.status is None or row.id != id:
+        cause = row.error or f"that is {row.id}"
+        said = f"{id} does not answer there yet ({cause}). Start it with these addresses."
+        click.echo(harmless(said), err=True)
 
 
 def fields(id: str, peers: str, clients: str) -> dict[str, object]:
@@ -111,6 +161,8 @@ def _change(
             newcomer = given["id"] if name not in ("remove", "move") else ""
             changed(cluster, function(**given), wait_seconds, newcomer)
             tell(as_json, told.format(**given), change=name, id=given["id"])
+            if name == "move":
+                _check_move(cluster, given["id"], given["clients"])
 
         called.__doc__ = function.__doc__
         command: Any = cluster_options(_wait(consent.consent_options(called) if asks else called))
@@ -125,16 +177,20 @@ def _change(
 
 @_change("add", "id", "peers", "clients", told="{id} is a voter of the cluster.")
 def add(id: str, peers: str, clients: str) -> Change:
-    """Add the running server ID, at its addresses for PEERS and for CLIENTS, as a voter.
+    """Add a running node as a voter.
 
-    It catches up as a learner first. If it does not, nothing changes.
+    PEERS and CLIENTS are the addresses of the node ID. It catches up as a learner first. If it does
+    not, nothing changes.
     """
     return lambda client, seconds: client.add(fields(id, peers, clients), seconds)
 
 
 @_change("add-learner", "id", "peers", "clients", told="{id} is a learner of the cluster.")
 def add_learner(id: str, peers: str, clients: str) -> Change:
-    """Add the running server ID, which gets the log and does not vote."""
+    """Add a running node that does not vote.
+
+    PEERS and CLIENTS are the addresses of the node ID. It gets the log, and answers reads.
+    """
     return lambda client, seconds: client.add_learner(fields(id, peers, clients), seconds)
 
 
@@ -151,7 +207,7 @@ def promote(id: str) -> Change:
     asks="remove {id}?",
 )
 def remove(id: str) -> Change:
-    """Remove the server ID, dead or alive."""
+    """Remove the node ID, dead or alive."""
     return lambda client, seconds: client.remove(id, seconds)
 
 
@@ -165,7 +221,10 @@ def remove(id: str) -> Change:
     asks="remove {old} for {id}?",
 )
 def replace(old: str, id: str, peers: str, clients: str) -> Change:
-    """Let the running server ID join, and remove OLD in the same step."""
+    """Replace a member by a running node.
+
+    The node ID, at the addresses PEERS and CLIENTS, joins, and OLD is removed in the same step.
+    """
     return lambda client, seconds: client.replace(old, fields(id, peers, clients), seconds)
 
 
@@ -177,9 +236,9 @@ def replace(old: str, id: str, peers: str, clients: str) -> Change:
     told="{id} is to be reached at {peers}, for clients at {clients}.",
 )
 def move(id: str, peers: str, clients: str) -> Change:
-    """Tell the cluster other addresses of the member ID, for PEERS and for CLIENTS.
+    """Change the addresses of a member.
 
-    It should listen there already, or be started with these addresses now.
+    The node ID should listen at PEERS and CLIENTS already, or be started with these addresses now.
     """
 
     async def change(client: RaftClient, seconds: float) -> None:
@@ -259,6 +318,11 @@ def join(
     newcomer = newcomer_of(node)
     if node.listen.allow_plaintext:
         cluster = evolve(cluster, allow_plaintext=True)
+    if node.credentials and not (cluster.tls or cluster.allow_plaintext):
+        raise click.UsageError(
+            f"{path} uses TLS, and only an admin can add a node: give --certificate with an "
+            "admin's certificate, such as admin.pem"
+        )
     if not (is_typed("endpoints") or is_typed("context")):
         # The file is all that was typed, so a variable or the current context must agree with it.
         evolve(cluster, expected=Expected(path, node.node.cluster)).verified()
@@ -275,10 +339,10 @@ def join(
         else:
             await client.add(newcomer, seconds)
 
-    role = "a learner" if learner else "a voter"
-    told = f"{node.node.id} is {role} of the cluster."
-    changed(cluster, change, wait_seconds, node.node.id)
-    tell(as_json, told, change="join", id=node.node.id)
+    # The node that replaces a learner is a learner too.
+    is_learner = changed(cluster, change, wait_seconds, node.node.id)
+    role = "learner" if learner or is_learner else "voter"
+    tell(as_json, f"{node.node.id} is a {role} of the cluster.", change="join", id=node.node.id)
 
 
 def newcomer_of(node: NodeConfig) -> dict[str, object]:

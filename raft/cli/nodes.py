@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import click
 
+from raft.blocking import BlockingClient
 from raft.cli.all_nodes import gather
 from raft.cli.cluster_options import Cluster, cluster_options, wait_option
 from raft.cli.json_output import tell, to_json
 from raft.cli.progress import progress
 from raft.cli.tables import harmless, print_table
-from raft.errors import NotFound, RaftError, cause_of
+from raft.errors import NotFound, RaftError, Timeout, cause_of
 from raft.release import VERSION
 from raft.transport.endpoints import readable
 
@@ -23,11 +25,29 @@ def transfer(cluster: Cluster, as_json: bool, id: str) -> None:
     """Hand the leadership to the voter ID, or to the one with the longest log."""
     with cluster.connect() as client:
         before, _ = client.leader()
-        leader = before if before == id else client.transfer_leadership(id)
+        try:
+            leader = before if before == id else client.transfer_leadership(id)
+        except Timeout as error:
+            if error.appended or not (said := _why_not_taken(client, id)):
+                raise
+            raise click.ClickException(said) from error
     if id and leader != id:
         raise click.ClickException(f"{leader} won the election, not {id}; try again")
     said = "leads already" if leader == before else f"leads in place of {before}"
     tell(as_json, harmless(f"{leader} {said}."), leader=leader, previous=before)
+
+
+def _why_not_taken(client: BlockingClient, id: str) -> str:
+    """Explain a failed transfer by the leader's status; return nothing if no leader answers."""
+    try:
+        status: Any = client.leader_status()
+    except RaftError:
+        return ""
+    problems = [
+        each for each in status.get("problems", ()) if each["node"] and id in ("", each["node"])
+    ]
+    causes = "".join(f" {each['title']}." for each in problems) or " Try again."
+    return f"{id or 'the other voters'} did not take over, and {status['id']} leads.{causes}"
 
 
 @click.command()
@@ -39,7 +59,10 @@ def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: 
 
     A snapshot shortens a node's log and its next start. For a copy to keep, use `raft backup`.
     """
-    rows = {row.id or row.address: row for row in gather(cluster)}
+    found = gather(cluster)
+    # The leader names all members, so an address without a name is that of a former one.
+    has_leader = any(row.leads for row in found)
+    rows = {row.id or row.address: row for row in found if row.id or not has_leader}
     if unknown := set(ids) - set(rows):
         raise NotFound(f"no node is called {min(unknown)!r}; found were {', '.join(rows)}")
     nodes = []

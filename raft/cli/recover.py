@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from collections.abc import Sequence
@@ -153,7 +154,7 @@ def remarks(found: Sequence[tuple[str, Found]]) -> list[str]:
     clusters: dict[str, list[str]] = {}
     for path, each in found:
         if isinstance(each, RaftError):
-            lines.append(f"raft: {path}: {each}")
+            lines.append(_error_line(path, each))
             continue
         if isinstance(each, Wreck):
             lines += left_of(path, each)
@@ -184,11 +185,15 @@ def remarks(found: Sequence[tuple[str, Found]]) -> list[str]:
     return lines
 
 
+def _error_line(path: str, error: Exception) -> str:
+    return f"raft: {error}" if os.path.abspath(path) in str(error) else f"raft: {path}: {error}"
+
+
 def left_of(path: str, found: Wreck) -> list[str]:
     """Say what is left in a damaged directory, and whether the other servers can repair it."""
     id, salvaged = found.identity.server_id, found.salvaged
     good = ", ".join(f"{each.start} to {each.end - 1}" for each in salvaged.stretches)
-    lines = [f"raft: {path}: {found.error}", f"{id}: good are entries {good or 'none'}."]
+    lines = [_error_line(path, found.error), f"{id}: good are entries {good or 'none'}."]
     if salvaged.last is not None:
         lines.append(
             f"{id}: its log went up to entry {salvaged.last[1]} of term {salvaged.last[0]}."

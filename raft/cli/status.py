@@ -15,8 +15,13 @@ from raft.ops.problems import seen_from_outside, verdict
 from raft.transport.endpoints import readable
 
 FAILING = 1
-REMARKED = ("diverged", "disputed", "held", "election", "removed", "no-cluster")
-"""Problems that `_remark` tells, also of nodes of older releases."""
+REMARKED = ("diverged", "disputed")
+"""Problems that `_remark` tells with their remedy, also of nodes of older releases."""
+IN_THE_VERDICT = ("outage", "no-writes")
+"""Problems whose title is the first line of the output."""
+NO_ANSWER = (
+    "Check the addresses, the certificate, and that the nodes run: docs/howto/troubleshooting.md."
+)
 
 
 @click.command()
@@ -38,6 +43,8 @@ def status(cluster: Cluster, as_json: bool) -> int:
         _remark(rows)
         _advise(rows)
         _name_strays(rows, cluster.context)
+        if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
+            say(f"Nothing is applied on {', '.join(held)}: started with --hold.")
     return 0 if _writes_work(leader) or leader.get("machine_held") else FAILING
 
 
@@ -60,6 +67,8 @@ def _verdict(rows: Sequence[Row]) -> str:
     leader = _leader(rows)
     if not any(row.status for row in rows):
         return "No node has answered."
+    if all(row.status.get("members") == [] for row in rows if row.status) and not leader:
+        return "No member of a cluster has answered."
     return verdict({"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
 
 
@@ -67,13 +76,14 @@ def _remark(rows: Sequence[Row]) -> None:
     """Print what the table has no column for."""
     # Only an upgraded node knows what is to come, and the leader may be upgraded last.
     for row in sorted(rows, key=lambda row: not row.leads):
-        if said := _switch_text(row.status or {}):
+        # A node without a leader may have an empty or an old log.
+        if not (found := row.status or {}).get("leaderless_reason") and (
+            said := _switch_text(found)
+        ):
             say(said)
             break
     for said in _divergence_texts(rows):
         say(said, "red", bold=True)
-    if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
-        say(f"Nothing is applied on {', '.join(held)}: started with --hold.")
     for row in rows:
         if (found := row.status or {}).get("storage_full") and "problems" not in found:
             where = found.get("data_directory", "its data directory")
@@ -106,12 +116,15 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}
     leaders = {str(row.status.get("leader")) for row in rows if row.status}
-    silent = {} if _leader(rows) else {id: errors[id] for id in leaders & errors.keys()}
-    return seen_from_outside(list(found.values()), answered, silent)
+    return seen_from_outside(
+        list(found.values()), answered, errors, () if _leader(rows) else leaders
+    )
 
 
 def _advise(rows: Sequence[Row]) -> None:
     """Print what the page would say."""
+    if not any(row.status for row in rows):
+        say(NO_ANSWER)
     for row in rows:
         said = row.status or {}
         if reason := said.get("handover_reason"):
@@ -121,7 +134,8 @@ def _advise(rows: Sequence[Row]) -> None:
     for each in problems_in(rows):
         if each["kind"] not in REMARKED:
             colour = "red" if each["level"] == "critical" else "yellow"
-            say(f"{each['title']}. {each['effect']}".strip(), colour, bold=True)
+            title = "" if each["kind"] in IN_THE_VERDICT else f"{each['title']}."
+            say(f"{title} {each['effect']}".strip(), colour, bold=True)
             for step in each["remedy"]:
                 say(f"  {step['say']}")
                 if step["run"]:

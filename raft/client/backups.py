@@ -15,7 +15,15 @@ from attrs import frozen
 from raft.client.cluster_requests import timed
 from raft.client.links import Link, Remaining
 from raft.client.search import NodeSearch
-from raft.errors import BadBackup, NotAppended, OutcomeUnknown, RaftError, Timeout, cause_of
+from raft.errors import (
+    BadBackup,
+    NotAppended,
+    OutcomeUnknown,
+    RaftError,
+    StorageFull,
+    Timeout,
+    cause_of,
+)
 from raft.formats.backup_file import Backup, BackupReader, BackupWriter, decode_meta, pieces, verify
 from raft.security.keys import Keyring
 
@@ -40,7 +48,7 @@ class BackupTransfer:
 
     async def save(self, remaining: Remaining) -> Backup:
         """See `RaftClient.backup`."""
-        address, name, meta_bytes = await self.search.ask(self._begin, remaining)
+        address, name, meta_bytes = await self._begin_anywhere(remaining)
         in_thread = self.search.links.in_thread
         writer: BackupWriter | None = None
         try:
@@ -61,6 +69,24 @@ class BackupTransfer:
                 await self._request(address, "EndBackup", END_SECONDS, name=name)
         meta = decode_meta(meta_bytes)
         return Backup(opened.path, meta, opened.size_bytes, opened.digest, self.keys.writing_id)
+
+    async def _begin_anywhere(self, remaining: Remaining) -> tuple[str, str, bytes]:
+        """Ask until a node begins, or all have been tried and one still has a full disk."""
+        full: set[str] = set()
+
+        async def step(link: Link, seconds: float) -> tuple[str, str, bytes] | StorageFull:
+            try:
+                return await self._begin(link, seconds)
+            except StorageFull as error:
+                if link.address in full:
+                    return error
+                full.add(link.address)
+                raise
+
+        begun = await self.search.ask(step, remaining)
+        if isinstance(begun, StorageFull):
+            raise begun
+        return begun
 
     async def _begin(self, link: Link, seconds: float) -> tuple[str, str, bytes]:
         answer = await timed(link, "BeginBackup", seconds)

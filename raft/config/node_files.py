@@ -37,7 +37,7 @@ $node
 
 $listen$tls
 ${advertised}[advertise]
-# The addresses at which others reach this node, if they are not those in [[members]].
+# The addresses at which others reach this node; by default those in [[members]].
 ${advertised}peers = "$peers"
 ${advertised}clients = "$clients"
 
@@ -54,7 +54,7 @@ TLS = string.Template("""
 # This node's key and certificate, with authorities.pem beside them. See `raft certs --help`.
 certificate = "tls/$id.pem"
 # Tokens, and names that are shut out.
-# access = "access.toml"
+$access
 """)
 
 FOUNDERS = """\
@@ -153,7 +153,7 @@ def content(
 ) -> str:
     """Return the text of one node's file; `everyone` are the first members, or none of them.
 
-    `settings` has further values for the tables `node`, `timings` and `limits`.
+    `settings` has further values for the tables `node`, `timings` and `limits`, and `tls.access`.
     """
     settings = settings or {}
     beyond = not tls and any(not is_loopback(other.host) for other in (place, *everyone))
@@ -171,6 +171,9 @@ def content(
         "http": f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
         "allow_plaintext": beyond or None,
     }
+    access = '# access = "access.toml"'
+    if path := settings.get("tls", {}).get("access"):
+        access = f'access = "{_toml(str(path))}"'
     head = HEAD.substitute(
         id=place.id,
         cluster=cluster,
@@ -181,9 +184,9 @@ def content(
         limits=_keys(LimitsTable, settings.get("limits", {})),
         peers=_toml(place.peers),
         clients=_toml(place.clients),
-        # If no member is listed, nothing else tells where this one is.
-        advertised="# " if everyone else "",
-        tls=TLS.substitute(id=place.id) if tls else "",
+        # Once no member is listed, only an endpoint on the loopback tells where this node is.
+        advertised="# " if everyone and is_loopback(place.host) else "",
+        tls=TLS.substitute(id=place.id, access=access) if tls else "",
     )
     members = [
         MEMBER.substitute(id=each.id, peers=_toml(each.peers), clients=_toml(each.clients))

@@ -363,6 +363,7 @@ class _QuietSite(Site):
     """Twisted's, without a log line for each request of each monitor."""
 
     displayTracebacks = False
+    noisy = False
 
     def __init__(self, pages: Resource, reactor: Any, api: Api | None) -> None:
         super().__init__(  # type: ignore[no-untyped-call]

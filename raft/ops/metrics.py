@@ -30,6 +30,8 @@ from raft.release import VERSION
 CONTENT_TYPE = CONTENT_TYPE_LATEST
 
 GAUGES = (
+    ("writes_work", "writes_work", "1 while writes succeed, as far as this node knows."),
+    ("reads_work", "reads_work", "1 while linearizable reads succeed."),
     ("term", "term", "The current term."),
     ("commit_index", "commit_index", "The index of the last committed entry."),
     ("last_applied_index", "last_applied", "The index of the last applied entry."),

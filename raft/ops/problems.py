@@ -6,6 +6,7 @@ to be copied into a shell, so names and addresses in them are quoted.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from shlex import quote
 from typing import Any, Final
@@ -25,14 +26,20 @@ CLIENT_PORT_REMEDY: Final = (
     "Open the leader's client port in the firewall, or correct its address (raft member move)."
 )
 PEER_PORT_REMEDY: Final = (
-    "The process runs. Check the network and the firewall between the nodes' peer addresses, and "
-    "see in the logs why connections fail."
+    "Check the network and the firewall between the nodes' peer addresses. The logs say why "
+    "connections fail."
+)
+RENEWAL: Final = (
+    "Renew it where the CA is kept, and install the new file on the host; no restart is needed:",
+    "raft certs renew DIRECTORY",
 )
 _OUTAGE_REMEDIES: Final = {
-    "client-port": [(CLIENT_PORT_REMEDY, "")],
-    "slow": [("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1")],
+    "client-port": (CLIENT_PORT_REMEDY, ""),
+    "slow": ("Check the disks and the load of those hosts, and the nodes' logs:", "iostat -x 1"),
+    "expired": RENEWAL,
+    "held": ("When `raft skip` is done, start the nodes without --hold.", ""),
 }
-"""The steps for the causes of an outage that no member's own problem explains."""
+"""The remedy for each kind of outage that is not caused by the members."""
 GONE: Final = ("unreachable", "set-aside")
 
 KINDS: Final = {
@@ -90,39 +97,57 @@ def problems(status: Facts) -> list[Problem]:
 
 
 def seen_from_outside(
-    found: list[Problem], answered: Collection[str], silent_leaders: Mapping[str, str]
+    found: list[Problem],
+    answered: Collection[str],
+    errors: Mapping[str, str],
+    leaders: Collection[str] = (),
 ) -> list[Problem]:
     """Correct the nodes' problems by what a client that has asked all of them knows.
 
     Args:
         found: the problems that the nodes have named.
         answered: the nodes that have answered the client, and so are running.
-        silent_leaders: a leader that its followers hear and the client does not, with the error.
+        errors: for each other member, why it has not.
+        leaders: the nodes that their followers take for the leader, if no leader has answered.
     """
     refused = {each["node"] for each in found if each["kind"] == "refused"}
-    corrected = [
-        _problem(
-            "outage",
-            id,
-            f"{id} leads, and this command cannot reach it: {error}.",
-            (CLIENT_PORT_REMEDY, ""),
-            ("If it is stopped or busy, the others elect a new leader; ask again.", ""),
-        )
-        for id, error in silent_leaders.items()
-    ]
+    corrected = []
     for each in found:
         kind, id = each["kind"], each["node"]
+        if kind in ("unreachable", "no-cluster") and id in refused:
+            continue
         if kind == "unreachable" and id in answered:
             corrected.append(_problem("cut-off", id, each["effect"], (PEER_PORT_REMEDY, "")))
-        elif kind == "no-majority" and set(each.get("missing", "?")) <= set(answered):
-            corrected.append({**each, "remedy": [{"say": PEER_PORT_REMEDY, "run": ""}]})
-        elif not (kind == "no-cluster" and id in refused):
+        elif kind == "no-majority" and set(each.get("missing") or "?") <= set(answered):
+            say = f"These nodes are running. {PEER_PORT_REMEDY}"
+            corrected.append({**each, "remedy": [{"say": say, "run": ""}]})
+        else:
             corrected.append(each)
+    explained = {id for each in found for id in (each["node"], *each.get("missing", ()))}
+    for id, error in errors.items():
+        if id in leaders:
+            effect = f"{id} leads, and this command cannot reach it: {error}."
+            again = "If it is stopped or busy, the others elect a new leader; ask again.", ""
+            remedy = RENEWAL if _has_expired(error) else (CLIENT_PORT_REMEDY, "")
+            corrected.insert(0, _problem("outage", id, effect, remedy, again))
+        elif _has_expired(error) and id not in explained:
+            corrected.append(_expired(id))
     return sorted(corrected, key=lambda each: each["level"] != "critical")
 
 
+def _has_expired(error: str) -> bool:
+    """Tell whether a client has refused a node because of the node's expired certificate."""
+    return "certificate has expired" in error
+
+
 def verdict(status: Facts) -> str:
-    """Say whether writes and reads work."""
+    """Say whether writes and reads work; a node outside the cluster speaks for itself alone."""
+    if (
+        status.get("role") in ("stopped", "diverged")
+        or status.get("removed")
+        or status.get("members") == []
+    ):
+        return "This node serves no writes or reads."
     if _writes_work(status):
         return "Writes and reads work."
     return "Writes fail; reads work." if status.get("reads_work") else "Writes and reads fail."
@@ -204,9 +229,12 @@ def _outside(status: Facts) -> Problem | None:
         join = "Let it join through any member:", _joined(status, id, id)
         return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
     others = [each for each in status["members"] if each["id"] != id]
+    if knowing := [each for each in others if _must_join_again(status, each) == id]:
+        return _must_join(status, id, knowing[0], "")
     refusing = [each for each in others if each.get("refusal")]
+    refusing = [each for each in refusing if not _must_join_again(status, each)]
     if not status["leader"] and refusing and len(refusing) >= min(2, len(others)):
-        return _refused(status, id, refusing[0]["refusal"], "")
+        return _refused(id, refusing[0]["refusal"], "")
     if not status["leader"] and (awaited := status.get("founding_waits_for")):
         return _problem(
             "founding",
@@ -231,8 +259,8 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
         )
     elif outage := status.get("outage"):
         kind = "no-writes" if status["reads_work"] else "outage"
-        remedy = _OUTAGE_REMEDIES.get(outage["kind"], ())
-        yield _problem(kind, "", f"The cause: {outage['cause']}.", *remedy)
+        remedy = _OUTAGE_REMEDIES.get(outage["kind"]) or (_members_remedy(status), "")
+        yield _problem(kind, "", f"The cause: {outage['cause']}.", remedy)
     elif status["voters"] == 2:
         yield _problem(
             "no-spare",
@@ -251,24 +279,56 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
         )
 
 
-def _refused(status: Facts, id: str, reason: str, others: str) -> Problem:
+def _members_remedy(status: Facts) -> str:
+    if any(each["state"] in GONE or each.get("storage_full") for each in status["members"]):
+        return "Follow the steps for each node below. Writes then resume by themselves."
+    return "Run the same release of the state machine on all members."
+
+
+def _must_join_again(status: Facts, member: Facts) -> str:
+    """Return which of this node and `member` has an outdated data directory, if a refusal says so.
+
+    The wrong answer would tell the operator to delete good data. A refusal travels as text, which
+    is about the node that was refused unless it begins with the refusing node's own cluster.
+    """
+    reason = member.get("refusal") or ""
+    if "join again" not in reason or " and as " in reason:
+        # Of two recoveries of one cluster, only the operator knows which one counts.
+        return ""
+    was_refused = reason.startswith("refused by the other side")
+    is_own = was_refused != ("this server's cluster" in reason)
+    return str(status["id"] if is_own else member["id"])
+
+
+def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
+    """Return the problem of the node `id`, which the refusal in the row `member` has named."""
+    reason = member["refusal"]
+    joined = _joined(status, id, id)
+    if id == status["id"]:
+        joined = _joined({"members": [member]}, id, id)
+    steps = [
+        ("Remove it from the cluster:", f"raft member remove {quote(id)}"),
+        ("Start it with an empty data directory and without [[members]], and let it join:", joined),
+    ]
+    # A recovery has removed it already.
+    remedy = steps[1:] if "was recovered as" in reason else steps
+    return _problem("refused", id, _refusal_text(reason, others), *remedy)
+
+
+def _refused(id: str, reason: str, others: str) -> Problem:
     if "certificate" in reason or "TLS" in reason:
-        remedy = [
-            ("Install a valid certificate; the node reads it by itself:", "raft certs show FILE")
-        ]
-    elif "join" in reason:
-        remedy = [
-            ("Remove it from the cluster, if it is a member:", f"raft member remove {quote(id)}"),
-            (
-                "Start it with an empty data directory and without [[members]], and let it join:",
-                _joined(status, id, id),
-            ),
-        ]
+        say = (
+            "Compare the nodes' certificates and CAs, and install valid ones; no restart is needed:"
+        )
+        remedy = say, "raft certs show FILE"
     else:
-        remedy = []
-    return _problem(
-        "refused", id, f"It runs, and its connections are {reason}. {others}".strip(), *remedy
-    )
+        remedy = "Correct what the message names: docs/howto/troubleshooting.md.", ""
+    return _problem("refused", id, _refusal_text(reason, others), remedy)
+
+
+def _refusal_text(reason: str, others: str) -> str:
+    cause = re.sub("^refused( by the other side)?: ", "", reason)
+    return f"It runs, and its connections are refused: {cause}. {others}".strip()
 
 
 def _of_code(status: Facts) -> Iterator[Problem]:
@@ -313,35 +373,45 @@ def _of_code(status: Facts) -> Iterator[Problem]:
 
 
 def _no_majority(status: Facts) -> Problem:
-    voting = [each for each in status["members"] if each["role"] == "voter"]
-    id, gone = status["id"], [each["id"] for each in voting if each["state"] in GONE]
-    start = _started(gone[0]) if gone else ""
-    gone = gone or ["a voter that is being removed"]
-    which = _names(gone, "or") if _spare(status) == -1 else f"{-_spare(status)} of {_names(gone)}"
-    problem = _problem(
-        "no-majority",
-        "",
-        f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing.",
-        (f"Start {which} again, with the data directory as it is:", start),
-        (f"If they run, check the network: they may go on without {id}.", ""),
-        (
-            (
-                "Only if their disks are lost for good: read docs/howto/lost-majority.md, "
-                f"stop {id}, and see what would be left:"
-            ),
-            f"raft recover --dry-run {quote(status['data_directory'])}",
-        ),
+    id, needed = status["id"], -_spare(status)
+    away = [each for each in status["members"] if each["role"] == "voter" and each["state"] in GONE]
+    gone = [each["id"] for each in away] or ["a voter that is being removed"]
+    lost = [
+        each["id"]
+        for each in away
+        if each["state"] == "set-aside" or _must_join_again(status, each)
+    ]
+    missing = [each for each in gone if each not in lost]
+    recovery = f"read docs/howto/lost-majority.md, stop {id}, and see what would be left:"
+    dry_run = f"raft recover --dry-run {quote(status['data_directory'])}"
+    if lost and len(missing) < needed:
+        missing = []
+        say = f"Unless {_names(lost, 'or')} can run with the right data directory, {recovery}"
+        remedy = [(say, dry_run)]
+    else:
+        which = _names(missing, "or") if needed == 1 else f"{needed} of {_names(missing)}"
+        start = _started(missing[0]) if away else ""
+        remedy = [
+            (f"Start {which} again, with the data directory as it is:", start),
+            (f"If they run, check the network: they may go on without {id}.", ""),
+            (f"Only if their disks are lost for good: {recovery}", dry_run),
+        ]
+    effect = (
+        f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing."
     )
-    return {**problem, "missing": gone}
+    return {**_problem("no-majority", "", effect, *remedy), "missing": missing}
+
+
+def _expired(id: str) -> Problem:
+    return _problem("expired", id, "It can make and accept no new connection.", RENEWAL)
 
 
 def _of_certificates(id: str, tls: Facts) -> Iterator[Problem]:
-    renew = "Renew it; the node reads the new file by itself:", "raft certs renew DIRECTORY"
     if tls and tls["expires_seconds"] <= 0:
-        yield _problem("expired", id, "It can make no new connection.", renew)
+        yield _expired(id)
     elif tls.get("expires_soon"):
         left = f"In {tls['expires_seconds'] / 86_400:.1f} days it can make no new connection."
-        yield _problem("expires", id, left, renew)
+        yield _problem("expires", id, left, RENEWAL)
     if tls.get("reload_error"):
         mend = "Correct the file; until then the node keeps the former ones.", ""
         yield _problem("reload", id, tls["reload_error"], mend)
@@ -351,16 +421,28 @@ def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     if member["state"] == "set-aside":
         yield _diverged(status, id, member["diverged_index"], _going_on(status))
+    elif _must_join_again(status, member):
+        yield _must_join(status, id, member, _going_on(status))
     elif member.get("refusal"):
-        yield _refused(status, id, member["refusal"], _going_on(status))
+        yield _refused(id, member["refusal"], _going_on(status))
     elif _spare(status) >= 0:
-        yield _problem(
-            "unreachable",
-            id,
-            _going_on(status),
-            ("See on its machine whether the process runs. Start it again:", _started(id)),
-            (f"If the machine is lost for good, start {NEW_NODE}", _replaced(status, id)),
-        )
+        yield _unreachable(status, member)
+
+
+def _unreachable(status: Facts, member: Facts) -> Problem:
+    id = member["id"]
+    start = "If its process has ended, start it with its supervisor, or by hand:", _started(id)
+    reach = f"If it runs, check that the others can connect to {readable(member['peer_address'])}."
+    if member["role"] == "voter":
+        effect = _going_on(status)
+        last = f"If its host or its disk is lost, start {NEW_NODE}", _replaced(status, id)
+    elif member["role"] == "joining":
+        effect = "It is being added, and other changes of the members have to wait."
+        last = "If it stays silent, the leader cancels the change by itself.", ""
+    else:
+        effect = "It is a learner, so writes do not depend on it."
+        last = "If it is permanently gone, remove it:", f"raft member remove {quote(id)}"
+    return _problem("unreachable", id, effect, start, (reach, ""), last)
 
 
 def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
@@ -368,7 +450,8 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
     # A node's own status is newer than its report.
     own = status if id == status["id"] else member
     if own["storage_full"]:
-        free = "Free some space or enlarge the disk. The node goes on by itself.", ""
+        say = "Enlarge the disk, or delete files outside the data directory; no restart is needed."
+        free = say, ""
         yield _problem(
             "disk-full", id, "It stores no new entries, and so counts towards no majority.", free
         )
@@ -383,12 +466,15 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
             f"{describe_call(call)}. The node answers no request during such a call.",
             ("If this recurs, divide the work into smaller commands or queries.", ""),
         )
+    if own["storage_full"]:
+        # That it takes no snapshot and falls behind follows from this, and ends with it.
+        return
     if own["snapshot_error"]:
         yield _problem(
             "snapshot",
             id,
-            f"Its log grows until the disk is full: {own['snapshot_error']}",
-            ("See whether the disk has room, and what the node's log says.", ""),
+            f"Its log grows until one succeeds. The last one failed: {own['snapshot_error']}",
+            ("Remove that cause, and try again:", f"raft snapshot {quote(id)}"),
         )
     yield from _of_speed(status, member)
 
@@ -410,7 +496,7 @@ def _of_speed(status: Facts, member: Facts) -> Iterator[Problem]:
             "slow-reactor",
             id,
             f"{took} {_waiting(status, member)}",
-            ("See whether its machine lacks processor or memory:", "vmstat 1"),
+            ("See whether its host lacks processor or memory:", "vmstat 1"),
             ("If not, look in its log for slow calls, and for code that blocks the reactor.", ""),
         )
     elif (member["behind_seconds"] or 0) > BEHIND_SECONDS:

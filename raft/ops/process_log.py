@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import resource
 import sys
 import time
@@ -27,6 +28,8 @@ _log = Logger()
 QUIET_SECONDS: Final = 600.0
 """The lack of files is told at most once in this time."""
 MORE_FILES: Final = "raise it with `ulimit -n` or systemd's LimitNOFILE"
+OWN_PORT: Final = re.compile("(Peer listener|Client listener|HTTP server) starting on ")
+"""Twisted's line for each port; the node names them all in one line, with their addresses."""
 
 
 @implementer(ILogObserver)
@@ -59,6 +62,8 @@ class ProcessLog:
 
     def __call__(self, event: LogEvent) -> None:
         """Write a line. Twisted has several for each connection that it has no file for."""
+        if OWN_PORT.match(str(event.get("log_text"))):
+            return
         is_twisted = str(event.get("log_namespace")).startswith("twisted.")
         if not is_twisted or "EMFILE" not in f"{event.get('log_format')}{event.get('acceptError')}":
             self._write(event)

@@ -133,6 +133,7 @@ def test_a_node_that_joins_other_hosts_needs_its_host_and_follows_their_settings
     text = first.read_text().replace("node1-data", theirs).replace("# forward = f", "forward = f")
     text = text.replace("[limits]", "[limits]\ncommand_bytes = 9000")
     text = text.replace("[timings]", "[timings]\nelection_timeout = 1.5")
+    text = text.replace("# access = ", "access = ")
     first.write_text(text.replace("# http_api = false", "http_api = true"))
     assert init(tmp_path, "--join", "4") == 2
     assert "give the new node's --host" in capsys.readouterr().err
@@ -141,6 +142,15 @@ def test_a_node_that_joins_other_hosts_needs_its_host_and_follows_their_settings
     made = read_config(tmp_path / "node4.toml")
     assert (made.node.data_directory, made.node.forward) == (Path(own), False)
     assert (made.limits.command_bytes, made.timings.election_timeout) == (9000, 1.5)
+    assert '\naccess = "access.toml"\n' in (tmp_path / "node4.toml").read_text()
+
+
+def test_the_file_of_another_host_is_complete_without_its_members(tmp_path: Path) -> None:
+    assert init(tmp_path, "--tls", *(f"--host={name}.example" for name in "abc")) == 0
+    path = tmp_path / "node2.toml"
+    assert read_config(path).warnings == ()
+    path.write_text(path.read_text().partition("\n[[members]]")[0])
+    assert read_config(path).advertise.clients == "tcp:b.example:8001"
 
 
 def test_the_commented_defaults_are_the_defaults(tmp_path: Path) -> None:

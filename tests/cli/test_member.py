@@ -67,6 +67,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Asked:
     made = Asked()
     monkeypatch.setattr(member, "run", made.run)
     monkeypatch.setattr(member, "_await_connection", lambda *_: None)
+    monkeypatch.setattr(member, "_check_move", lambda *_: None)
     return made
 
 
@@ -204,6 +205,7 @@ def test_what_went_wrong_is_one_line(asked: Asked, capsys: pytest.CaptureFixture
     ("row", "said"),
     [
         ({"connected": True}, "d is a voter"),
+        ({"connected": True, "voter": False}, "d is a learner"),
         ({"refusal": "refused: it was wiped"}, "(refused: it was wiped). If it has lost its data"),
         ({"peer_address": ADDRESSES[0]}, "(no answer at tcp:127.0.0.1:7004)"),
     ],

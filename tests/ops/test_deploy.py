@@ -71,6 +71,38 @@ def test_promtool_takes_the_rules_and_the_queries_and_sees_alerts_fire(tmp_path:
 
 
 @pytest.mark.integration
+def test_an_outage_fires_one_alert_and_a_node_that_is_cut_off_fires_none(tmp_path: Path) -> None:
+    names = ("raft_writes_work", "raft_reads_work", "raft_leader_known")
+    expected = {
+        (1, 1, 1): [],
+        (0, 1, 1): ["RaftWritesFail"],
+        (0, 0, 1): ["RaftWritesAndReadsFail"],
+        (0, 0, 0): ["RaftNoLeader"],
+    }
+    cases = [
+        {
+            "interval": "1m",
+            "input_series": [
+                {"series": f'{name}{{job="a",instance="{id}"}}', "values": f"{value}x5"}
+                for id, values in (("connected", connected), ("cut-off", (0, 0, 0)))
+                for name, value in zip(names, values, strict=True)
+            ],
+            "promql_expr_test": [
+                {
+                    "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+                    "eval_time": "3m",
+                    "exp_samples": [{"labels": f'{{alertname="{n}"}}', "value": 1} for n in alerts],
+                }
+            ],
+        }
+        for connected, alerts in expected.items()
+    ]
+    rules = [str(DEPLOY / "alerts.yaml")]
+    (tmp_path / "t").write_text(yaml.dump({"rule_files": rules, "tests": cases}))
+    run("promtool", "test", "rules", tmp_path / "t")
+
+
+@pytest.mark.integration
 def test_systemd_takes_the_unit(tmp_path: Path) -> None:
     text = (DEPLOY / "raft@.service").read_text()
     assert int(re.findall(r"TimeoutStopSec=(\d+)", text)[0]) > CLOSE_SECONDS + 2 * STOP_SECONDS

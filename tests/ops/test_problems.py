@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import deque
+from pathlib import Path
 
 import pytest
 
+from raft.node.members.known_members import REMEDY
 from raft.ops.chronicle import EVENT_SECONDS, MOST_EVENTS, SAMPLES, Chronicle
 from raft.ops.histogram import Histogram
-from raft.ops.problems import KINDS, problems, seen_from_outside
+from raft.ops.problems import KINDS, problems, seen_from_outside, verdict
+from raft.transport.greeting import _left_behind
 from tests.cli.test_help import parse
 from tests.ops.statuses import status_with
 
@@ -20,15 +24,106 @@ def test_each_problem_is_found_alone_and_its_commands_exist(kind: str) -> None:
     answered = ["it's $(odd)"] if kind == "cut-off" else []
     (found,) = seen_from_outside(problems(status_with(kind, "it's $(odd)")), answered, {})
     assert found["kind"] == kind
+    assert found["effect"]
+    assert found["remedy"]
     for step in found["remedy"]:
         words = shlex.split(step["run"])
         if words[:1] == ["raft"]:
             parse(words[1:])
 
 
+def test_the_manual_has_a_cause_and_a_remedy_for_each_problem() -> None:
+    page = (Path(__file__).parents[2] / "docs/reference/status.md").read_text("utf-8")
+    rows = re.findall(r"(?m)^\| (\S+) \| (critical|warning) \| (.+) \| .+ \| .+ \|$", page)
+    assert [tuple(cell.replace("`", "") for cell in row) for row in rows] == [
+        (kind, level, title.format(id="node3")) for kind, (level, title) in KINDS.items()
+    ]
+
+
 def test_the_worst_problem_is_the_first() -> None:
     found = problems(status_with("disk-full") | {"snapshot_error": "no room"})
     assert [each["kind"] for each in found] == ["disk-full", "snapshot"]
+
+
+@pytest.mark.parametrize("kind", ["failed", "removed", "no-cluster"])
+def test_a_node_outside_the_cluster_gives_no_verdict_on_it(kind: str) -> None:
+    assert verdict(status_with(kind)) == "This node serves no writes or reads."
+
+
+def test_what_follows_from_a_full_disk_is_no_further_problem() -> None:
+    status = status_with("behind")
+    status["members"][2] |= {"storage_full": True, "snapshot_error": "no room"}
+    assert [each["kind"] for each in problems(status)] == ["disk-full"]
+
+
+@pytest.mark.parametrize("kind", ["held", "expired", "client-port", "members", "slow"])
+def test_every_outage_has_a_remedy(kind: str) -> None:
+    (found,) = problems(status_with("outage") | {"outage": {"kind": kind, "cause": "so"}})
+    assert found["remedy"][0]["say"]
+
+
+def commands_for(status: dict) -> str:
+    return "\n".join(step["run"] for each in problems(status) for step in each["remedy"])
+
+
+def without_majority(*refusals: str) -> dict:
+    """Return the status of `a`, which reaches neither `b` nor `c`."""
+    status = status_with() | {"voters_up": 1, "leader": ""}
+    for member, refusal in zip(status["members"][1:], refusals, strict=True):
+        member |= {"state": "unreachable", "refusal": refusal}
+    return status
+
+
+WIPED = f"server 'x' is known as incarnation 1, not 2; {REMEDY}"
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        f"refused by the other side: {WIPED}",
+        f"refused by the other side: {_left_behind('old+new', 'old')}",
+        f"refused: {_left_behind('old', 'old+new')}",
+    ],
+)
+def test_one_refusal_tells_an_outdated_node_to_join_again_and_spares_the_other(refusal) -> None:
+    told = commands_for(without_majority(refusal, ""))
+    assert "raft join --config a.toml" in told
+    assert not re.search(r"recover|remove b|b\.toml", told)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        f"refused: {WIPED}",
+        f"refused: {_left_behind('old+new', 'old')}",
+        f"refused by the other side: {_left_behind('old', 'old+new')}",
+    ],
+)
+def test_the_only_node_with_good_data_is_never_told_to_drop_it(refusal: str) -> None:
+    told = commands_for(without_majority(refusal, refusal))
+    assert told.startswith("raft recover --dry-run")
+    assert not re.search(r"remove a|a\.toml|twistd", told)
+
+
+def test_no_side_of_two_recoveries_is_told_to_drop_its_data() -> None:
+    refusal = f"refused by the other side: {_left_behind('old+one', 'old+two')}"
+    assert "raft join" not in commands_for(without_majority(refusal, refusal))
+
+
+@pytest.mark.parametrize("role", ["learner", "joining"])
+def test_a_missing_member_without_a_vote_needs_no_replacement(role: str) -> None:
+    status = status_with("unreachable")
+    status["members"][2]["role"] = role
+    assert "--replace" not in commands_for(status)
+    assert "fail" not in problems(status)[0]["effect"]
+
+
+def test_an_expired_certificate_is_named_though_its_node_cannot_tell() -> None:
+    errors = {"c": "the certificate of c is not accepted: certificate has expired"}
+    (found,) = seen_from_outside([], ["a", "b"], errors)
+    assert (found["kind"], found["node"]) == ("expired", "c")
+    (found,) = seen_from_outside([], ["a", "b"], errors, leaders=["c"])
+    assert (found["kind"], found["remedy"][0]["run"]) == ("outage", "raft certs renew DIRECTORY")
 
 
 @pytest.mark.parametrize("is_seen", [True, False])

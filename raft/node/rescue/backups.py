@@ -16,7 +16,7 @@ from typing import Any, Final
 from attrs import Factory, define
 from twisted.internet.defer import Deferred
 
-from raft.errors import NotFound, Overloaded, RaftError, StorageDamaged
+from raft.errors import NotFound, Overloaded, RaftError, StorageDamaged, StorageFull
 from raft.formats.backup_file import BackupMeta, BackupWriter, decode_meta, encode_meta
 from raft.interfaces import ReadTerms, SnapshotMeta
 from raft.node.context import NodeContext, Serving
@@ -89,6 +89,9 @@ class Backups:
         most = self.context.settings.bounds.backups
         if len(self._open) + self._beginning >= most:
             raise Overloaded(f"{most} backups are being taken already")
+        if self.context.storage.full and self.context.server.leader_id != self.context.id:
+            # It stores no entries, so it would wait in vain for those that the backup must have.
+            raise StorageFull(f"the disk of {self.context.id} is full")
         self._beginning += 1
         try:
             wanted = await self._confirmed_index(deadline)

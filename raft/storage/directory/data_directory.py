@@ -26,6 +26,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import pwd
 import secrets
 import stat
 from zlib import crc32
@@ -340,6 +341,13 @@ def _sync_parent(path: str) -> None:
         RealFiles().sync_directory(os.path.realpath(os.path.dirname(path)))
 
 
+def _user_name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
 def _check_owned(path: str) -> os.stat_result:
     """Refuse a path that is no directory, another user's, or writable for everyone."""
     found = os.lstat(path)
@@ -347,9 +355,12 @@ def _check_owned(path: str) -> os.stat_result:
         what = "a symbolic link" if stat.S_ISLNK(found.st_mode) else "no directory"
         raise BadConfiguration(f"{path} is {what}: name the data directory itself")
     if found.st_uid != os.geteuid():
+        owner, own = _user_name(found.st_uid), _user_name(os.geteuid())
+        # A directory that is given to root would lock the service's user out.
+        otherwise = f", or: chown -R {own} {path}" if os.geteuid() else ""
         raise BadConfiguration(
-            f"{path} is owned by user {found.st_uid}, the server runs as {os.geteuid()}: run it as "
-            f"that user, or: chown -R {os.geteuid()} {path}"
+            f"{path} is owned by user {owner}, and this process runs as {own}: run it as user "
+            f"{owner}{otherwise}"
         )
     if found.st_mode & stat.S_IWOTH:
         raise BadConfiguration(
