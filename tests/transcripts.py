@@ -18,6 +18,8 @@ has to type:
     <!-- transcript: file notes.toml -->   the next block is the content of this file
     <!-- transcript: example counter.py -->  this file of `examples` is in the directory
     <!-- transcript: plain -->             the next block is not executed
+    <!-- transcript: runbook install -->   the next block needs real hosts, and is executed under
+                                           this name by tests/integration/test_runbooks.py
 
 `twistd ... raft --config FILE &` starts a node that runs until the document ends, and `kill -9 %1`
 kills the first of these. `export NAME=VALUE` holds for all that follows. Documents use the ports of
@@ -102,7 +104,7 @@ def steps(document: str) -> list[Step]:
             if verb not in Session.VERBS:
                 raise ValueError(f"line {number}: {verb!r} is none of {', '.join(Session.VERBS)}")
             found.append(Directive(number, verb, tuple(words)))
-            waiting = found[-1] if verb in ("file", "plain") else None
+            waiting = found[-1] if verb in ("file", "plain", "runbook") else None
         elif language is not None:
             if waiting is not None:
                 text = "".join(f"{line}\n" for line in lines)
@@ -177,7 +179,7 @@ class Running:
 class Session:
     """One document's commands, nodes and ports; nothing of it outlives `close`."""
 
-    VERBS = ("cluster", "lead", "kill", "stop", "start", "run", "file", "example", "plain")
+    VERBS = tuple("cluster lead kill stop start run file example plain runbook".split())
 
     directory: Path
     base_port: int = Factory(lambda: free_base_port(NODES_MOST, PORTS_ABOVE))
@@ -314,7 +316,7 @@ class Session:
                 assert code == 0, f"line {directive.line}: {text}\n{printed}"
             case (("kill" | "stop" | "start"), (id,)):
                 await self.signal(directive.verb, id)
-            case "plain", ():
+            case ("plain", ()) | ("runbook", (_,)):
                 pass
             case _:
                 raise ValueError(f"line {directive.line}: {directive.verb} {directive.words}")
