@@ -29,7 +29,7 @@ if TYPE_CHECKING:
         test_cluster,
         write,
     )
-    from raft.bulk.iterators import BlockingBulkWrite, BulkWrite
+    from raft.batching.iterators import BlockingBulkWrite, BulkWrite
     from raft.client import RaftClient, SavedSession
     from raft.core.configuration import Configuration, Member
     from raft.core.outputs import ConfigurationCommitted, RoleChanged
@@ -118,7 +118,7 @@ __all__ = [
 ]
 
 _ROOMS = {
-    "raft.bulk.iterators": ("BlockingBulkWrite", "BulkWrite"),
+    "raft.batching.iterators": ("BlockingBulkWrite", "BulkWrite"),
     "raft.client": ("RaftClient", "SavedSession"),
     "raft.core.configuration": ("Configuration", "Member"),
     "raft.core.outputs": ("ConfigurationCommitted", "RoleChanged"),

@@ -45,12 +45,12 @@ security            errors
 interfaces          core errors numbering
 internal_interfaces errors interfaces
 codec               canonical errors interfaces scanning
-bulk                errors
 formats             codec core errors security
 replica             canonical clock codec core errors formats interfaces scanning
 replica             internal_interfaces
 transport           internal_interfaces
 transport           clock codec core defaults errors formats interfaces numbering security runtime
+batching            core errors interfaces numbering transport
 ordered             transport runtime
 machines            codec errors interfaces replica scanning
 objects             canonical errors interfaces internal_interfaces machines scanning
@@ -77,7 +77,7 @@ node.parked_queries errors interfaces node.context node.requests node.turn
 node.members        codec core errors formats node.context node.requests replica storage transport
 node.rescue         codec core errors formats interfaces node.context node.log node.requests
 node.rescue         node.members node.snapshots replica
-node.callers        bulk
+node.callers        batching
 node.callers        codec core errors formats interfaces node.context node.requests numbering
 node.callers        node.parked_queries node.watchdog transport security
 node.health         codec core errors formats interfaces node.context ops storage transport
@@ -101,7 +101,7 @@ node.assembly       node.ticks node.turn release replica storage transport
 node.service        clock codec core errors formats interfaces node.assembly node.callers
 node.service        node.components node.context node.health node.log node.members node.requests
 node.service        node.rescue node.settings node.status node.turn numbering ops replica runtime
-node.service        bulk storage transport
+node.service        batching storage transport
 service             node.service
 config              codec core errors interfaces transport security
 config              defaults formats node.bounds
@@ -109,14 +109,14 @@ tap                 clock codec config core errors formats node.bounds node.serv
 tap                 node.settings ops transport runtime
 api                 clock codec core errors formats interfaces machines node.service
 api                 node.settings numbering storage transport security runtime
-client              bulk
+client              batching
 client              codec core errors formats interfaces numbering transport security runtime
 coordination        client clock errors interfaces machines transport runtime
 bridge              client clock codec coordination errors numbering security
-aio                 bulk
+aio                 batching
 aio                 bridge client codec coordination errors formats interfaces machines numbering
 aio                 clock config node.service security tap transport runtime
-blocking            bulk
+blocking            batching
 blocking            bridge client clock codec coordination errors formats interfaces numbering
 blocking            machines security transport runtime
 replay              codec errors formats interfaces machines objects replica security storage

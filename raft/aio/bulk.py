@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
+from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.pipeline import Pipeline, require_session
 from raft.bridge.remote import RemoteClient
-from raft.bulk.iterators import BulkWrite, Wait
-from raft.bulk.pipeline import Pipeline, require_session
 from raft.client.checks import checked_timeout
 from raft.clock import elapsed_seconds
 

@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from raft.aio import bulk
+from raft.batching.iterators import BulkWrite
 from raft.bridge.remote import ClientOptions, RemoteClient
-from raft.bulk.iterators import BulkWrite
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
     RESTORE_SECONDS,

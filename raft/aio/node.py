@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import ILogObserver, LogEvent, STDLibLogObserver, globalLogPublisher
 from zope.interface import provider
 
-from raft.bulk.iterators import BulkWrite
+from raft.batching.iterators import BulkWrite
 from raft.clock import elapsed_seconds
 from raft.codec import Codec
 from raft.errors import NodeStopped

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, Self
 
 from attrs import evolve, frozen
 
+from raft.batching.iterators import BlockingBulkWrite
+from raft.batching.pipeline import Pipeline, require_session
 from raft.blocking import batches
 from raft.blocking.connections import Channels, run
 from raft.blocking.interrupts import pass_on
 from raft.blocking.session_writes import SessionWrites
 from raft.blocking.sockets import Sockets
-from raft.bulk.iterators import BlockingBulkWrite
-from raft.bulk.pipeline import Pipeline, require_session
 from raft.client import member_changes
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
 from raft.client.cluster_requests import (

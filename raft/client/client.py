@@ -14,11 +14,12 @@ from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from raft.bulk.iterators import BulkWrite, Wait
-from raft.bulk.pipeline import Pipeline, require_session
-from raft.bulk.slots import Slots
+from raft.batching.batches import AnswerOptions, BatchDeadlines, Request, RequestBatch
+from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.pipeline import Pipeline, require_session
+from raft.batching.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
+from raft.batching.slots import Slots
 from raft.client import member_changes
-from raft.client.batches import AnswerOptions, Request, RequestBatch
 from raft.client.checks import checked_addresses, checked_setting, checked_timeout, checked_wait
 from raft.client.cluster_requests import (
     BACKUP_SECONDS,
@@ -29,7 +30,6 @@ from raft.client.cluster_requests import (
     no_progress,
 )
 from raft.client.connections import AdaptiveDial, Dial, NodeLink, NodeLinks
-from raft.client.deadlines import BatchDeadlines
 from raft.client.first_questions import FirstQuestions
 from raft.client.links import Remaining
 from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
@@ -37,7 +37,6 @@ from raft.client.pinning import OneCluster
 from raft.client.probes import Probes
 from raft.client.read_balancing import ReadBalancer
 from raft.client.recording import Recording, Target
-from raft.client.request_queues import Hooks, ReadQueue, RequestQueue, WriteQueue
 from raft.client.results import ClientCodec
 from raft.client.search import OF_ITSELF, NodeSearch
 from raft.client.session import SavedSession, SessionLife

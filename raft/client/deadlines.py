@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable
 from typing import Any
 
-from raft.client.batches import RequestBatch
+from raft.batching.batches import RequestBatch
 
 
 class BatchDeadlines:

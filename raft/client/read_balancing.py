@@ -14,9 +14,9 @@ from typing import Any, Final
 from attrs import evolve
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
-from raft.client.batches import AnswerOptions
+from raft.batching.batches import AnswerOptions
+from raft.batching.request_queues import Hooks, ReadQueue
 from raft.client.connections import NodeLink, NodeLinks
-from raft.client.request_queues import Hooks, ReadQueue
 from raft.client.route import RetryPauses
 from raft.client.search import as_mapping, canonical, is_same
 from raft.errors import RaftError, Timeout

@@ -9,11 +9,11 @@ from typing import Any, Final
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
+from raft.batching.request_queues import Hooks
+from raft.batching.session_writes import Account, SessionWriteQueue
 from raft.client.connections import NodeLink
 from raft.client.links import Link
-from raft.client.request_queues import Hooks
 from raft.client.search import NodeSearch
-from raft.client.session_writes import Account, SessionWriteQueue
 from raft.errors import Overloaded, RaftError, Timeout
 from raft.numbering import Numbering, OpenedSession
 from raft.numbering import SavedSession as SavedSession

@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from raft.bulk.iterators import BulkWrite
+from raft.batching.iterators import BulkWrite
 from raft.clock import elapsed_seconds
 from raft.codec import Codec, codec_of
 from raft.core import member_edits as edits

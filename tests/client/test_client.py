@@ -15,8 +15,9 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 
 from raft import errors
-from raft.client import RaftClient, request_queues
-from raft.client.batches import BOX_BYTES, FULL_BYTES, FULL_REQUESTS, REQUEST_BYTES
+from raft.batching import request_queues
+from raft.batching.batches import BOX_BYTES, FULL_BYTES, FULL_REQUESTS, REQUEST_BYTES
+from raft.client import RaftClient
 from raft.client.route import HOPS, RetryPauses, Route
 from raft.codec import Codec
 from raft.core.configuration import Member

@@ -9,7 +9,8 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from raft import errors
-from raft.client import RaftClient, SavedSession, request_queues
+from raft.batching import request_queues
+from raft.client import RaftClient, SavedSession
 from raft.transport.arguments import pack_plain
 from raft.transport.client.retry_rules import Meaning, meaning
 from tests.client_bench import Asked, Bench, Node, Outcome

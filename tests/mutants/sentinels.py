@@ -950,7 +950,7 @@ SENTINELS = (
     Sentinel(
         "a client sends past a number that may be missing",
         "S9",
-        "raft.client.session_writes",
+        "raft.batching.session_writes",
         "        return not holes or sequence < holes[0]\n",
         "        return True\n",
         "tests/client/test_session_writes.py::test_nothing_is_sent_past_a_number_that_may_be_missing",

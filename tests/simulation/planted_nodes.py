@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 from attrs import evolve
 
-import raft.client.session_writes
+import raft.batching.session_writes
 import raft.core.configuration
 import raft.core.membership
 import raft.formats.records
 import raft.storage.repair.plan
 import raft.storage.snapshots
 import raft.storage.wal.writer
-from raft.client.request_queues import RequestQueue
+from raft.batching.request_queues import RequestQueue
 from raft.client.session import SessionLife
 from raft.core.configuration import Configuration
 from raft.core.outputs import HardState, Send
@@ -297,19 +297,19 @@ def a_client_repeats_without_a_session(patch: pytest.MonkeyPatch) -> None:
     def bold(queue: RequestQueue, error: RaftError) -> bool:
         return meaning(error) is not Meaning.FINAL
 
-    patch.setattr(raft.client.request_queues.WriteQueue, "_may_repeat", bold)
+    patch.setattr(raft.batching.request_queues.WriteQueue, "_may_repeat", bold)
 
 
 @planted("I16", "I17", "raised")
 def a_resumed_session_gets_new_numbers(patch: pytest.MonkeyPatch) -> None:
     """[S7]: a batch that comes back is numbered anew."""
-    call = raft.client.session_writes.Account.call
+    call = raft.batching.session_writes.Account.call
 
     def anew(account: Any, batch: Any) -> Any:
         batch.sequence = 0
         return call(account, batch)
 
-    patch.setattr(raft.client.session_writes.Account, "call", anew)
+    patch.setattr(raft.batching.session_writes.Account, "call", anew)
 
 
 @planted("I16", "I17")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from twisted.internet.defer import Deferred
 
-from raft.client import request_queues
+from raft.batching import request_queues
 from raft.errors import Overloaded
 from raft.transport.overload import FREE_BYTES, LONG_SECONDS, PAUSE_SECONDS, Admission
 from tests.client_bench import Bench, leading

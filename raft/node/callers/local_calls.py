@@ -11,7 +11,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from raft.bulk.slots import Slot
+from raft.batching.slots import Slot
 from raft.codec import WIDE_BYTES, Codec
 from raft.errors import (
     BadCommand,

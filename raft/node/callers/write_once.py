@@ -20,9 +20,9 @@ from typing import Any, Final, TypeVar
 from attrs import Factory, define
 from twisted.internet.defer import CancelledError, Deferred, fail
 
-from raft.bulk.iterators import BulkWrite, Wait
-from raft.bulk.pipeline import Pipeline
-from raft.bulk.slots import Slot, Slots
+from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.pipeline import Pipeline
+from raft.batching.slots import Slot, Slots
 from raft.codec import Codec
 from raft.errors import (
     NotAppended,

@@ -15,25 +15,23 @@ from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from attrs import define, field
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from raft.client.batches import (
+from raft.batching.batches import (
+    BatchLink,
     RequestBatch,
     answer_all,
     tell_all,
 )
-from raft.client.request_queues import Hooks, WriteQueue
+from raft.batching.request_queues import Hooks, WriteQueue
 from raft.errors import OutcomeUnknown, RaftError, SessionExpired, Timeout
 from raft.numbering import Numbering, SessionCall
-from raft.transport.client.protocol import Results
+from raft.transport.client.boxes import Results
 from raft.transport.client.retry_rules import Meaning, meaning, outcome
-
-if TYPE_CHECKING:
-    from raft.client.connections import NodeLink
 
 LATE_SHARE: Final = 0.1
 """A node that says "too late" with less than this share of the time left is not asked again."""
@@ -110,14 +108,14 @@ class SessionWriteQueue(WriteQueue):
         wants_session: whether a caller waits for a session without a command.
     """
 
-    def __init__(self, limit_bytes: int, hooks: Hooks, open_session: Callable[[NodeLink], None]):
+    def __init__(self, limit_bytes: int, hooks: Hooks, open_session: Callable[[Any], None]):
         """`open_session` is called with a link, again and again until there is a session."""
         super().__init__(limit_bytes, hooks)
         self.account: Account | None = None
         self.answered_at = 0.0
         self.wants_session = False
         self._open_session = open_session
-        self._used: NodeLink | None = None
+        self._used: BatchLink | None = None
         self._is_told = False
 
     @property
@@ -140,7 +138,7 @@ class SessionWriteQueue(WriteQueue):
         """Whether commands wait that have no number yet."""
         return any(batch.requests for batch in self.waiting)
 
-    def send(self, link: NodeLink) -> None:
+    def send(self, link: BatchLink) -> None:
         """Send returned batches and then waiting ones, if order and the session allow."""
         self._is_told = False
         self._settle()
@@ -155,13 +153,13 @@ class SessionWriteQueue(WriteQueue):
             if self._send_again(link, account):
                 self._send_new(link, account)
 
-    def _recall(self, link: NodeLink) -> None:
+    def _recall(self, link: BatchLink) -> None:
         """Give up batches that are under way elsewhere: they go to `link`, before later ones."""
         for batch in list(self.sent.values()):
             if batch.link is not link and batch.question is not None:
                 batch.question.cancel()
 
-    def _send_again(self, link: NodeLink, account: Account) -> bool:
+    def _send_again(self, link: BatchLink, account: Account) -> bool:
         """Send returned batches, in the order of their numbers; tell whether all were sent."""
         for batch in self._in_order():
             if self.returned.get(batch.number) is not batch:
@@ -188,7 +186,7 @@ class SessionWriteQueue(WriteQueue):
                 return False
         return not self.returned
 
-    def _send_new(self, link: NodeLink, account: Account) -> None:
+    def _send_new(self, link: BatchLink, account: Account) -> None:
         waiting = self.waiting
         while waiting and link.usable and not self.returned:
             batch = waiting[0]
@@ -221,7 +219,7 @@ class SessionWriteQueue(WriteQueue):
                 continue
             self._put(link, batch, now)
 
-    def _may_pass(self, batch: RequestBatch, link: NodeLink) -> bool:
+    def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
         """Tell whether a waiting batch may be sent as it is: the others are for `send`."""
         account = self.account
         if account is None or account.ended or account.in_doubt or link is not self._used:
@@ -283,7 +281,7 @@ class SessionWriteQueue(WriteQueue):
 
     # -- Answers ---------------------------------------------------------------------------
 
-    def _ask(self, link: NodeLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
+    def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         account = self.account
         if account is None:
             raise ValueError("there is no session")
@@ -291,7 +289,7 @@ class SessionWriteQueue(WriteQueue):
             batch.payloads, timeout_ms, batch.options is not None, account.call(batch)
         )
 
-    def _answered(self, results: Results, batch: RequestBatch, link: NodeLink) -> None:
+    def _answered(self, results: Results, batch: RequestBatch, link: BatchLink) -> None:
         now = self.answered_at = self._seconds()
         link.answered(now)
         if batch.done:
@@ -329,7 +327,7 @@ class SessionWriteQueue(WriteQueue):
         return places
 
     def _deliver_part(
-        self, batch: RequestBatch, answer: Results, places: list[int], link: NodeLink
+        self, batch: RequestBatch, answer: Results, places: list[int], link: BatchLink
     ) -> None:
         """Answer all but the requests at `places`; these are sent again.
 
@@ -363,7 +361,7 @@ class SessionWriteQueue(WriteQueue):
         batch.keep(list(range(begin, end)))
         batch.sequence += begin
 
-    def _failed(self, failure: Failure, batch: RequestBatch, link: NodeLink) -> None:
+    def _failed(self, failure: Failure, batch: RequestBatch, link: BatchLink) -> None:
         error: BaseException = failure.value  # type: ignore[assignment]
         link.failed(failure, self._seconds())
         if batch.done:
@@ -383,7 +381,7 @@ class SessionWriteQueue(WriteQueue):
         self._released()
 
     def _return(
-        self, batch: RequestBatch, error: RaftError, link: NodeLink, stays: bool = False
+        self, batch: RequestBatch, error: RaftError, link: BatchLink, stays: bool = False
     ) -> None:
         batch.error = error
         if self.closed:

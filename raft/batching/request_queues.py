@@ -9,25 +9,26 @@ The queues here repeat no request that may have been carried out: reads change n
 without a session keep their order. A returned batch is sent again only after every later batch has
 been answered, and only if none of those may have reached the log: otherwise it would take a later
 place than it was given, and its own error is the answer instead. Writes within a session have a
-queue of their own, in `raft.client.session_writes`.
+queue of their own, in `raft.batching.session_writes`.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from attrs import frozen
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from raft.client.batches import (
+from raft.batching.batches import (
     BOX_BYTES,
     FULL_BYTES,
     FULL_REQUESTS,
     REQUEST_BYTES,
     AnswerOptions,
+    BatchLink,
     Request,
     RequestBatch,
     answer_all,
@@ -36,7 +37,7 @@ from raft.client.batches import (
     tell_all,
     with_indexes,
 )
-from raft.client.window import Window
+from raft.batching.window import Window
 from raft.errors import (
     NodeFailed,
     NotAppended,
@@ -52,20 +53,18 @@ from raft.transport.arguments import Result
 from raft.transport.client.boxes import ANSWER_SHARE, Results
 from raft.transport.overload import Admission
 
-if TYPE_CHECKING:
-    from raft.client.connections import NodeLink
-
 FRESH_SHARE: Final = 0.5
 """A request with this share of its time left is always sent, even if others took long."""
 
 
 @frozen
 class Hooks:
-    """The client's part in its queues.
+    """What a queue needs of its owner, which is a client or a node.
 
     Attributes:
         begin: makes a batch with a number of seconds to live, and sees to it that `send` is called.
-        refused: called with each returned batch; `send` is called when it may be sent again.
+        refused: called with the error and link of each returned batch; `send` is called
+            when it may be sent again.
         delivered: called when a node has answered a batch, in whole or in part.
         wake: asks for a `send` at the end of this turn.
         filled: called with a queue whose open batch is worth a box: `send_full` may be called.
@@ -76,7 +75,7 @@ class Hooks:
     """
 
     begin: Callable[[RequestQueue, float], RequestBatch]
-    refused: Callable[[RaftError, NodeLink], None]
+    refused: Callable[[RaftError, Any], None]
     delivered: Callable[[], None]
     wake: Callable[[], None]
     filled: Callable[[RequestQueue], None]
@@ -182,13 +181,13 @@ class RequestQueue:
         """Whether a batch waits."""
         return bool(self.waiting)
 
-    def send(self, link: NodeLink) -> None:
+    def send(self, link: BatchLink) -> None:
         """Send the waiting batches, if `link` is usable and order allows."""
         self._settle()
         while self.waiting and link.usable and not (self.returned or self.window.is_full):
             self.send_next(link)
 
-    def send_full(self, link: NodeLink) -> bool:
+    def send_full(self, link: BatchLink) -> bool:
         """Send the waiting batches before the turn ends, if the order allows; tell if any was sent.
 
         A caller's own request leads here, so no request may be ended.
@@ -203,11 +202,11 @@ class RequestQueue:
             self.open, sent = None, True
         return sent
 
-    def _may_pass(self, batch: RequestBatch, link: NodeLink) -> bool:
+    def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
         """Tell whether a waiting batch may be sent as it is."""
         return bool(batch.requests)
 
-    def send_next(self, link: NodeLink) -> bool:
+    def send_next(self, link: BatchLink) -> bool:
         """Send the first waiting batch, unless it is over; tell whether it was sent."""
         batch = self.waiting.popleft()
         now = self._seconds()
@@ -231,7 +230,7 @@ class RequestQueue:
             return False
         return left_seconds <= self.window.answer_seconds
 
-    def _put(self, link: NodeLink, batch: RequestBatch, now: float) -> None:
+    def _put(self, link: BatchLink, batch: RequestBatch, now: float) -> None:
         """Send `batch`, whose deadline has not passed, over `link`."""
         milliseconds = max(1, int((batch.deadline - now) * 1000 * self.answer_share))
         self.sent[batch.number] = batch
@@ -277,7 +276,7 @@ class RequestQueue:
     def cancelled(self, request: Deferred[Any], unsent: bool) -> None:
         """Give a request that its caller cancelled its outcome; by default CancelledError."""
 
-    def _answered(self, results: Results, batch: RequestBatch, link: NodeLink) -> None:
+    def _answered(self, results: Results, batch: RequestBatch, link: BatchLink) -> None:
         now = self._seconds()
         link.answered(now)
         if batch.done:
@@ -351,7 +350,7 @@ class RequestQueue:
             for each in answer
         ]
 
-    def _failed(self, failure: Failure, batch: RequestBatch, link: NodeLink) -> None:
+    def _failed(self, failure: Failure, batch: RequestBatch, link: BatchLink) -> None:
         error: BaseException = failure.value  # type: ignore[assignment]
         link.failed(failure, self._seconds())
         if batch.done:
@@ -364,7 +363,7 @@ class RequestQueue:
             self._end(batch, error)
         self._released()
 
-    def _return(self, batch: RequestBatch, error: RaftError, link: NodeLink) -> None:
+    def _return(self, batch: RequestBatch, error: RaftError, link: BatchLink) -> None:
         batch.question = batch.link = None
         # All were cancelled after they were sent.
         batch.keep([place for place, each in enumerate(batch.requests) if not each.called])
@@ -418,7 +417,7 @@ class RequestQueue:
 
     # The differences between reads and writes.
 
-    def _ask(self, link: NodeLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
+    def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         raise NotImplementedError
 
     def _may_repeat(self, error: RaftError) -> bool:
@@ -439,7 +438,7 @@ class RequestQueue:
 class ReadQueue(RequestQueue):
     """Queries: in any order, and repeated while there is time."""
 
-    def _ask(self, link: NodeLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
+    def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         if batch.options is None:
             return link.connection.read_batch(batch.payloads, timeout_ms)
         terms = batch.options.terms or PLAIN_TERMS
@@ -462,7 +461,7 @@ class WriteQueue(RequestQueue):
     newest_finished = -1
     """The greatest number of a batch that may stand in the log."""
 
-    def _ask(self, link: NodeLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
+    def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         if batch.options is None:
             return link.connection.write_batch(batch.payloads, timeout_ms)
         return link.connection.write_batch(batch.payloads, timeout_ms, True)

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Self
 
-from raft.bulk.pipeline import Pipeline
+from raft.batching.pipeline import Pipeline
 from raft.errors import BulkWriteStopped
 
 Wait = Callable[[], Awaitable[list[Any]]]

@@ -16,8 +16,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
 from raft import BlockingBulkWrite, errors
-from raft.bulk.pipeline import FLIGHT_BYTES, FLIGHT_COMMANDS, Pipeline
-from raft.client.batches import REQUEST_BYTES, boxes_of
+from raft.batching.batches import REQUEST_BYTES, boxes_of
+from raft.batching.pipeline import FLIGHT_BYTES, FLIGHT_COMMANDS, Pipeline
 from raft.codec import PLAIN
 from tests.client_bench import Bench, Outcome
 
@@ -130,7 +130,7 @@ def test_a_box_is_within_its_limit_unless_it_has_one_command() -> None:
 
 
 def test_the_decisions_need_no_twisted() -> None:
-    program = "import sys, raft.bulk.iterators; sys.exit('twisted' in sys.modules)"
+    program = "import sys, raft.batching.iterators; sys.exit('twisted' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from twisted.python.failure import Failure
 
-from raft.client import request_queues
-from raft.client.batches import BOX_BYTES
-from raft.client.window import FIRST_BYTES, LEAST_BYTES, LONG_SECONDS, Window
+from raft.batching import request_queues
+from raft.batching.batches import BOX_BYTES
+from raft.batching.window import FIRST_BYTES, LEAST_BYTES, LONG_SECONDS, Window
 from raft.errors import Overloaded, Timeout
 from tests.client_bench import Asked, Bench, leading
 

@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
+import heapq
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from raft.bulk.slots import Slot
-from raft.client.window import Passage
+from raft.batching.slots import Slot
+from raft.batching.window import Passage
 from raft.core.values import value
 from raft.errors import NotAppended, OutcomeUnknown, RaftError
 from raft.interfaces import Indexed, ReadTerms
-from raft.transport.client.protocol import Results
-
-if TYPE_CHECKING:
-    from raft.client.connections import NodeLink
+from raft.numbering import SessionCall
+from raft.transport.client.boxes import Results
 
 BOX_BYTES: Final = 256 << 10
 """A batch is closed above this; a single larger command still makes a batch of its own."""
@@ -52,6 +51,48 @@ class AnswerOptions:
 
     terms: ReadTerms | None = None
     indexed: bool = False
+
+
+class BatchConnection(Protocol):
+    """Takes batches to the leader; see `ClientConnection`."""
+
+    def write_batch(
+        self,
+        commands: Sequence[bytes],
+        timeout_ms: int,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+    ) -> Deferred[Results]:
+        """Write encoded commands; fires with a result or a `RaftError` for each."""
+
+    def read_batch(
+        self, queries: Sequence[bytes], timeout_ms: int, terms: ReadTerms = ...
+    ) -> Deferred[Results]:
+        """Answer encoded queries; fires with a result or a `RaftError` for each."""
+
+
+class BatchLink(Protocol):
+    """A client's connection to a node, or a node's own way to the leader."""
+
+    @property
+    def connection(self) -> BatchConnection:
+        """What the batches are sent through."""
+
+    @property
+    def usable(self) -> bool:
+        """Whether a batch can be sent now."""
+
+    def asked(self, now: float) -> None:
+        """Note that a batch was sent."""
+
+    def answered(self, now: float) -> None:
+        """Note that a batch was answered."""
+
+    def failed(self, failure: Failure, now: float) -> None:
+        """Note that a batch has failed as a whole."""
+
+    def expired(self, now: float) -> None:
+        """Note that a batch had no answer at its deadline."""
 
 
 class BatchQueue(Protocol):
@@ -119,7 +160,7 @@ class RequestBatch:
         self.size_bytes = 0
         self.done = False
         self.question: Deferred[Results] | None = None
-        self.link: NodeLink | None = None
+        self.link: BatchLink | None = None
         self.passage: Passage = (0, 0, 0.0)
         self.error: RaftError | None = None
         self.sequence = 0
@@ -216,3 +257,57 @@ def with_indexes(results: list[Any]) -> list[Any]:
     """Return the results of writes; those without an index from the node are unknown."""
     lost = OutcomeUnknown("written, but the node tells no index")
     return [lost if isinstance(each, Indexed) and not each.index else each for each in results]
+
+
+class BatchDeadlines:
+    """Calls `expire` with each batch that is not done at its deadline.
+
+    The timer is set to the earliest deadline and looks again when it fires: answering a
+    batch costs nothing here, and a clock that `reactor` reads wrongly only wakes it early.
+    """
+
+    def __init__(
+        self, reactor: Any, seconds: Callable[[], float], expire: Callable[[RequestBatch], None]
+    ) -> None:
+        """Start without a deadline; `seconds` is the clock of all of them."""
+        self._reactor = reactor
+        self._seconds = seconds
+        self._expire = expire
+        self._heap: list[tuple[float, int, RequestBatch]] = []
+        self._timer: Any = None
+        self._due = 0.0
+
+    def add(self, batch: RequestBatch) -> None:
+        """Watch `batch`."""
+        heap = self._heap
+        while heap and heap[0][2].done:
+            heapq.heappop(heap)
+        heapq.heappush(heap, (batch.deadline, batch.number, batch))
+        if self._timer is None or batch.deadline < self._due:
+            self._arm()
+
+    def stop(self) -> None:
+        """Forget all of them."""
+        self._heap.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _arm(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._due = self._heap[0][0]
+        wait = max(0.0, self._due - self._seconds())
+        self._timer = self._reactor.callLater(wait, self._fired)
+
+    def _fired(self) -> None:
+        self._timer = None
+        now = self._seconds()
+        heap = self._heap
+        while heap and (heap[0][2].done or heap[0][0] <= now):
+            batch = heapq.heappop(heap)[2]
+            if not batch.done:
+                self._expire(batch)
+        # A callback of an expired request may have armed it, or closed the client.
+        if heap and self._timer is None:
+            self._arm()
