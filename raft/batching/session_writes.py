@@ -31,7 +31,7 @@ from raft.batching.request_queues import Hooks, WriteQueue
 from raft.errors import OutcomeUnknown, RaftError, SessionExpired, Timeout
 from raft.numbering import Numbering, SessionCall
 from raft.transport.client.boxes import Results
-from raft.transport.client.retry_rules import Meaning, meaning, outcome
+from raft.transport.client.retry_rules import Meaning, final_error, meaning, outcome
 
 LATE_SHARE: Final = 0.1
 """A node that says "too late" with less than this share of the time left is not asked again."""
@@ -279,6 +279,13 @@ class SessionWriteQueue(WriteQueue):
         for batch in waiting:
             answer_all(batch.take(), error)
 
+    def fail_unsent(self, error: RaftError) -> None:
+        """End all commands that are not in flight, because no retry can succeed."""
+        for batch in self._in_order():
+            if self.returned.pop(batch.number, None) is not None:
+                self._end(batch, outcome(error, batch.in_doubt))
+        self.refuse_all(error)
+
     # -- Answers ---------------------------------------------------------------------------
 
     def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
@@ -371,8 +378,8 @@ class SessionWriteQueue(WriteQueue):
         what = meaning(error)
         if what is Meaning.ENDED:
             self.end_session()
-        if what is Meaning.FINAL:
-            self._end(batch, outcome(error, batch.in_doubt))
+        if what is Meaning.FINAL and isinstance(error, RaftError):
+            self._end(batch, final_error(error, batch.in_doubt) or error)
         else:
             batch.in_doubt = batch.in_doubt or what is Meaning.DOUBT
             lost = OutcomeUnknown("its connection was given up")

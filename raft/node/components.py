@@ -248,6 +248,7 @@ class Components:
         self.backups.close()
         self.restorations.close()
         self.forwarder.close()
+        self.write_once.close()
         self.waiters.fail_all(self.serving.refusal())
         files = [self.storage.stop(), self.snapshots.idle()]
         sockets = [self.network.stop()]

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from attrs import frozen
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 
 from raft.codec import WIDE_BYTES, collector_paused
 from raft.errors import RaftError, Unauthorized
@@ -52,7 +52,7 @@ class HttpCalls:
         """Send to the leader until a try may have had an effect."""
 
         def attempt(seconds: float) -> Deferred[Any]:
-            return Deferred.fromCoroutine(self.once.attempt(send, seconds))
+            return maybeDeferred(self.once.attempt, send, seconds)
 
         return self.once.serving.call(timeout, partial(self.once.retries.retried, attempt))
 

@@ -11,7 +11,6 @@ from attrs import define
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
-from raft.batching.slots import Slot
 from raft.codec import WIDE_BYTES, Codec
 from raft.errors import (
     BadCommand,
@@ -39,9 +38,27 @@ _ONE_RESULT: Final = pack_array([pack_result(b"")])
 _decode_outcomes = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
 
 
+def decoded(
+    context: NodeContext, content: bytes, unreadable: type[RaftError] = ResultDropped
+) -> Value | RaftError:
+    """Return an encoded result as a value, or the error `unreadable` if it cannot be decoded."""
+    decode = context.replica.codec.decode_result
+    try:
+        if len(content) > WIDE_BYTES:
+            # Millions of values take long enough to need keepalives.
+            return context.calls.run("decode", decode, content)
+        return decode(content)
+    except Exception as error:
+        # The application's result type or decode hook may raise anything.
+        said = error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
+        failure = unreadable(said)
+        failure.__cause__ = error
+        return failure
+
+
 def tell(
     context: NodeContext,
-    deferred: Deferred[Any] | Slot,
+    deferred: Deferred[Any],
     outcome: Outcome,
     index: int | None = None,
     age_seconds: float = 0.0,
@@ -51,21 +68,7 @@ def tell(
 
     With `index` it fires with an `Indexed`.
     """
-    (code, content), decode = outcome, context.replica.codec.decode_result
-    value: Value | RaftError
-    try:
-        if code:
-            value = error_of(outcome)
-        elif len(content) > WIDE_BYTES:
-            # Millions of values take long enough to need keepalives.
-            value = context.calls.run("decode", decode, content)
-        else:
-            value = decode(content)
-    except Exception as error:
-        # The application's result type or decode hook may raise anything.
-        said = error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
-        value = unreadable(said)
-        value.__cause__ = error
+    value = error_of(outcome) if outcome[0] else decoded(context, outcome[1], unreadable)
     if isinstance(value, RaftError):
         deferred.errback(value)
     elif index is None:

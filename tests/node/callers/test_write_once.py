@@ -318,8 +318,8 @@ def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None
                     cluster.restart(id)
         cluster.until(lambda: len(ends) == len(calls), 70)
         applied = cluster.run(node.read(["get", "n"], 30, retry=True))
-        once = node.components.write_once
-        assert (once._calls, once._numbered_bytes) == ({}, 0)
+        queue = node.components.write_once._queue
+        assert (queue.is_idle, queue.size_bytes, queue.window.sent_bytes) == (True, 0, 0)
     assert applied == sorted(set(applied))
     positions = {number: at for at, number in enumerate(applied, 1)}
     for number, end in ends.items():
@@ -329,6 +329,21 @@ def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None
             assert end.check(Timeout, NotAppended)
             assert number not in positions
     assert len(applied) > len(calls) * 0.7
+
+
+@pytest.mark.parametrize("state", ["unsent", "in flight", "backing off"])
+def test_a_write_that_is_pending_at_the_stop_says_so(state: str) -> None:
+    with InProcessCluster(KeyValueStore) as cluster:
+        node = cluster.nodes[cluster.leader]
+        cluster.run(node.write_once(["set", "a", 1]))
+        for id in cluster.nodes.keys() - {node.id}:
+            cluster.crash(id)
+        cluster.advance(0 if state == "in flight" else 3)
+        write = node.write_once(["set", "a", 2], 60)
+        cluster.advance(0 if state == "unsent" else 0.01)
+        cluster.run(node.stopService())
+        with pytest.raises(OutcomeUnknown if state == "in flight" else NodeStopped):
+            cluster.run(write, 0.001)
 
 
 @pytest.mark.parametrize("queued_bytes", [10_000, 25_000])
