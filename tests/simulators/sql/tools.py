@@ -78,6 +78,8 @@ def check_script(statements: list[str], directory: Path, rng: random.Random) -> 
     script = []
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
         database.text_factory = bytes
+        # Recursive triggers may never end; such a statement is left out.
+        database.set_progress_handler(lambda: True, 1_000_000)
         for sql in [f"PRAGMA {each}" for each in rng.sample(_SETTINGS, 2)]:
             database.execute(sql)
             script.append(sql)
@@ -89,6 +91,7 @@ def check_script(statements: list[str], directory: Path, rng: random.Random) -> 
                 script.append(sql)
             database.rollback()
         database.text_factory = str
+        database.set_progress_handler(None, 0)
         expected = content_of(database)
     (directory / "script").write_bytes(("\n" + ";\n".join(script)).encode())
     if _loaded(directory / "script") != expected:

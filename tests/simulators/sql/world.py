@@ -24,11 +24,13 @@ from tests.simulators.sql.nodes import Node, Signal
 from tests.simulators.sql.statements import Statements
 
 COMMANDS: Final = 120
+MOST_CHANGES: Final = 50_000
+"""A seed that has changed more rows ends early."""
 
 _VAGUE: Final = ("not authorized", "prohibited", "authorization denied", "vtable constructor")
 _NOT_FOR_SCRIPTS: Final = ("raft_index", "/*", "--", "foreign_keys", str(LARGEST_ID)[:-1])
 _OWN_LIMITS: Final = (
-    *("was given a text that is not UTF-8", "10000 rows or", "too many steps"),
+    *("was given a text that is not UTF-8", "10000 rows or"),
     *("behind the largest id", "would run ON DELETE"),
 )
 """The manual has these refusals, and the model does not know all of their cases."""
@@ -81,11 +83,14 @@ class World:
         self.counts: Counter[str] = Counter()
         self.history: list[list[Statement]] = []
         self.script: list[str] = []
+        self.is_too_large = False
 
     def run(self) -> None:
         """Raise `Finding` at the first difference."""
         for _ in range(COMMANDS):
             self._command(self.writer.command())
+            if self.is_too_large:
+                return
             if self.rng.random() < 0.3:
                 self._query(self.nodes[0], self.writer.query())
             if self.rng.random() < 0.08:
@@ -112,7 +117,12 @@ class World:
         live.catch_up()
         found = _decoded(live.outcomes[index])
         is_accepted = not isinstance(found, str)
+        # Triggers can multiply the work without bounds, and the model has no limit on its steps.
+        if not is_accepted and "too many steps" in found:
+            self.is_too_large = True
+            return
         expected = self.model.attempt(statements, index)
+        self.is_too_large = self.model.database.total_changes > MOST_CHANGES
         _compare([found] if is_single and is_accepted else found, expected, "command")
         self.model.end(is_accepted)
         self.counts["accepted commands" if is_accepted else "refused commands"] += 1
