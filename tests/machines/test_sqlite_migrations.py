@@ -298,6 +298,14 @@ def test_a_batch_is_repeated_with_the_schema_from_before_it(node: Node) -> None:
     assert node.rows("SELECT count(*) FROM visit INDEXED BY i") == [[3]]
 
 
+def test_strict_tables_are_refused_for_their_types_and_their_ids(node: Node) -> None:
+    run(node, "CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a BLOB AS (id) STORED) STRICT")
+    # Newer versions of SQLite refuse the generated value first.
+    assert run(node, f"INSERT INTO t VALUES ({LARGEST}), (NULL)").startswith(("the largest", "SQL"))
+    found = run(node, "CREATE TABLE u (a INT) STRICT", "INSERT INTO u VALUES ('x')")
+    assert found.startswith("SQLITE_CONSTRAINT_DATATYPE: cannot store TEXT")
+
+
 def test_what_version_3_left_temporary_is_gone_on_a_running_node_too(tmp_path: Path) -> None:
     node = Node(tmp_path)
     switch(node, 3)

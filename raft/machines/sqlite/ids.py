@@ -19,7 +19,7 @@ _MANY: Final = 2**32
 """More rows than a statement can insert, and less than nearly every id that chance chooses."""
 
 _NO_IDS: Final = "SQLITE_FULL: the largest id was used"
-_GUARD: Final = """CREATE TEMP TRIGGER "_raft_guard_{number}" BEFORE INSERT ON main.{table}
+_GUARD: Final = """CREATE TEMP TRIGGER "_raft_guard_{number}" {time} INSERT ON main.{table}
 WHEN {condition} BEGIN SELECT RAISE(ABORT, '{reason}'); END"""
 
 HOLDS_THE_LARGEST: Final = f"(SELECT max({{key}}) FROM main.{{table}}) = {LARGEST_ID}"  # noqa: S608
@@ -62,17 +62,17 @@ def may_have_random_ids(own: Execute, statement: Inspected) -> Iterator[str]:
 
 
 def meets_guard(
-    own: Execute, tables: Iterable[str], condition: str, repeat: Callable[[], object]
+    own: Execute, tables: Iterable[str], time: str, condition: str, repeat: Callable[[], object]
 ) -> bool:
     """Tell whether `repeat` inserts into one of `tables` while `condition` holds.
 
-    The caller must take back all changes.
+    `time` is BEFORE or AFTER the insert. The caller must take back all changes.
     """
     for number, table in enumerate(tables):
         if (key := row_id_of(own, table)) is not None:
             name = quoted(table)
             when = condition.format(key=key, table=name, text=table.replace("'", "''"))
-            own(_GUARD.format(number=number, table=name, condition=when, reason=_NO_IDS))
+            own(_GUARD.format(number=number, time=time, table=name, condition=when, reason=_NO_IDS))
     try:
         repeat()
     except CommandError as error:

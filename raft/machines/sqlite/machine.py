@@ -352,15 +352,13 @@ class SQLiteDatabase:
             if isinstance(error, StateMachineFailed) and not full:
                 raise
             self._take_back()
-            if full and self._meets_guard(
-                command, ids.autoincrementing(self._own), ids.IS_NEAR_THE_LARGEST
-            ):
+            if full and self._lacks_ids(command):
                 raise CommandError("sql", "the largest id of a table was used") from error
             raise
         if self._suspects and not is_cleared:
             suspects = sorted(self._suspects)
             self._take_back()
-            if self._meets_guard(command, suspects, ids.HOLDS_THE_LARGEST):
+            if self._meets_guard(command, suspects, "BEFORE", ids.HOLDS_THE_LARGEST):
                 raise CommandError("sql", "a row was inserted behind the largest id of its table")
             self._log.repeat(self._log.told)
             return self._attempt(command, is_exact=True, is_cleared=True)
@@ -479,10 +477,17 @@ class SQLiteDatabase:
         finally:
             self.active_version = version
 
-    def _meets_guard(self, command: _Command, tables: list[str], condition: str) -> bool:
+    def _lacks_ids(self, command: _Command) -> bool:
+        # With a BEFORE trigger SQLite checks more types in a STRICT table, which may fail first.
+        tables, near = ids.autoincrementing(self._own), ids.IS_NEAR_THE_LARGEST
+        return any(self._meets_guard(command, tables, time, near) for time in ("BEFORE", "AFTER"))
+
+    def _meets_guard(self, command: _Command, tables: list[str], time: str, condition: str) -> bool:
         self._own("SAVEPOINT command")
         self._log.repeat(self._log.told)
-        found = ids.meets_guard(self._own, tables, condition, lambda: self._run(command, True))
+        found = ids.meets_guard(
+            self._own, tables, time, condition, lambda: self._run(command, True)
+        )
         self._take_back()
         return found
 

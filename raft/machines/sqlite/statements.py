@@ -35,6 +35,8 @@ _LOCAL_CODES: Final = frozenset(
 )
 
 _REFUSED_BY_FUNCTION: Final = "user-defined function raised exception"
+_WRONG_TYPE: Final = 3091
+"""The code of a value that a STRICT table refuses, which Python calls "unknown"."""
 _MALFORMED: Final = "not one statement, or not its parameters"
 """`raft sql` of every release recognises this refusal by its word "statement"."""
 
@@ -116,6 +118,8 @@ def run_portably(
         if str(cause) == _REFUSED_BY_FUNCTION:
             text = "a function was given a text that is not UTF-8, or other wrong arguments"
             raise CommandError("sql", f"SQLITE_ERROR: {text}") from cause
+        if getattr(cause, "sqlite_errorcode", 0) == _WRONG_TYPE:
+            raise CommandError("sql", f"SQLITE_CONSTRAINT_DATATYPE: {cause}") from cause
         if cause is None or error.reason != "bad-command":
             raise
         raise _refusal_by_python(cause, sql, parameters) from cause
