@@ -10,8 +10,8 @@ from raft.errors import StateMachineFailed
 from raft.interfaces import HIGHEST_INDEX, ILongQueryStateMachine
 from raft.internal_interfaces import MigrationFailed
 from raft.replica import Replica, Result
-from raft.replica.answering import LONG
 from raft.replica.outcomes import Outcomes
+from raft.replica.replica import LONG
 from raft.replica.restoration import RestorationState
 
 SLICE_SECONDS: Final = 0.02

@@ -1,34 +1,21 @@
-"""Committed entries to the application's machine, and its results back.
+"""The replica, which applies committed entries to the application's state machine.
 
-A `Replica` owns one machine. The service hands it the record bytes of consecutive
-entries that are committed and saved, as they stand in the log, and gets the encoded
-results that callers wait for. The machine never meets an entry twice, never
-misses one, and never sees the log, a clock or the network: `last_applied` grows by
-exactly one for each entry, and all that a command may know besides itself is in its
-`Context`, derived from the log.
+A `Replica` owns one machine. The node gives it the records of consecutive entries that are
+committed and saved, and gets back the encoded results that callers wait for. The machine sees each
+entry exactly once, and never sees the log, a clock or the network. All that a command may know
+besides its own content is in its `Context`, which is derived from the log.
 
-A command of a session is executed only if its number was not executed before; the sessions are
-kept here beside the machine (`raft.replica.sessions`). `raft.replica.outcomes` decides what a
-machine's exception means, `raft.replica.durable` keeps the replica's notes in a machine on a disk,
-`raft.replica.versions` knows the machine's version in force, and `raft.replica.restoration` brings
-a backup back.
+`replica` has the class, and the other modules have its parts:
 
-The modules, each based on the one before it: `state` holds all that a replica is, `snapshots`
-gives and takes all of it, `backups` takes the machine's part alone, `applying` is the
-loop from records to results, `answering` answers queries.
+- `sessions` remembers which commands of a client were executed, so that none runs twice.
+- `outcomes` decides what an exception of the machine means.
+- `durable` stores the replica's progress inside a machine that keeps its state on disk.
+- `versions` and `schemas` track which behaviour of the machine is in force.
+- `restoration` collects the chunks of a backup from the log.
 """
 
-from raft.replica.answering import AnsweringReplica
-from raft.replica.applying import Applied, ApplyingReplica
 from raft.replica.machine import CommandContext
 from raft.replica.outcomes import Result
-from raft.replica.state import SLICE_SECONDS
+from raft.replica.replica import SLICE_SECONDS, Applied, Replica
 
 __all__ = ["SLICE_SECONDS", "Applied", "CommandContext", "Replica", "Result"]
-
-
-class Replica(ApplyingReplica, AnsweringReplica):
-    """The application's machine on this server, fed from the log.
-
-    Not re-entrant: the machine must not call back into the replica.
-    """

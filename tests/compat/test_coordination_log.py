@@ -16,7 +16,8 @@ from raft.core.configuration import Configuration
 from raft.formats import records
 from raft.interfaces import SnapshotMeta
 from raft.machines.slices import unpacked
-from raft.replica import Replica, applying
+from raft.replica import Replica
+from raft.replica import replica as applying
 from tests.coordination.audit import rows_of
 
 LOGS = {1: "coordination-f571513.xz", 2: "coordination-version-2.xz"}

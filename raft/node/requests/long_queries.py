@@ -19,8 +19,8 @@ from raft.interfaces import IReadView, Value
 from raft.node.context import NodeContext
 from raft.node.requests.answers import Answered, Outcome
 from raft.node.requests.reads import ReadBatch, Reads
-from raft.replica.answering import ANSWERS_BYTES, LATER, LONG
 from raft.replica.error_facts import encoded_error
+from raft.replica.replica import ANSWERS_BYTES, LATER, LONG
 
 SLICE_SECONDS: Final = 0.02
 """A thread hands over the answers that it has found after this time, so that few are in memory."""

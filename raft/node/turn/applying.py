@@ -13,7 +13,7 @@ from raft.node.log.node_log import NodeLog
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.staleness import Staleness
 from raft.node.snapshots.snapshots import Snapshots
-from raft.replica.answering import LONG
+from raft.replica.replica import LONG
 
 APPLY_SECONDS: Final = 0.005
 """How long one turn may apply entries: a million of them must not look like a dead leader."""

@@ -1,0 +1,1163 @@
+"""`Replica`: it applies committed entries to a state machine, and takes snapshots and queries.
+
+The loop that applies entries runs for every write on every server, so it is written for speed. It
+does its bookkeeping once for each run of commands (`raft.replica.runs`), reuses one context for all
+commands, and encodes only the results that a caller waits for. The records' checksums were verified
+when they arrived.
+"""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from functools import cached_property
+from hashlib import sha256
+from typing import Any, Final
+
+from twisted.logger import Logger
+
+from raft.clock import elapsed_seconds
+from raft.codec import DECODE_ERRORS, PLAIN, WIDE_BYTES, Codec, collector_paused, is_wide
+from raft.core.configuration import Configuration
+from raft.core.values import value
+from raft.errors import (
+    BadBackup,
+    BadCommand,
+    CommandError,
+    CommandFailed,
+    InvariantViolated,
+    NodeFailed,
+    NotFound,
+    Overloaded,
+    RaftError,
+    Refused,
+    SessionExpired,
+    StateMachineFailed,
+    cause_of,
+)
+from raft.formats.backup_file import BackupMeta
+from raft.formats.checkpoint import Checkpoint
+from raft.formats.records import (
+    HEADER_BYTES,
+    SESSION_HEADER_BYTES,
+    VIEWED_BYTES,
+    BadRecord,
+    Kind,
+    Record,
+    RecoveryNote,
+    decode_configuration,
+    decode_quota,
+    decode_recovery,
+    decode_version,
+    encode_recovery,
+)
+from raft.interfaces import (
+    HIGHEST_INDEX,
+    IBatchStateMachine,
+    IEncodedStateMachine,
+    IGradualStateMachine,
+    ILongQueryStateMachine,
+    IOnDiskStateMachine,
+    IPreparingStateMachine,
+    IQuotaStateMachine,
+    IReadView,
+    IRevivedStateMachine,
+    ISchemaStateMachine,
+    LongQuery,
+    SnapshotMeta,
+    Value,
+)
+from raft.internal_interfaces import IClassMachine, ITimerMachine, MigrationFailed, NewerState
+from raft.replica import schemas
+from raft.replica.checksums import MARKER
+from raft.replica.digest import BLOCK_ENTRIES, EFFECTS_FORMAT, FORMAT, Digest
+from raft.replica.durable import MachineNotes, NeedsNewBatch, progress_of
+from raft.replica.error_facts import class_name, encoded_error
+from raft.replica.machine import (
+    CommandContext,
+    adapted,
+    give_back,
+    restores_gradually,
+    take,
+    verified_machine,
+)
+from raft.replica.outcomes import (
+    LOCAL_ERRORS,
+    NOTHING,
+    Outcomes,
+    Result,
+    repeated,
+    skip_remedy,
+    where,
+)
+from raft.replica.restoration import Restoration, RestorationState
+from raft.replica.runs import SESSION_COMMAND_AT, Records, run_at, session_run_at
+from raft.replica.sessions import Session, Sessions
+from raft.replica.skips import SECTION as _SKIPS_SECTION
+from raft.replica.skips import SKIPPABLE, SWITCH, Skips, verb_of
+from raft.replica.snapshot_format import Content, Header, unwrap, wrap
+from raft.replica.versions import SECTION as _VERSION_SECTION
+from raft.replica.versions import Versions
+from raft.replica.work import Work
+from raft.scanning import Steps
+
+SLICE_SECONDS: Final = 0.005
+"""The longest time of one call of `Replica.apply`, unless said otherwise."""
+
+# The sections of a snapshot that this release writes, with their versions.
+_SESSIONS_SECTION: Final = ("sessions", 1)
+_RECOVERY_SECTION: Final = ("recovery", 1)
+_KNOWN_SECTIONS: Final = frozenset(
+    {_SESSIONS_SECTION, _VERSION_SECTION, _RECOVERY_SECTION, _SKIPS_SECTION}
+)
+
+_log = Logger()
+
+_CHECK_EVERY: Final = 64
+_KIND_AT: Final = HEADER_BYTES - 1
+# A record's header after its checksum, which was verified long before.
+_unpack_header = struct.Struct("<4xIQQQB").unpack_from
+# A record's header and a session command's in one; the first two fields of that are a session's id.
+_unpack_session_record = struct.Struct("<4xIQQQB16sQQ").unpack_from
+_NOBODY: Final = (b"", 0, 0)
+_COMMAND_KINDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
+_FACT_KINDS: Final = frozenset(
+    {Kind.CONFIGURATION, Kind.VERSION, Kind.SCHEMA, Kind.QUOTA, Kind.RECOVERY}
+)
+_SESSION_KINDS: Final = frozenset({Kind.REGISTER, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION})
+
+ANSWERS_BYTES: Final = 16 << 20
+"""After this number of bytes of answers, the queries that were asked together get no more."""
+ANSWERS_SECONDS: Final = 0.05
+"""Nor do they after this time: the node does nothing else meanwhile."""
+LATER: Final = encoded_error(Overloaded("the answers before this one were too much; ask again"))
+LONG: Final[Result] = ("LONG", b"")
+"""Stands in the place of an answer that must come from a read view; it is never sent."""
+
+
+def _giving_up(view: Iterator[bytes] | None) -> Steps[None]:
+    """Let the machine free a former state in steps, if its snapshots can."""
+    if view is not None and (give_up := getattr(view, "give_up", None)) is not None:
+        give_up()
+        for _ in view:
+            yield
+
+
+def _unpack_last(records: Records, offset: int) -> tuple[Any, ...]:
+    """Unpack as `_unpack_session_record` does, if the rest is too short for a session's head."""
+    return *_unpack_header(records, offset), *_NOBODY
+
+
+@value
+class Applied:
+    """The progress of a call of `Replica.apply`.
+
+    Attributes:
+        last_applied: the index of the last entry that is applied.
+        offset: the end of the applied records in the bytes given; hand over the rest again.
+        first_result: the index to which `results[0]` belongs.
+        results: one outcome for each applied entry that was wanted, by index, without gaps.
+    """
+
+    last_applied: int
+    offset: int
+    first_result: int
+    results: list[Result]
+
+
+class Replica:
+    """The state machine, the sessions and the other state that the log has produced so far.
+
+    It is not re-entrant: the machine must not call back into the replica.
+
+    Attributes:
+        machine: the application's.
+        versions: the machine's version in force; to be read only.
+        skips: entries that are not executed; tell it which ones to expect.
+        stops_on_error: whether every unforeseen exception of the machine stops the node.
+        restorations: of backups; give it the log to read.
+        sessions: the clients', as of the last entry applied; to be read only.
+        last_applied: Figure 2's; 0 before the first entry.
+        last_applied_term: the term of that entry.
+        last_time_us: the cluster's time as of that entry, in microseconds.
+        schemas: the machine again, if it has a schema; else None.
+        class_machine: the machine again, if it runs a replicated class; else None.
+        marked_index: the last entry that has asked for a checksum of the state, or 0.
+        quota: the machine again, if it has a quota; else None.
+        batching: the machine again, if it has a fast path for runs of commands; else None.
+        encoded: the machine again, if it keeps values encoded; else None.
+        is_restoring: whether `apply` has paused within a backup, so that the machine is between
+            two states and must not be called.
+        configuration: the members as of that entry.
+        configuration_index: the index of that configuration's entry.
+        recovery: the log's entry on a survivor of this cluster that went on alone, or None.
+        copied_index: of the last snapshot of another server that replaced the state, or 0.
+        revived_index: of the last entry applied here at which history was cut, or 0.
+        is_diverged: whether the state is known to differ from the cluster's: until the
+            node stops, nothing is applied or answered.
+    """
+
+    def __init__(
+        self,
+        machine: object,
+        codec: Codec = PLAIN,
+        *,
+        seed: bytes = b"",
+        clock: Callable[[], float] = elapsed_seconds,
+        slice_seconds: float = SLICE_SECONDS,
+    ) -> None:
+        """Check the machine and begin before the first entry.
+
+        Args:
+            machine: provides `raft.interfaces.IStateMachine`, in its initial state.
+            codec: of the application's commands and results.
+            seed: the same on every server: the source of `Context.random`, with the
+                index, until the first no-op of the log brings a better one.
+            clock: monotonic seconds.
+            slice_seconds: the longest time of one `apply`.
+
+        Raises:
+            BadConfiguration: the machine is none; names its class and what it lacks.
+        """
+        self.machine = machine = verified_machine(adapted(machine))
+        self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
+        self.class_machine: IClassMachine | None = IClassMachine(machine, None)
+        self.quota: IQuotaStateMachine | None = IQuotaStateMachine(machine, None)
+        self.batching: IBatchStateMachine | None = (
+            IBatchStateMachine(machine, None) if codec.keeps_nothing else None
+        )
+        self.encoded: IEncodedStateMachine | None = IEncodedStateMachine(machine, None)
+        self._work = Work(clock)
+        self.is_restoring = False
+        self.versions = Versions.of(self.machine)
+        self.codec = codec
+        self._decode = codec.decode_trusted
+        """Decodes the next command of the log."""
+        self.last_applied = self.last_applied_term = self.last_time_us = 0
+        self.configuration = Configuration()
+        self.configuration_index = 0
+        self.recovery: RecoveryNote | None = None
+        self.copied_index = self.revived_index = self.marked_index = 0
+        self.is_diverged = False
+        self._clock = clock
+        self._slice_seconds = slice_seconds
+        self._context = CommandContext(seed)
+        self.stops_on_error = bool(getattr(machine, "stop_on_error", False))
+        self._outcomes = Outcomes(codec, self.stops_on_error)
+        if self.class_machine is not None:
+            self.class_machine.record_effects = self._outcomes.digest.changed
+        self._ended: list[bytes] = []
+        """The sessions that ended at the entry that is being applied, and why."""
+        self.sessions = Sessions(self._session_ended)
+        self.skips = Skips()
+        self._notes = (
+            MachineNotes(machine, self.sessions, self.skips)
+            if IOnDiskStateMachine.providedBy(machine)
+            else None
+        )
+        self._machine_name = str(getattr(machine, "machine_name", ""))
+        self._machine_version = int(getattr(machine, "machine_version", 0))
+        self.restorations = RestorationState(self._outcomes)
+        self._failure: NodeFailed | None = None
+        self._is_open = False
+
+    @property
+    def is_durable(self) -> bool:
+        """Whether the machine is durable by itself."""
+        return self._notes is not None
+
+    @property
+    def machine_version(self) -> int:
+        """The version of the machine's state: the version in force, if it has any."""
+        return self.versions.active if self.versions.has_any else self._machine_version
+
+    @property
+    def _readable_version(self) -> int:
+        """The latest version of a state that the machine can take."""
+        return self.versions.newest if self.versions.has_any else max(1, self._machine_version)
+
+    @property
+    def command_errors(self) -> int:
+        """The number of commands that ended with an error, for metrics."""
+        return self._outcomes.errors
+
+    @property
+    def digest(self) -> int:
+        """A checksum (64 bits) of every record applied, every outcome, and the sessions.
+
+        Servers with the same `last_applied` have the same digest, or one of them has
+        diverged (or has a digest of another `origin`, see `raft.replica.digest`). Of the sessions
+        it covers each end. Of the machine's state it covers what a replicated class has written.
+        """
+        digest = self._outcomes.digest
+        return digest.value ^ (digest.records_crc << 32 | digest.records_crc)
+
+    @property
+    def rolling(self) -> Digest:
+        """The digest that is compared with other servers; to be read only."""
+        return self._outcomes.digest
+
+    def checkpoint(self) -> Checkpoint | None:
+        """Return what a replay up to the last applied entry must lead to, if that is known."""
+        is_unsettled = self._failure is not None or self.is_restoring or self.is_diverged
+        if is_unsettled or self.is_durable or not self.last_applied:
+            return None
+        digest, salt = self._outcomes.digest, self._context.seed
+        value, effects = (
+            sha256(b"%s%d" % (salt, each)).digest()[:8]
+            for each in (digest.value, digest.local_effects)
+        )
+        entry = self.last_applied, self.last_applied_term, len(self.skips.done)
+        return Checkpoint(*entry, digest.origin, value, digest.local_origin, effects)
+
+    def _session_ended(self, reason: bytes, session: bytes) -> None:
+        self._ended.append(b"%s %s" % (reason, session))
+        if self._notes is not None:
+            self._notes.ended.append(session)
+
+    def open(self) -> None:
+        """Go on from the state of a machine that is durable by itself; others begin empty.
+
+        Call it once, before anything is applied or restored. Do not apply or restore what storage
+        has up to `last_applied` again.
+
+        Raises:
+            BadConfiguration: the machine serves another replica, or holds the state of one.
+            StateMachineFailed: the machine's state cannot be opened or read.
+        """
+        take(self.machine)
+        self._is_open = True
+        progress = self._notes.open(self._readable_version) if self._notes is not None else None
+        if progress is not None:
+            self.versions.resume(progress.active_version, "the machine's own state")
+            self.last_applied = progress.last_applied
+            self.last_applied_term = progress.last_applied_term
+            self.last_time_us = progress.last_time_us
+            self.configuration = progress.configuration
+            self.configuration_index = progress.configuration_index
+            noted = self._notes.digest_at(progress.last_applied) if self._notes else None
+            value, origin = noted or (None, 0)
+            self._outcomes.digest.resume(progress.last_applied, progress.records_crc, value, origin)
+            self._context.seed = progress.seed
+            self.recovery = progress.recovery
+            if progress.restoration is not None:
+                self.restorations.current = Restoration(*progress.restoration)
+
+    def close(self) -> None:
+        """Close a machine that is durable by itself. Call nothing after that but `open`."""
+        if self._notes is not None:
+            self._notes.machine.close()
+        if self._is_open and (self.is_durable or not self.last_applied):
+            give_back(self.machine)
+        self._is_open = False
+
+    def _commit(self, notes: MachineNotes) -> None:
+        current, digest = self.restorations.current, self._outcomes.digest
+        notes.commit(
+            progress_of(
+                (self.last_applied, self.last_applied_term, self.last_time_us),
+                (self.configuration, self.configuration_index),
+                (digest.records_crc, 0),
+                self._context.seed,
+                self.sessions.limits,
+                (self.machine_version, self.versions.active),
+                None if current is None else (current.id, current.first_index, current.size_bytes),
+                self.recovery,
+            ),
+            (digest.value, digest.origin),
+        )
+
+    # Snapshots.
+
+    def snapshot(self) -> tuple[SnapshotMeta, Iterator[bytes]]:
+        """Return the meta of a snapshot of this moment, and its chunks.
+
+        Cheap; the work is done while chunks are taken, a few milliseconds each, and `apply`
+        may go on between them. Chunks have at most 1 MiB; an empty one is only a pause.
+        Raises `RestoreInProgress` while a backup is being restored, and `NotFound` before the
+        first switch to a version that the machine can.
+        Exceptions of the machine pass through, here and while chunks are taken: the
+        snapshot has then failed, the node has not [sc-S13]. Close the iterator if it is
+        given up.
+        """
+        if self._failure is not None:
+            raise self._failure
+        self.restorations.check_none()
+        if self.versions.is_behind:
+            # Nothing has changed the machine yet, and it could not take this snapshot in again.
+            raise NotFound("the machine is not of a version yet that it can")
+        meta = SnapshotMeta(
+            index=self.last_applied,
+            term=self.last_applied_term,
+            configuration=self.configuration,
+            configuration_index=self.configuration_index,
+            time_us=self.last_time_us,
+            machine=self._machine_name,
+            machine_version=self.machine_version,
+        )
+        digest = self._outcomes.digest
+        header = Header(
+            digest.records_crc,
+            0,
+            self._context.seed,
+            digests={FORMAT: (digest.value, digest.origin)},
+        )
+        if self.class_machine is not None:
+            header.digests[EFFECTS_FORMAT] = digest.local_effects, digest.local_origin
+        chunks = self.machine.snapshot()
+        sections: list[Iterator[bytes]] = []
+        if not self.sessions.is_untouched:
+            header.sections.append(_SESSIONS_SECTION)
+            sections.append(self.sessions.view())
+        if self.versions.active > 1:
+            header.sections.append(_VERSION_SECTION)
+            sections.append(self.versions.section())
+        if self.recovery is not None:
+            header.sections.append(_RECOVERY_SECTION)
+            sections.append(iter([encode_recovery(self.recovery)]))
+        if self.skips.done:
+            header.sections.append(_SKIPS_SECTION)
+            sections.append(self.skips.section())
+        return meta, wrap(header, chunks, sections)
+
+    def restore(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
+        """Replace everything by the snapshot whose `snapshot` gave `meta` and `chunks`.
+
+        Blocks until the machine has taken it all.
+
+        Raises:
+            StateMachineFailed: the snapshot is of another machine or a later release, or
+                the machine refused it. The state may be half replaced: this node stops.
+            InvariantViolated: the snapshot is older than what is applied already.
+            RaftError: an error that the chunks raise while they are read.
+        """
+        for _ in self.restoring(meta, chunks):
+            pass
+
+    def restoring(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[None]:
+        """Do what `restore` does, in steps if the machine is gradual.
+
+        The first step refuses a snapshot of another machine. Until the last one nothing can be
+        applied, queried or taken. If the iterator is given up another one must follow.
+        """
+        if meta.index < self.last_applied:
+            raise InvariantViolated(
+                f"a snapshot up to {meta.index} would undo entries up to {self.last_applied}"
+            )
+        self._work.drop()
+        self._failure = StateMachineFailed("a snapshot is not restored to its end")
+        if self._notes is not None:
+            self._notes.begin()
+        content = yield from self._taking_in(meta, chunks, f"the snapshot up to {meta.index}")
+        self.restorations.current = None
+        self.last_applied = meta.index
+        self.skips.go_on_behind(meta.index)
+        self.last_applied_term = meta.term
+        self.last_time_us = meta.time_us
+        self.configuration = meta.configuration
+        self.configuration_index = meta.configuration_index
+        self._resume_digest(meta.index, content.header)
+        self._context.seed = content.header.seed
+        if self._notes is not None:
+            self._commit(self._notes)
+        self._failure = None
+
+    def _resume_digest(self, index: int, header: Header) -> None:
+        value, origin = header.digests.get(FORMAT, (None, 0))
+        digest = self._outcomes.digest
+        digest.resume(index, header.records_crc, value, origin)
+        digest.local_effects, digest.local_origin = header.digests.get(EFFECTS_FORMAT, (0, index))
+
+    def _taking_in(
+        self,
+        meta: SnapshotMeta | BackupMeta,
+        chunks: Iterable[bytes],
+        what: str,
+        machine_only: bool = False,
+    ) -> Generator[None, None, Content]:
+        """Take the state of a snapshot, or the machine's alone; return the content around it."""
+        try:
+            self._check_origin(meta, what)
+            content = unwrap(iter(chunks), _KNOWN_SECTIONS)
+            self._restore_sections(content, what, machine_only)
+            if self._notes is not None:
+                self._notes.forget()
+            yield from self._filling_machine(content.rest())
+        except Exception as error:
+            if isinstance(error, RaftError) and not (machine_only and isinstance(error, Refused)):
+                raise
+            raise StateMachineFailed(
+                f"{what} was refused: {type(error).__name__}, {where(error)}"
+            ) from error
+        return content
+
+    def _filling_machine(self, chunks: Iterator[bytes]) -> Generator[None, None, None]:
+        if restores_gradually(self.machine):
+            for _ in IGradualStateMachine(self.machine).restoring(chunks):
+                yield
+        else:
+            self.machine.restore(chunks)
+
+    def _restore_sections(self, content: Content, what: str, machine_only: bool) -> None:
+        restores: dict[tuple[str, int], Callable[[Iterable[bytes]], None]] = {
+            _SESSIONS_SECTION: _pass_over if machine_only else self.sessions.restore,
+            _VERSION_SECTION: lambda slices: self.versions.restore(slices, what),
+            _RECOVERY_SECTION: _pass_over if machine_only else self._restore_recovery,
+            _SKIPS_SECTION: (
+                _pass_over if machine_only else lambda slices: self.skips.restore(slices, what)
+            ),
+        }
+        for section in content.header.sections:
+            restores.pop(section)(content.section())
+        # A part without a section is as it was in the beginning.
+        for restore in restores.values():
+            restore(())
+
+    def _restore_recovery(self, slices: Iterable[bytes]) -> None:
+        found = b"".join(slices)
+        try:
+            self.recovery = decode_recovery(found) if found else None
+        except BadRecord as error:
+            raise StateMachineFailed(f"the snapshot cannot be read: {error}") from error
+
+    def check_snapshot(self, meta: SnapshotMeta) -> None:
+        """Raise `StateMachineFailed` if a snapshot is of another machine or a later version."""
+        self._check_origin(meta, f"the snapshot up to {meta.index}")
+
+    def _check_origin(self, meta: SnapshotMeta | BackupMeta, what: str) -> None:
+        if meta.machine and self._machine_name and meta.machine != self._machine_name:
+            raise StateMachineFailed(
+                f"{what} is of the machine {meta.machine!r}, this node runs"
+                f" {self._machine_name!r}: check the node's configuration"
+            )
+        if meta.machine_version > self._readable_version:
+            raise StateMachineFailed(
+                f"{what} is of version {meta.machine_version} of the machine, this node"
+                f" runs {self._readable_version}: upgrade it"
+            )
+
+    # Backups [RULES N8].
+
+    def _taking_backup(self, meta: BackupMeta, chunks: Iterator[bytes]) -> Steps[None]:
+        """Give the machine a backup's state, on every server at this place of the log [RULES N8].
+
+        All sessions end: what their clients have sent is not in this state, or may not be. The
+        cluster's time never falls behind what the machine has seen. Both states are in memory for a
+        moment, so that a backup which the machine refuses changes nothing.
+        """
+        active, before = self.versions.active, self._view_before()
+        self.is_restoring = True
+        try:
+            yield from self._taking_in(meta, chunks, f"the backup of entry {meta.index}", True)
+            yield from _giving_up(before)
+        except StateMachineFailed as failure:
+            cause = failure.__cause__
+            if before is None or cause is None or isinstance(cause, (*LOCAL_ERRORS, NewerState)):
+                index = self.last_applied + 1
+                reason = cause_of(cause) if isinstance(cause, RaftError) else cause_of(failure)
+                raise StateMachineFailed(
+                    f"the restore at entry {index} failed: {reason}; {skip_remedy(index)}"
+                ) from failure
+            # What the machine raises at these bytes it raises on every server: a result, as of a
+            # command. The state must be as if nothing had been tried.
+            self.versions.resume(active, "the state before the backup")
+            yield from self._filling_machine(before)
+            raise BadBackup(f"the machine refused it: {type(cause).__name__}") from failure
+        finally:
+            self.is_restoring = False
+            close = getattr(before, "close", None)
+            if close is not None:
+                close()
+        self.sessions.load(())
+        self.last_time_us = max(self.last_time_us, meta.time_us)
+        self.revived_index = self.last_applied + 1
+
+    def _revive(self, index: int, term: int, time_us: int) -> None:
+        """Tell a machine that wants to know: history was cut at this entry."""
+        if not IRevivedStateMachine.providedBy(self.machine):
+            return
+        context = self._context
+        context.index, context.term, context.time_us = index, term, time_us
+        try:
+            IRevivedStateMachine(self.machine).revived(context)
+        except Exception as error:
+            raise StateMachineFailed(
+                f"the machine failed in revived() at entry {index}: "
+                f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
+            ) from error
+
+    def _view_before(self) -> Iterator[bytes] | None:
+        """Return the machine's present state, if a machine in memory can give it."""
+        if self._notes is not None:
+            return None
+        try:
+            return iter(self.machine.snapshot())
+        except Exception:
+            # One is being read already, for example. Should the machine refuse the backup too, this
+            # node stops, and comes here again after its restart, when none is.
+            return None
+
+    def check_backup(self, meta: BackupMeta) -> None:
+        """Raise `BadBackup` if this machine could not take a backup with this `meta`."""
+        if meta.machine != self._machine_name:
+            raise BadBackup(
+                f"it is of the machine {meta.machine!r}, this cluster runs {self._machine_name!r}"
+            )
+        # A machine without versions may say 0, and means the first.
+        version, oldest = max(1, meta.machine_version), self.versions.oldest
+        if not oldest <= version <= self._readable_version:
+            raise BadBackup(
+                f"it is of version {version} of the machine, this node can read {oldest} to "
+                f"{self._readable_version}: run a release that can read both"
+            )
+
+    # Applying entries.
+
+    _slice_first = 0
+    """The first entry of the call of `apply` that is under way."""
+    _slice_ends = False
+    """Whether that call ends after the entry just applied."""
+
+    @property
+    def applying_index(self) -> int:
+        """The entry that `apply` is at. Another thread may ask while it runs."""
+        # The hot paths advance `last_applied` only at the end of a run of commands.
+        return max(self._context.index, self.last_applied, self._slice_first)
+
+    def check_log(self, records: Iterable[Record], skipped: Collection[int]) -> None:
+        """Raise `BadConfiguration` if the schemas show that the machine cannot go on from here.
+
+        `records` are the stored entries that follow, and `skipped` those that the log skips.
+        """
+        if self.schemas is not None:
+            last = schemas.check_log(self.schemas, records, skipped)
+            if self.class_machine is not None:
+                self.class_machine.check_start(last)
+
+    def end_slice(self) -> None:
+        """Let `apply` return after the entry that it is at. Another thread may call this."""
+        self._slice_ends = True
+
+    def apply(
+        self,
+        records: bytes,
+        offset: int = 0,
+        want_from: int = 0,
+        want_end: int = 0,
+        deadline: float | None = None,
+        may_pause: bool = False,
+    ) -> Applied:
+        """Apply the entries in `records` from byte `offset` on, all that fit in a slice.
+
+        The first one must be entry `last_applied + 1`. Results are encoded for indexes in
+        [want_from, want_end) only; entries that are no commands have the result None.
+        Stops at `deadline` (by the clock given at construction; a slice from the call on
+        by default), but never before the first entry. The clock is read after 1, 2, 4, ... and
+        then every 64 entries; a node's watchdog calls `end_slice` if those take long. With
+        `may_pause` it can also stop within a wide command or a backup: call it again with the same
+        entry then.
+
+        Raises:
+            InvariantViolated: the records are not the next ones, or of an unknown
+                kind, which is never skipped: this node stops.
+            StateMachineFailed: the machine failed on this node. The entry did not count,
+                yet the machine may have changed: this node stops.
+        """
+        if self._failure is not None:
+            raise self._failure
+        if deadline is None:
+            deadline = self._clock() + self._slice_seconds
+        self._work.deadline = deadline if may_pause else math.inf
+        begun, end, step = offset, len(records), 1
+        results: list[Result] = []
+        self._slice_first, self._slice_ends = self.last_applied + 1, False
+        first_result = max(self.last_applied + 1, want_from)
+        notes, digest = self._notes if offset < end else None, self._outcomes.digest
+        try:
+            if notes is not None:
+                notes.begin()
+            while offset < end:
+                following = self.last_applied + 1
+                # No run goes past the end of a block of the digest.
+                stop = following + min(step, -following % BLOCK_ENTRIES + 1)
+                if following < self.skips.next < stop:
+                    stop = self.skips.next
+                wanted = want_from <= following < want_end
+                border = want_end if wanted else want_from
+                if following < border < stop:
+                    stop = border
+                run = self._pass_by if following == self.skips.next else self._apply_run
+                offset = run(records, offset, stop, results if wanted else None)
+                step = min(step * 2, _CHECK_EVERY)
+                if self.last_applied % BLOCK_ENTRIES == 0:
+                    digest.reach(self.last_applied, records, begun, offset)
+                    begun = offset
+                if self._slice_ends or (offset < end and self._clock() >= deadline):
+                    break
+            digest.reach(self.last_applied, records, begun, offset)
+            # Within a backup the batch stays open, so that the earlier state stays durable.
+            if notes is not None and not self.is_restoring:
+                self._commit(notes)
+        except NodeFailed as failure:
+            self._failure = failure
+            raise
+        if self.sessions.evicted_count > self.sessions.warned_count:
+            self.sessions.warn(self._clock())
+        return Applied(self.last_applied, offset, first_result, results)
+
+    def _apply_run(
+        self, records: bytes, offset: int, stop: int, results: list[Result] | None
+    ) -> int:
+        """Apply entries below index `stop`; return the offset after the last one."""
+        end = len(records)
+        try:
+            while offset < end and self.last_applied + 1 < stop:
+                length, _, _, _, kind = _unpack_header(records, offset)
+                if kind in _COMMAND_KINDS:
+                    if self.versions.is_behind:
+                        self.versions.refuse_command(self.last_applied + 1)
+                    # Small commands are copied, long ones read in place. If a command may refer to
+                    # its bytes it gets a copy: it would keep all other commands too.
+                    is_viewed = length >= VIEWED_BYTES and self.codec.keeps_nothing
+                    source = memoryview(records) if is_viewed else records
+                    if length > WIDE_BYTES:
+                        offset = self._apply_long(source, offset, results)
+                    elif kind == 1:
+                        offset = self._apply_commands(source, offset, stop, results)
+                    else:
+                        offset = self._apply_session_commands(source, offset, stop, results)
+                elif kind == Kind.RESTORE:
+                    return self._apply_restore(records, offset, results)
+                else:
+                    offset = self._apply_other(records, offset, results)
+                if self._slice_ends:
+                    break
+        except (struct.error, IndexError) as error:
+            following = self.last_applied + 1
+            raise InvariantViolated(f"truncated record where {following} must follow") from error
+        return offset
+
+    def _payload(self, records: Records, offset: int) -> memoryview:
+        """Return the payload of the record at `offset`, which must be the next one, and whole."""
+        length, index, _, _, _ = _unpack_header(records, offset)
+        start, following = offset + HEADER_BYTES, self.last_applied + 1
+        if index != following or start + length > len(records):
+            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+        return memoryview(records)[start : start + length]
+
+    def _apply_long(self, records: Records, offset: int, results: list[Result] | None) -> int:
+        """Apply one long command. If it is wide, this may pause before the command is applied."""
+        payload, apply = self._payload(records, offset), self._apply_commands
+        if records[offset + _KIND_AT] == Kind.SESSION_COMMAND:
+            payload, apply = payload[SESSION_HEADER_BYTES:], self._apply_session_commands
+        stop, machine, work = self.last_applied + 2, self.encoded, self._work
+        if not is_wide(payload):
+            return apply(records, offset, stop, results)
+        # The clock is not read after every command, and this one takes long enough.
+        self._slice_ends = True
+        with collector_paused():
+            if machine is None or not self.codec.keeps_nothing:
+                self._decode = self.codec.decode_long
+            elif work.advance(stop - 1, lambda: machine.decoding(payload)):
+                self._decode = lambda _: work.result()
+            else:
+                return offset
+            try:
+                return apply(records, offset, stop, results)
+            finally:
+                self._decode = self.codec.decode_trusted
+                work.drop()
+
+    def _apply_restore(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+        """Apply an entry of a restoration. This may pause before or within the entry."""
+        # It may replace the whole state: it shares a batch with nothing else.
+        self._slice_ends, index = True, self.last_applied + 1
+        if index > self._slice_first:
+            return offset
+        payload = bytes(self._payload(records, offset))
+        if not self._work.advance(
+            index, lambda: self.restorations.applying(index, payload, self._taking_backup)
+        ):
+            return offset
+        try:
+            return self._apply_other(records, offset, results)
+        finally:
+            self._work.drop()
+
+    def _apply_commands(
+        self, records: Records, offset: int, stop: int, results: list[Result] | None
+    ) -> int:
+        """Apply the run of commands at `offset`, below index `stop`."""
+        length, index, term, time_us, _ = _unpack_header(records, offset)
+        start = offset + HEADER_BYTES
+        after: int = start + length
+        if index != (following := self.last_applied + 1) or after > len(records):
+            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+        now_us = time_us if time_us > self.last_time_us else self.last_time_us
+        context = self._context
+        context.term, context.time_us, context.appended_us = term, now_us, time_us
+        commands = run_at(records, offset, stop) if after < len(records) else [records[start:]]
+        found: list[Result] = []
+        try:
+            self._execute(index, commands, found, results is not None)
+        finally:
+            if results is not None:
+                results += found
+            self._advance(index + len(found), term, now_us)
+        if (count := len(found)) != 1:
+            after = offset + count * HEADER_BYTES + sum(map(len, commands[:count]))
+        return after
+
+    def _apply_session_commands(
+        self, records: Records, offset: int, stop: int, results: list[Result] | None
+    ) -> int:
+        """Apply the command of a session at `offset`, and if it is new the rest of its run."""
+        start = offset + SESSION_COMMAND_AT
+        unpack = _unpack_session_record if start <= len(records) else _unpack_last
+        length, index, term, time_us, _, named, sequence, low_mark = unpack(records, offset)
+        after: int = offset + HEADER_BYTES + length
+        if index != (following := self.last_applied + 1) or after > len(records):
+            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+        now_us = time_us if time_us > self.last_time_us else self.last_time_us
+        if self._notes and index > self._slice_first and self.sessions.would_expire(now_us):
+            # After `NeedsNewBatch`, expiries of this entry would be in the previous one's digest.
+            self._slice_ends = True
+            return offset
+        session = self._touch(named if start <= after else b"", now_us, index)
+        if session is not None and low_mark > session.low_mark:
+            session.raise_low_mark(low_mark)
+        found: list[Result] = []
+        try:
+            if session is None:
+                found.append(self._outcomes.refused(SessionExpired(), index))
+            elif sequence in session.results:
+                found.append(repeated(session.results[sequence]))
+            elif sequence < session.kept_from:
+                found.append(self._outcomes.refused(session.refusal(sequence), index))
+            else:
+                if index == self.skips.next:
+                    found.append(self.skips.refused(self._outcomes, index))
+                else:
+                    commands = [records[start:after]]
+                    if after < len(records) and session.is_above_all(sequence):
+                        commands = session_run_at(records, offset, stop)
+                    context = self._context
+                    context.term, context.time_us, context.appended_us = term, now_us, time_us
+                    self._execute(index, commands, found)
+                    if (count := len(found)) != 1:
+                        after = (
+                            offset + count * SESSION_COMMAND_AT + sum(map(len, commands[:count]))
+                        )
+                session.keep(sequence, found, self.sessions.limits)
+        finally:
+            if results is not None:
+                results += found
+            self._advance(index + len(found), term, now_us)
+        return after
+
+    def _execute(
+        self, index: int, commands: list[Records], found: list[Result], is_wanted: bool = True
+    ) -> None:
+        """Let the machine apply commands from entry `index` on, until the slice ends.
+
+        It adds an outcome to `found` for each; only if it `is_wanted` is it the true one. The hot
+        path: a cost that can be paid once for a run is not paid here.
+        """
+        context, outcomes, add = self._context, self._outcomes, found.append
+        decode, apply = self._decode, self.machine.apply
+        if len(commands) > 1 and (count := self._execute_leading(index, commands)):
+            found += [NOTHING] * count
+            index, commands = index + count, commands[count:]
+        for payload in commands:
+            context.index = index
+            try:
+                result = apply(decode(payload), context)
+            except NeedsNewBatch:
+                self._slice_ends = True
+            except BaseException as error:
+                add(outcomes.failed(error, index, bytes(payload)))
+            else:
+                if result is None:
+                    add(NOTHING)
+                elif type(result) is not int and type(result) is not bool:
+                    add(outcomes.answered(result, index, is_wanted))
+                else:
+                    outcomes.digest.told += (index, result)
+                    if not is_wanted:
+                        add(NOTHING)
+                    elif 0 <= result <= HIGHEST_INDEX:
+                        # Revisions and counts can always be encoded, and need none of the checks.
+                        add(("", self.codec.encode_result(result)))
+                    else:
+                        add(outcomes.encoded(result))
+            if self._slice_ends:
+                break
+            index += 1
+
+    def _execute_leading(self, index: int, commands: list[Records]) -> int:
+        """Return how many of `commands` an `IBatchStateMachine` has applied in one call."""
+        if self.batching is None:
+            return 0
+        self._context.index = index
+        try:
+            return self.batching.apply_leading(commands)
+        except BaseException as error:
+            self._outcomes.failed(error, index, bytes(commands[0]))
+            raise InvariantViolated(f"an unknown part of the run at {index} is applied") from error
+
+    def _touch(self, session: bytes, now_us: int, index: int) -> Session | None:
+        """Use a session at an entry; return it, or None if it has ended."""
+        found = self.sessions.touch(session, now_us)
+        if self._ended:
+            self._tell_ended(index)
+        return found
+
+    def _tell_ended(self, index: int) -> None:
+        for ended in self._ended:
+            self._outcomes.digest.answered(index, ended)
+        self._ended.clear()
+
+    def _pass_by(self, records: bytes, offset: int, _: int, results: list[Result] | None) -> int:
+        """Go past an entry that the log skips; return the offset after it.
+
+        In a session its number is used up, and every copy of it is answered like that.
+        """
+        index, kind = self.last_applied + 1, records[offset + _KIND_AT]
+        if kind == Kind.SESSION_COMMAND:
+            offset = self._apply_session_commands(records, offset, index + 1, results)
+        elif kind in SKIPPABLE:
+            offset = self._apply_skipped(records, offset, results)
+        else:
+            # An entry of another kind is applied on every server, even if the log names it.
+            offset = self._apply_run(records, offset, index + 1, results)
+        if self.last_applied == index:
+            self.skips.pass_by(index)
+        return offset
+
+    def _apply_skipped(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+        """Apply an entry outside a session without calling the machine."""
+        length, index, term, time_us, kind = _unpack_header(records, offset)
+        payload = bytes(self._payload(records, offset))
+        if kind == Kind.COMMAND:
+            self._enter(index, term, max(time_us, self.last_time_us), time_us)
+            if not self._pauses_timer(payload):
+                self.skips.withheld.add(verb_of(payload))
+        elif kind == Kind.RESTORE:
+            self._work.drop()
+            self.restorations.current = None
+        elif kind == Kind.RECOVERY:
+            self.recovery = decode_recovery(payload)
+        else:
+            self.skips.withheld.add(SWITCH)
+        outcome = self.skips.refused(self._outcomes, index)
+        if results is not None:
+            results.append(outcome)
+        self._advance(index + 1, term, max(time_us, self.last_time_us))
+        return offset + HEADER_BYTES + int(length)
+
+    def _pauses_timer(self, payload: bytes) -> bool:
+        """Tell a machine with timers of a skipped command; return whether it was a timer's."""
+        machine = ITimerMachine(self.machine, None)
+        try:
+            return machine is not None and machine.skipped(self._decode(payload), self._context)
+        except DECODE_ERRORS:
+            return False
+
+    def _advance(self, following: int, term: int, time_us: int) -> None:
+        """Note that entries below `following` are applied, the last one of `term` at `time_us`."""
+        if following > self.last_applied + 1:
+            self.last_applied = following - 1
+            self.last_applied_term = term
+            self.last_time_us = time_us
+
+    def _apply_other(self, records: bytes, offset: int, results: list[Result] | None) -> int:
+        """Apply an entry that is no command; stop if this release cannot read it."""
+        length, index, term, time_us, kind = _unpack_header(records, offset)
+        payload, now_us = bytes(self._payload(records, offset)), max(time_us, self.last_time_us)
+        offset += HEADER_BYTES + length
+        outcome = NOTHING
+        if kind == Kind.NO_OP:
+            # A leader begins its term with a number that nobody could guess: the source of random
+            # values, the same on every server. The date comes with it.
+            self._context.seed = payload or self._context.seed
+            self.restorations.current = None
+            self._outcomes.digest.begin_term(index)
+        elif kind in _FACT_KINDS:
+            self._enter(index, term, now_us, time_us)
+            outcome = self._learn(kind, index, payload)
+        elif kind == Kind.SKIP:
+            outcome = self.skips.apply(self._outcomes, index, payload)
+        elif kind == Kind.RESTORE:
+            outcome = self._work.result()
+        elif kind in _SESSION_KINDS:
+            outcome = self._apply_to_sessions(kind, index, now_us, payload)
+        else:
+            raise InvariantViolated(
+                f"entry {index} is of kind {kind}, which this release does not know; it is never"
+                " skipped: run the release that the rest of the cluster runs"
+            )
+        if index == self.revived_index:
+            self._context.appended_us = time_us
+            self._revive(index, term, now_us)
+        if results is not None:
+            results.append(outcome)
+        self._advance(index + 1, term, now_us)
+        return offset
+
+    def _apply_to_sessions(self, kind: int, index: int, now_us: int, payload: bytes) -> Result:
+        if kind == Kind.KEEP_ALIVE and payload == MARKER:
+            # The node takes a view of the state as of this very entry.
+            self.marked_index, self._slice_ends = index, True
+        try:
+            answer = self.sessions.apply(kind, index, now_us, payload)
+        except BadRecord:
+            # The entry is the same on every server, and so is this outcome.
+            return self._outcomes.refused(BadCommand("the entry names no sessions"), index)
+        self._outcomes.digest.answered(index, answer)
+        self._tell_ended(index)
+        return "", answer
+
+    def _enter(self, index: int, term: int, now_us: int, appended_us: int) -> None:
+        """Let the context be that of an entry which is no ordinary command."""
+        context = self._context
+        context.index, context.term = index, term
+        context.time_us, context.appended_us = now_us, appended_us
+
+    def _learn(self, kind: int, index: int, payload: bytes) -> Result:
+        """Take in a fact of the cluster: it was checked before it was appended."""
+        try:
+            if kind == Kind.CONFIGURATION:
+                self.configuration = decode_configuration(payload)
+                self.configuration_index = index
+            elif kind == Kind.VERSION:
+                self.versions.switch(decode_version(payload), index)
+            elif kind == Kind.SCHEMA:
+                schemas.switch(self.schemas, payload, self._context)
+            elif kind == Kind.QUOTA:
+                # A backup may have brought back a version without quotas.
+                if self.quota is not None and self.quota.inherited_bytes is not None:
+                    self.quota.quota_bytes = decode_quota(payload)
+            else:
+                self.recovery = decode_recovery(payload)
+                self.revived_index = index
+        except BadRecord as error:
+            raise InvariantViolated(f"entry {index}: {error}") from error
+        except MigrationFailed as error:
+            _log.error(
+                "The switch at entry {index} did not happen: {error}", index=index, error=error
+            )
+            self.skips.migration_failed(index, str(error))
+            return self.skips.refused(self._outcomes, index)
+        return NOTHING
+
+    # Queries.
+
+    @cached_property
+    def _prepare(self) -> Callable[[Value, bool], bool] | None:
+        is_preparing = IPreparingStateMachine.providedBy(self.machine)
+        return IPreparingStateMachine(self.machine).prepare if is_preparing else None
+
+    @cached_property
+    def _quick_query(self) -> Callable[[Value], Value] | None:
+        has_views = ILongQueryStateMachine.providedBy(self.machine)
+        return ILongQueryStateMachine(self.machine).quick_query if has_views else None
+
+    def read_view(self) -> IReadView | None:
+        """Return a view of the current state, for the queries that `answers` called LONG."""
+        return ILongQueryStateMachine(self.machine).read_view()
+
+    def query(self, payload: bytes) -> Result:
+        """Answer a query from the current state.
+
+        A query changes nothing, so no exception of the machine stops the node: any other than
+        `CommandError` becomes `CommandFailed` with the class name. Limits are checked.
+        """
+        if self._failure is not None:
+            raise self._failure
+        return self._answer(payload) or NOTHING
+
+    def answers(
+        self, payloads: Sequence[bytes], may_work: bool = True, only_quick: bool = False
+    ) -> list[Result] | None:
+        """Answer queries as `query` does, from one state; None if the machine needs another turn.
+
+        Without `may_work` it prepares nothing for that: this turn had enough to do.
+        After `ANSWERS_BYTES` of answers, or `ANSWERS_SECONDS`, the other queries are
+        refused, to be asked again. With `only_quick`, an answer may be `LONG`.
+        """
+        if self._failure is not None:
+            raise self._failure
+        prepare, ask = self._prepare, self._quick_query if only_quick else None
+        found: list[Result] = []
+        size_bytes, deadline = 0, self._clock() + ANSWERS_SECONDS
+        for payload in payloads:
+            if size_bytes >= ANSWERS_BYTES or self._clock() >= deadline:
+                found.append(LATER)
+                continue
+            if len(payload) > WIDE_BYTES:
+                with collector_paused():
+                    answer = self._answer(payload, prepare, may_work, ask)
+            else:
+                answer = self._answer(payload, prepare, may_work, ask)
+            if answer is None:
+                return None
+            size_bytes += len(answer[1])
+            found.append(answer)
+        return found
+
+    def _answer(
+        self,
+        payload: bytes,
+        prepare: Callable[[Value, bool], bool] | None = None,
+        may_work: bool = True,
+        ask: Callable[[Value], Value] | None = None,
+    ) -> Result | None:
+        """Return the outcome of a query; None if `prepare` needs another turn for it."""
+        try:
+            try:
+                query = self.codec.decode(payload, may_outline=self.encoded is not None)
+            except Refused as error:
+                return encoded_error(error)
+            if prepare is not None and not _is_ready(prepare, query, may_work):
+                return None
+            if self.encoded is not None:
+                return "", self.encoded.encoded_answer(query)
+            answer = self.machine.query(query) if ask is None else ask(query)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            is_long = ask is not None and isinstance(error, LongQuery)
+            return LONG if is_long else self.query_outcome(error)
+        return self.query_outcome(answer)
+
+    def query_outcome(self, answer: Value | BaseException) -> Result:
+        """Return the outcome of a query from what the machine returned or raised."""
+        try:
+            if isinstance(answer, CommandError):
+                return encoded_error(answer)
+            if isinstance(answer, BaseException):
+                raise answer
+            if answer is None:
+                return NOTHING
+            code, content = self._outcomes.encoded(answer)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            self._outcomes.log_unforeseen(error, self.last_applied)
+            return encoded_error(CommandFailed(class_name(error)))
+        # A query applies nothing, so an answer that cannot be encoded is a failure.
+        return CommandFailed.code if code else "", content
+
+
+def _pass_over(slices: Iterable[bytes]) -> None:
+    for _ in slices:
+        pass
+
+
+def _is_ready(prepare: Callable[[Value, bool], bool], query: Value, may_work: bool) -> bool:
+    try:
+        return prepare(query, may_work)
+    except Exception:
+        # The query itself will report the error.
+        return True
