@@ -28,8 +28,8 @@ _log = Logger()
 QUIET_SECONDS: Final = 600.0
 """The lack of files is told at most once in this time."""
 MORE_FILES: Final = "raise it with `ulimit -n` or systemd's LimitNOFILE"
-OWN_PORT: Final = re.compile("(Peer listener|Client listener|HTTP server) starting on ")
-"""Twisted's line for each port; the node names them all in one line, with their addresses."""
+OWN_PORT: Final = re.compile(r"(Peer listener|Client listener|HTTP server) starting on \d")
+"""Twisted's line for each TCP port; the node names them all in one line, with their addresses."""
 
 
 @implementer(ILogObserver)
