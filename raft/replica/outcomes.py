@@ -132,6 +132,9 @@ class Outcomes:
                 return self.refused(cast("CommandError", error), index)
             except HOST_ERRORS as trouble:
                 _stop_for_host_error(trouble)
+        if issubclass(kind, StateMachineFailed):
+            reason = ": ".join(map(str, error.args)) or where(error)
+            raise StateMachineFailed(f"at entry {index}, {reason}; {skip_remedy(index)}") from error
         if issubclass(kind, NodeFailed):
             raise error
         if issubclass(kind, DECODE_ERRORS) and self._is_unreadable(payload):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import signal
+import sqlite3
 import sys
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 from types import FrameType
@@ -67,3 +69,17 @@ def test_a_real_signal_during_a_long_statement_keeps_its_exception(node: Node) -
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
         signal.signal(signal.SIGVTALRM, before)
     assert isinstance(failed.value.__cause__, SystemExit)
+
+
+def test_a_command_that_stops_the_node_is_named_by_its_entry(node: Node) -> None:
+    node.execute("CREATE TABLE damaged AS SELECT 1 AS a, 2 AS b")
+    node.execute("CREATE INDEX i ON damaged (a)")
+    with closing(sqlite3.connect(node.machine.path)) as database:
+        database.executescript(
+            "PRAGMA writable_schema = ON;"
+            "UPDATE sqlite_schema SET sql = 'CREATE INDEX i ON damaged (b)' WHERE name = 'i'"
+        )
+    node.restart()
+    index = node.replica.last_applied + 2
+    with pytest.raises(StateMachineFailed, match=f"at entry {index}, .*CORRUPT.*skip {index}"):
+        node.command(["execute", "SELECT 1"], ["execute", "UPDATE damaged SET b = 3"])
