@@ -40,6 +40,20 @@ def _to_logging(event: LogEvent) -> None:
         STDLibLogObserver(namespace)(event)
 
 
+def _pass_on_exit(failure: BaseException | None) -> BaseException | None:
+    """End the event loop if `SystemExit` or `KeyboardInterrupt` has stopped the node."""
+    cause = failure
+    while isinstance(cause, Exception):
+        cause = cause.__cause__
+    if isinstance(cause, (SystemExit, KeyboardInterrupt)):
+        asyncio.get_running_loop().call_soon(_raise, cause)
+    return failure
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
 class AsyncNode:
     """A node that runs while an `async with` block does, with the calls of a client.
 
@@ -77,6 +91,7 @@ class AsyncNode:
         try:
             self.service = make_node(self._config, self._reactor, self._machine, codec=self._codec)
             self.service.startService()
+            self.service.ended.addCallback(_pass_on_exit)
         except BaseException:
             self._reactor.close()
             raise

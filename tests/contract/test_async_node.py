@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import signal
 import threading
 
 import pytest
@@ -112,3 +113,28 @@ def test_failures_reach_the_program(run, tmp_path):
             assert isinstance(await node.ended(), StateMachineFailed)
 
     run(main)
+
+
+@pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt])
+def test_a_signal_handler_that_exits_during_a_command_ends_the_program(run, tmp_path, kind):
+    (path,) = files(tmp_path, 1)
+
+    def leave(*_):
+        raise kind(3)
+
+    class Signalled(Echo):
+        def apply(self, command, context):
+            signal.raise_signal(signal.SIGUSR1)
+
+    async def main():
+        async with AsyncNode(path, Signalled()) as node:
+            with pytest.raises(RaftError):
+                await node.write(1)
+            await asyncio.sleep(10)
+
+    before = signal.signal(signal.SIGUSR1, leave)
+    try:
+        with pytest.raises(kind, match="3"):
+            run(main)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
