@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 from attrs import define, field
+from zope.interface import Interface
 
 from raft.codec import UNREADABLE
 from raft.core.configuration import Configuration
@@ -34,7 +35,7 @@ from raft.formats.records import (
     decode_configuration,
     encode_configuration,
 )
-from raft.interfaces import IOnDiskStateMachine
+from raft.interfaces import IOnDiskStateMachine, Value
 from raft.replica.digest import FORMAT
 from raft.replica.outcomes import where
 from raft.replica.sessions import Session, Sessions
@@ -51,11 +52,19 @@ _RESTORING_VERSION: Final = 3
 _RECOVERED_VERSION: Final = 4
 
 
-class NeedsNewBatch(Exception):
-    """A built-in machine on a disk can apply a command only as the first one of a batch.
+class NeedsNewBatch(BaseException):
+    """A built-in machine on a disk can apply an entry only as the first one of a batch.
 
-    The machine has changed nothing. The replica commits the batch, and applies the command again.
+    The entry has changed nothing. The replica commits the batch, and applies the entry again. This
+    is no `Exception`, because it may pass through the code of a subclass.
     """
+
+
+class IPreviewingStateMachine(Interface):
+    """A built-in machine that sees each command before the `apply` of a subclass does."""
+
+    def _preview(command: Value, index: int) -> None:
+        """Prepare for the entry at `index`, or raise `NeedsNewBatch`; refuse nothing."""
 
 
 class ReplicaProgress(msgspec.Struct, array_like=True, frozen=True):

@@ -102,6 +102,10 @@ class CommandContext:
             self._drawn_for = self.index
         return self._random
 
+    def rewind(self) -> None:
+        """Let `random` begin again, for an entry that is applied anew."""
+        self._drawn_for = -1
+
     def uuid(self) -> uuid.UUID:
         """Return the next UUID (RFC 4122, shaped as version 4) drawn from `random`."""
         return uuid.UUID(int=self.random.getrandbits(128), version=4)

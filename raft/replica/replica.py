@@ -72,7 +72,7 @@ from raft.internal_interfaces import IClassMachine, ITimerMachine, MigrationFail
 from raft.replica import schemas
 from raft.replica.checksums import MARKER
 from raft.replica.digest import BLOCK_ENTRIES, EFFECTS_FORMAT, FORMAT, Digest
-from raft.replica.durable import MachineNotes, NeedsNewBatch, progress_of
+from raft.replica.durable import IPreviewingStateMachine, MachineNotes, NeedsNewBatch, progress_of
 from raft.replica.error_facts import class_name, encoded_error
 from raft.replica.machine import (
     CommandContext,
@@ -865,7 +865,8 @@ class Replica:
         path: a cost that can be paid once for a run is not paid here.
         """
         context, outcomes, add = self._context, self._outcomes, found.append
-        decode, apply = self._decode, self.machine.apply
+        decode = self._decode
+        apply = self.machine.apply if self._previewing is None else self._apply_previewed
         if len(commands) > 1 and (count := self._execute_leading(index, commands)):
             found += [NOTHING] * count
             index, commands = index + count, commands[count:]
@@ -874,6 +875,7 @@ class Replica:
             try:
                 result = apply(decode(payload), context)
             except NeedsNewBatch:
+                context.rewind()
                 self._slice_ends = True
             except BaseException as error:
                 add(outcomes.failed(error, index, bytes(payload)))
@@ -894,6 +896,15 @@ class Replica:
             if self._slice_ends:
                 break
             index += 1
+
+    @cached_property
+    def _previewing(self) -> IPreviewingStateMachine | None:
+        return IPreviewingStateMachine(self.machine, None)
+
+    def _apply_previewed(self, command: Value, context: CommandContext) -> Value:
+        if self._previewing is not None:
+            self._previewing._preview(command, context.index)
+        return self.machine.apply(command, context)
 
     def _execute_leading(self, index: int, commands: list[Records]) -> int:
         """Return how many of `commands` an `IBatchStateMachine` has applied in one call."""

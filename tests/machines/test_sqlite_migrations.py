@@ -77,7 +77,10 @@ def test_a_rebuild_keeps_the_rows_and_the_commands_around_it_have_foreign_keys(n
 @pytest.mark.parametrize(
     ("statements", "reason"),
     [
-        (REBUILD, "DROP TABLE ÄRZTE would run ON DELETE CASCADE on the rows of visit"),
+        (REBUILD, "an ON DELETE action that changes the rows of visit"),
+        (["DROP TABLE IF EXISTS temp.visit", 'DROP TABLE "Ärzte"'], "the rows of visit"),
+        (['DROP TABLE "Ärzte"', "DROP TABLE IF EXISTS other . visit"], "the rows of visit"),
+        ([OFF, "DELETE FROM visit", 'DROP TABLE "Ärzte"'], "a foreign key of visit would"),
         (['ALTER TABLE "Ärzte" RENAME TO old', "DROP TABLE old"], "begin the command with PRAGMA"),
         (['DROP TABLE "Ärzte"', "SELECT 1", "DROP TABLE visit"], "(statement 1 of 3)"),
         ([OFF], "holds only within its command"),
@@ -105,11 +108,37 @@ def test_tables_may_be_dropped_together_or_without_references(node: Node) -> Non
     assert isinstance(run(node, *FAMILY, "UPDATE visit SET doctor = NULL", *REBUILD), list)
 
 
+@pytest.mark.parametrize(
+    "link",
+    [
+        'CREATE TRIGGER g AFTER UPDATE ON middle BEGIN DELETE FROM "it\'s"; END',
+        'CREATE TRIGGER g BEFORE UPDATE ON middle BEGIN INSERT INTO "it\'s" VALUES (2); END',
+        'ALTER TABLE "it\'s" ADD b REFERENCES middle (a) ON UPDATE CASCADE',
+    ],
+)
+def test_a_drop_does_not_reach_a_table_through_one_that_is_dropped_too(
+    node: Node, link: str
+) -> None:
+    run(
+        node,
+        "CREATE TABLE top (id INTEGER PRIMARY KEY)",
+        "CREATE TABLE middle (a UNIQUE REFERENCES top ON DELETE SET NULL)",
+        'CREATE TABLE "it\'s" AS SELECT 1 AS a',
+        link,
+        "INSERT INTO top VALUES (1)",
+        "INSERT INTO middle VALUES (1)",
+    )
+    run(node, 'UPDATE "it\'s" SET b = 1')
+    assert "the rows of it's" in run(node, "DROP TABLE top", "DROP TABLE middle")
+    allowed = 'DELETE FROM "it\'s"', "DROP TABLE middle", "DROP TABLE top", "DELETE FROM visit"
+    assert run(node, *allowed) == [[]] * 4
+
+
 @pytest.mark.parametrize("path", ["'wrong'", "CAST(x'f6' AS TEXT)"])
 def test_a_key_that_cannot_be_read_does_not_stop_the_node(node: Node, path: str) -> None:
     key = f"""k AS (json_extract('1', {path})) REFERENCES "Ärzte" ON DELETE CASCADE"""
     assert run(node, "CREATE TABLE t AS SELECT 1", f"ALTER TABLE t ADD {key}") == [[], []]
-    assert "on the rows of t" in run(node, *REBUILD)
+    assert isinstance(run(node, *REBUILD), str)
     assert isinstance(run(node, OFF, *REBUILD), list)
 
 

@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from raft.codec import PLAIN
-from raft.formats.records import Kind, encode, encode_registration, session_id, session_payloads
+from raft.errors import StateMachineFailed
+from raft.formats.records import (
+    Kind,
+    encode,
+    encode_commands,
+    encode_registration,
+    encode_version,
+    session_id,
+    session_payloads,
+)
 from raft.interfaces import Context, Value
 from raft.machines.sqlite import SQLiteDatabase
 from raft.replica import Replica
 from raft.replica.durable import NeedsNewBatch
+from tests.machines.sqlite_node import outcome
 
 DAY_US = 86_400_000_000
 
@@ -63,3 +73,71 @@ def test_results_and_digests_are_those_of_single_commands(tmp_path: Path, kind: 
             assert together.digest == digests[applied.last_applied]
     assert results == expected
     assert ends == [3, 4, 6, 8, 9]
+
+
+OFF = ["PRAGMA foreign_keys = OFF", "CREATE TABLE fresh (a)", "DROP TABLE fresh"]
+MIGRATION: Value = ["many", [[each] for each in OFF]]
+
+
+class Audited(SQLiteDatabase):
+    """Writes a row before and after a command; makes the migration itself for two commands."""
+
+    calls = 0
+
+    def audit(self, context: Context) -> None:
+        super().apply(["execute", "CREATE TABLE IF NOT EXISTS audit (entry)"], context)
+        super().apply(["execute", "INSERT INTO audit VALUES (raft_index())"], context)
+
+    def apply(self, command: Value, context: Context) -> Value:
+        drawn = context.random.random()
+        if command != "migrate first":
+            self.calls += 1
+            self.audit(context)
+        try:
+            super().apply(MIGRATION if isinstance(command, str) else command, context)
+        except Exception as error:
+            return str(error)
+        finally:
+            self.audit(context)
+        return [self.calls, drawn]
+
+
+def test_a_subclass_applies_each_entry_once_and_whole_in_any_batch(tmp_path: Path) -> None:
+    plain: Value = ["execute", "SELECT 1"]
+    commands = [plain, MIGRATION, MIGRATION, plain, "migrate first", "migrate second", plain]
+    log = [encode(1, 1, 0, Kind.VERSION, encode_version(4))]
+    log += [encode(n, 1, 0, Kind.COMMAND, PLAIN.encode(it)) for n, it in enumerate(commands, 2)]
+    found = []
+    for name, batches in (("apart", log), ("together", [b"".join(log)])):
+        with closing(Replica(Audited(tmp_path / name))) as replica:
+            replica.open()
+            results = []
+            for records in batches:
+                offset = 0
+                for _ in log:
+                    applied = replica.apply(records, offset, 2, 99, float("inf"))
+                    offset = applied.offset
+                    results += [outcome(*each) for each in applied.results]
+            audit = replica.machine.query(["query", "SELECT count(*) FROM audit GROUP BY entry"])
+            found.append((results, audit, replica.digest))
+    assert found[0] == found[1]
+    assert [isinstance(each, list) for each in results] == [*[True] * 5, False, True]
+    assert "run the migration first" in str(results[5])
+    assert audit == {"columns": ["count(*)"], "rows": [[2]] * 4 + [[1], [2], [2]]}
+
+
+def test_a_subclass_that_catches_the_request_for_a_batch_commits_nothing(tmp_path: Path) -> None:
+    class Catching(SQLiteDatabase):
+        def apply(self, command: Value, context: Context) -> Value:
+            with suppress(BaseException):
+                super().apply(MIGRATION if command == "migrate" else command, context)
+            return None
+
+    log = encode(1, 1, 0, Kind.VERSION, encode_version(4))
+    log += encode_commands(
+        2, 1, 0, [PLAIN.encode(["execute", "SELECT 1"]), PLAIN.encode("migrate")]
+    )
+    with closing(Replica(Catching(tmp_path))) as replica:
+        replica.open()
+        with pytest.raises(StateMachineFailed, match="at entry 3, Catching"):
+            replica.apply(log, deadline=float("inf"))

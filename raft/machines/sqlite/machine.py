@@ -38,7 +38,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 from threading import Timer
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from attrs import frozen
 from zope.interface import implementer
@@ -88,7 +88,7 @@ from raft.machines.sqlite.rules import Scalar, may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
 from raft.machines.sqlite.statements import Room, parameters_of, run, run_portably
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
-from raft.replica.durable import NeedsNewBatch
+from raft.replica.durable import IPreviewingStateMachine, NeedsNewBatch
 
 QUERY_STEPS: Final = 1_000_000
 QUERY_SECONDS: Final = 1.0
@@ -122,8 +122,9 @@ Opened = TypeVar("Opened", sqlite3.Connection, Queries, Functions)
 
 @frozen
 class _Command:
-    """A command, with the version in force at it."""
+    """A command, with its entry and the version in force at it."""
 
+    index: int
     statements: list[Statement]
     migration: Migration | None
     version: int
@@ -136,6 +137,7 @@ class _Command:
     ILongQueryStateMachine,
     IProgressingStateMachine,
     IChecksummedStateMachine,
+    IPreviewingStateMachine,
 )
 class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
@@ -168,6 +170,8 @@ class SQLiteDatabase:
         self._known: dict[str, Inspected] = {}
         self._callbacks = Callbacks()
         self._has_foreign_keys = self._may_have_temporary = True
+        self._index_without_keys = self._postponed_index = -1
+        """The entries of this batch that turned foreign keys off, and that need the next batch."""
         self._suspects: set[str] = set()
         """The tables in which the present command may have let SQLite choose an id by chance."""
         self._count = 0
@@ -216,7 +220,9 @@ class SQLiteDatabase:
             database.execute(f"PRAGMA {setting}")
         database.execute(MAKE_NOTES)
         self._known.clear()
+        self._done.clear()
         self._has_foreign_keys = True
+        self._index_without_keys = self._postponed_index = -1
         callbacks = self._callbacks = Callbacks()
         self._functions = Functions(database, self._log, lambda: self.active_version, callbacks)
         database.set_authorizer(callbacks.wrap(self._authorize))
@@ -271,10 +277,16 @@ class SQLiteDatabase:
         if self._restored is not None:
             self._move_to(self._restored, notes)
             return
+        if 0 <= self._postponed_index <= last_applied:
+            raise StateMachineFailed(
+                f"at entry {self._postponed_index}, {type(self).__name__}.apply has caught a "
+                "BaseException of SQLiteDatabase.apply; catch only Exception there"
+            )
         self._store(notes)
         self._callbacks.check()
         self._own("COMMIT")
         self._done.clear()
+        self._index_without_keys = self._postponed_index = -1
 
     def _store(self, notes: Mapping[bytes, bytes | None]) -> None:
         for key, value in notes.items():
@@ -283,18 +295,21 @@ class SQLiteDatabase:
             else:
                 self._own(_STORE_NOTE, (key, value))
 
+    def _preview(self, command: Value, index: int) -> None:
+        """See `IPreviewingStateMachine`."""
+        if type(self).apply is not SQLiteDatabase.apply:
+            has_foreign_keys = True
+            with suppress(CommandError):
+                if self.active_version >= 4 and (found := migration_of(_statements(command))):
+                    has_foreign_keys = found.has_foreign_keys
+            self._set_up_connection(has_foreign_keys, index)
+
     def apply(self, command: Value, context: Context) -> Value:
         """Run a command's statements; see the module."""
-        match command:
-            case ["execute", str(sql), *rest] if len(rest) < 2:
-                statements = [(sql, parameters_of(rest))]
-            case ["many", list(items)]:
-                statements = [_statement(item) for item in items]
-            case _:
-                raise CommandError("bad-command", 'expected ["execute", sql, parameters] or many')
+        statements = _statements(command)
         try:
             results = self._apply(statements, context)
-        except (RaftError, NeedsNewBatch, MemoryError, OSError):
+        except (RaftError, MemoryError, OSError):
             raise
         except Exception as error:
             if self.active_version < 4:
@@ -303,12 +318,14 @@ class SQLiteDatabase:
             raise StateMachineFailed(f"{type(error).__name__} interrupted a command") from error
         finally:
             self._callbacks.check()
-        return results[0] if command[0] == "execute" else results
+        return results[0] if cast("list[Value]", command)[0] == "execute" else results
 
     def _apply(self, statements: list[Statement], context: Context) -> list[Value]:
-        migration = migration_of(statements) if self.active_version >= 4 else None
-        self._set_up_connection(migration is None or migration.has_foreign_keys)
-        command = _Command(statements, migration, self.active_version)
+        index, migration = context.index, None
+        if self.active_version >= 4:
+            migration = migration_of(statements, index != self._index_without_keys)
+        self._set_up_connection(migration is None or migration.has_foreign_keys, index)
+        command = _Command(index, statements, migration, self.active_version)
         self._log.begin(context)
         try:
             results = self._attempt(command)
@@ -318,18 +335,35 @@ class SQLiteDatabase:
         self._done.append((command, self._log.told))
         return results
 
-    def _set_up_connection(self, has_foreign_keys: bool) -> None:
-        """Make the changes to the connection that SQLite allows only between transactions."""
+    def _set_up_connection(self, has_foreign_keys: bool, index: int) -> None:
+        """Make the changes to the connection that SQLite allows only between transactions.
+
+        A subclass may run several commands for one entry. They are in one transaction, so foreign
+        keys can be turned off only before the first one, and stay off for the others.
+        """
+        if self._postponed_index >= 0:
+            raise NeedsNewBatch
         # Earlier versions let `CREATE TABLE temp.x` pass, and a node that has restarted lacks it.
         is_stale = False
         if self.active_version < 4:
             self._may_have_temporary = True
         elif self._may_have_temporary:
             is_stale = self._may_have_temporary = bool(self._own(_ANY_TEMPORARY))
-        if has_foreign_keys == self._has_foreign_keys and not is_stale:
-            return
+        if has_foreign_keys != self._has_foreign_keys or is_stale:
+            self._change_connection(has_foreign_keys, is_stale, index)
+        if not has_foreign_keys:
+            self._index_without_keys = index
+
+    def _change_connection(self, has_foreign_keys: bool, is_stale: bool, index: int) -> None:
         if is_in_batch := _open(self._database).in_transaction:
+            if self._done and self._done[-1][0].index == index:
+                raise CommandError(
+                    "sql",
+                    "PRAGMA foreign_keys = OFF follows other statements of the same entry; let the "
+                    "subclass run the migration first",
+                )
             if self._done:
+                self._postponed_index = index
                 raise NeedsNewBatch
             self._own("ROLLBACK")
         if is_stale:
@@ -604,6 +638,15 @@ def _open(opened: Opened | None) -> Opened:
     if opened is None:
         raise StateMachineFailed("the database is not open")
     return opened
+
+
+def _statements(command: Value) -> list[Statement]:
+    match command:
+        case ["execute", str(sql), *rest] if len(rest) < 2:
+            return [(sql, parameters_of(rest))]
+        case ["many", list(items)]:
+            return [_statement(item) for item in items]
+    raise CommandError("bad-command", 'expected ["execute", sql, parameters] or many')
 
 
 def _statement(item: Value) -> Statement:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
-from itertools import dropwhile, takewhile
+from itertools import dropwhile, groupby
 from typing import Final
 
 from attrs import frozen
@@ -35,6 +35,10 @@ _CHECK_ALL: Final = """SELECT found.* FROM main.sqlite_schema AS listed,
 pragma_foreign_key_check(listed.name) AS found WHERE listed.type = 'table'"""
 _TABLES: Final = "SELECT name FROM main.sqlite_schema WHERE type = 'table' ORDER BY name"
 _ACTIONS: Final = ("CASCADE", "SET NULL", "SET DEFAULT")
+_CASCADE: Final = (
+    "DROP TABLE would run an ON DELETE action that changes the rows of {}; to rebuild a table, "
+    "begin the command with PRAGMA foreign_keys = OFF, or else delete its rows first"
+)
 
 
 @frozen
@@ -45,13 +49,13 @@ class Migration:
         statements: with a replacement for each PRAGMA that SQLite must not run.
         has_foreign_keys: whether SQLite enforces foreign keys during the command.
         legacy: by position, the values that `legacy_alter_table` gets.
-        drops: by the position of the first one, the tables of consecutive DROP statements.
+        drops: the positions of consecutive DROP statements, with the tables that they drop.
     """
 
     statements: list[Statement]
     has_foreign_keys: bool
     legacy: dict[int, bool]
-    drops: dict[int, set[str]]
+    drops: dict[range, set[str]]
 
     def steps(self, own: Execute, is_exact: bool) -> Iterator[Statement]:
         """Yield the statements for the machine to run, and do what belongs between them.
@@ -62,21 +66,30 @@ class Migration:
         """
         is_counted = is_exact and not self.has_foreign_keys
         before = _BrokenKeys.find(own) if is_counted else _BrokenKeys({}, [])
-        for at, statement in enumerate(self.statements):
+        runs = {run.start: run for run in self.drops}
+        at = 0
+        while at < len(self.statements):
             if at in self.legacy:
                 own(f"PRAGMA legacy_alter_table = {self.legacy[at]}")
-            if self.drops.get(at):
-                _refuse_cascades(own, self.drops[at])
-            yield statement
+            run = runs.get(at, range(at, at + 1))
+            guards = _guard_others(own, self.drops[run]) if at in runs else []
+            yield from self.statements[run.start : run.stop]
+            for name in guards:
+                own(f"DROP TRIGGER temp.{name}")
+            at = run.stop
         if not self.has_foreign_keys and (reason := _BrokenKeys.find(own).refusal(before)):
             text = f"FOREIGN KEY constraint failed at the end of the migration: {reason}"
             raise CommandError("sql", text) if is_exact else Unclear
 
 
-def migration_of(statements: list[Statement]) -> Migration | None:
-    """Return None for a command without PRAGMA and DROP; raise `CommandError`."""
+def migration_of(statements: list[Statement], are_keys_on: bool = True) -> Migration | None:
+    """Return None for a command with foreign keys and without PRAGMA and DROP.
+
+    Raises:
+        CommandError: its settings are refused.
+    """
     verbs = [verb_of(sql) for sql, _ in statements]
-    if "pragma" not in verbs and "drop" not in verbs:
+    if are_keys_on and "pragma" not in verbs and "drop" not in verbs:
         return None
     settings: dict[int, tuple[str, bool]] = {}
     replaced = list(statements)
@@ -91,6 +104,7 @@ def migration_of(statements: list[Statement]) -> Migration | None:
                 settings[at], replaced[at] = (name, _SWITCH[value]), ("", statements[at][1])
     has_keys = ("foreign_keys", False) not in settings.values()
     _check_settings(verbs, settings, has_keys)
+    has_keys &= are_keys_on
     legacy = {at: is_on for at, (name, is_on) in settings.items() if name == "legacy_alter_table"}
     drops = dict(_drops(statements, verbs)) if has_keys else {}
     return Migration(replaced, has_keys, legacy, drops)
@@ -99,7 +113,9 @@ def migration_of(statements: list[Statement]) -> Migration | None:
 def _words(sql: str) -> list[str]:
     """Return the tokens of a statement, without the semicolons around it."""
     words = list(dropwhile(";".__eq__, tokens(sql)))
-    return words[:-1] if words[-1] == ";" else words
+    while words[-1] == ";":
+        words.pop()
+    return words
 
 
 def _check_settings(
@@ -130,31 +146,49 @@ def _check_settings(
             )
 
 
-def _drops(statements: list[Statement], verbs: list[str]) -> Iterator[tuple[int, set[str]]]:
-    for start, verb in enumerate(verbs):
-        if verb == "drop" and (not start or verbs[start - 1] != "drop"):
-            run = takewhile(lambda at: verbs[at] == "drop", range(start, len(verbs)))
-            found = (_words(statements[at][0]) for at in run)
-            yield start, {unquoted(words[-1]) for words in found if words[1:2] == ["table"]}
+def _drops(statements: list[Statement], verbs: list[str]) -> Iterator[tuple[range, set[str]]]:
+    for verb, group in groupby(range(len(verbs)), verbs.__getitem__):
+        if verb == "drop":
+            run = list(group)
+            found = (_dropped_table(statements[at][0]) for at in run)
+            yield range(run[0], run[-1] + 1), {name for name in found if name is not None}
 
 
-def _refuse_cascades(own: Execute, dropped: set[str]) -> None:
-    """Raise `CommandError` if dropping these tables would change rows of any other table."""
-    keys: dict[tuple[str, int, str, str], list[str]] = {}
-    for (child,) in own(_TABLES):
-        listed = own(f"PRAGMA main.foreign_key_list({quoted(child)})")
-        for number, _, parent, column, _, _, action, _ in listed:
-            if action in _ACTIONS and folded(parent) in dropped and folded(child) not in dropped:
-                keys.setdefault((child, number, parent, action), []).append(quoted(column))
-    for (child, _, parent, action), columns in keys.items():
-        refers = " AND ".join(f"{each} NOT NULL" for each in columns)
-        if _count(own, f"(SELECT 1 FROM main.{quoted(child)} WHERE {refers} LIMIT 1)") != 0:  # noqa: S608
-            raise CommandError(
-                "sql",
-                f"DROP TABLE {parent} would run ON DELETE {action} on the rows of {child}; to "
-                "rebuild the table, begin the command with PRAGMA foreign_keys = OFF, or else "
-                f"delete the rows of {parent} first",
+def _dropped_table(sql: str) -> str | None:
+    """Return the table of the replicated database that a DROP statement names, if any."""
+    match _words(sql):
+        case [_, "table", *_, schema, ".", _] if unquoted(schema) != "main":
+            return None
+        case [_, "table", *_, name]:
+            return unquoted(name)
+    return None
+
+
+def _parents(own: Execute, table: str) -> Iterator[tuple[str, str]]:
+    """Yield the tables to which `table` refers, each with the ON DELETE action."""
+    for key in own(f"PRAGMA main.foreign_key_list({quoted(table)})"):
+        yield folded(key[2]), key[6]
+
+
+def _guard_others(own: Execute, dropped: set[str]) -> list[str]:
+    """Let each change of a table that is not `dropped` fail; return the triggers that do it.
+
+    DROP TABLE deletes the table's rows first. Actions and triggers can carry that to any table.
+    """
+    tables = [name for (name,) in own(_TABLES) if not name.startswith(("sqlite_", "_raft_"))]
+    keys = (key for table in tables for key in _parents(own, table))
+    if not any(parent in dropped and action in _ACTIONS for parent, action in keys):
+        return []
+    guards: list[str] = []
+    for table in (each for each in tables if folded(each) not in dropped):
+        reason = _CASCADE.format(table).replace("'", "''")
+        for event in ("INSERT", "UPDATE", "DELETE"):
+            guards.append(f"_raft_drop_{len(guards)}")
+            own(
+                f"CREATE TEMP TRIGGER {guards[-1]} BEFORE {event} ON main.{quoted(table)} "
+                f"BEGIN SELECT RAISE(ABORT, '{reason}'); END"
             )
+    return guards
 
 
 def _count(own: Execute, source: str, *parameters: str) -> int | None:
@@ -186,11 +220,14 @@ class _BrokenKeys:
     def find(cls, own: Execute) -> _BrokenKeys:
         """Check all tables."""
         found = cls({}, [])
-        for (table,) in own(_TABLES):
+        tables = [name for (name,) in own(_TABLES)]
+        known = set(map(folded, tables))
+        for table in tables:
             count = _count(own, "pragma_foreign_key_check(?)", table)
-            if count is None:
+            # SQLite reports a missing table only through the rows that refer to it.
+            if count is None or any(parent not in known for parent, _ in _parents(own, table)):
                 found.mismatched.append(table)
-            elif count:
+            if count:
                 found.rows[table] = count
         return found
 

@@ -163,6 +163,8 @@ class Model:
         for name in self.names("table"):
             try:
                 references += len(self.rows(f"PRAGMA foreign_key_check({quoted(name)})"))
+                for key in self.rows(f"PRAGMA foreign_key_list({quoted(name)})"):
+                    self.rows(f"SELECT 1 FROM {quoted(key[2])} LIMIT 0")
             except sqlite3.OperationalError:
                 mismatches += 1
         return references, mismatches

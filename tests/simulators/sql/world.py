@@ -31,7 +31,7 @@ _VAGUE: Final = ("not authorized", "prohibited", "authorization denied", "vtable
 _NOT_FOR_SCRIPTS: Final = ("raft_index", "/*", "--", "foreign_keys", str(LARGEST_ID)[:-1])
 _OWN_LIMITS: Final = (
     *("was given a text that is not UTF-8", "10000 rows or"),
-    *("behind the largest id", "would run ON DELETE"),
+    *("behind the largest id", "would run an ON DELETE"),
 )
 """The manual has these refusals, and the model does not know all of their cases."""
 
