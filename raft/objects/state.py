@@ -29,13 +29,14 @@ from raft.objects.keys import comparable
 from raft.objects.plan import Plan, StateField
 from raft.objects.schema import Schema
 from raft.objects.shapes import to_plain
-from raft.objects.table import LEAF_ROWS, MISSING, SortedRows, Storage, Table
+from raft.objects.table import MISSING, SortedRows, Storage, Table
 from raft.objects.values import DECIMALS, BadValue, Converter, Use
 from raft.scanning import Steps
 
 FORMAT: Final = "objects 1"
 END: Final = "$end"
 SLICE_BYTES: Final = 256 << 10
+SLICE_ROWS: Final = 200
 NO_ROW: Final[tuple[Any, Any, Any]] = (MISSING, None, None)
 
 Savepoint = tuple[int, tuple[Any, ...]]
@@ -484,7 +485,7 @@ def _batches(all_keys: list[Any], all_rows: list[Any]) -> Iterator[tuple[list[An
             keys.append(key)
             rows.append(row)
             size_bytes += len(row) + (len(key) if type(key) in (str, bytes) else 0)
-            if size_bytes >= SLICE_BYTES or len(rows) == LEAF_ROWS:
+            if size_bytes >= SLICE_BYTES or len(rows) == SLICE_ROWS:
                 yield keys, rows
                 keys, rows, size_bytes = [], [], 0
     if rows:

@@ -16,7 +16,8 @@ K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
 
-LEAF_ROWS: Final = 200
+LEAF_ROWS: Final = 64
+"""Opening a leaf touches all its keys and rows. In a large table, each of them is a cache miss."""
 OPEN_LEAVES: Final = 500
 """The most leaves that are lists."""
 
@@ -94,7 +95,7 @@ class SortedRows:
             self._open.popleft().freeze()
 
     def _split(self, number: int) -> None:
-        leaf, half = self._leaves[number], LEAF_ROWS // 2
+        leaf, half = self._leaves[number], len(self._leaves[number].keys) // 2
         self._leaves.insert(number + 1, Leaf(tuple(leaf.keys[half:]), tuple(leaf.rows[half:])))
         self._bounds.insert(number, leaf.keys[half])
         del leaf.keys[half:], leaf.rows[half:]
