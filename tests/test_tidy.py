@@ -128,7 +128,7 @@ testing             node.turn numbering replica storage transport security
 chaos               aio blocking client codec config errors interfaces replica testing transport
 bench               client codec config errors node.service ops storage tap testing transport
 bench               runtime security
-cli                 ops
+cli                 internal_interfaces ops
 cli                 blocking codec coordination core node.log release security
 cli                 bench chaos client config errors formats interfaces storage testing
 cli                 machines replay replica runtime transport security

@@ -113,7 +113,7 @@ def replay(**given: Any) -> None:
     \b
     Exit codes:
       0  the code replays the data, and no difference was found
-      1  a result or a state differs, or a node with this code would stop
+      1  a result or a state differs, a migration fails, or a node would stop
       3  the data, the recording, the query or the command line is wrong
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
     request = _Request(**given)
