@@ -327,6 +327,7 @@ FORMATS = {
     "Notes of state machines on disk": "raft.replica.durable",
     "Snapshots of the coordination machine": "raft.machines.coordination.snapshots",
     "Snapshots of a replicated class": "raft.objects.state",
+    "Timers of a Coordinated class": "raft.objects.timers",
     "Backup files": "raft.formats.backup_file",
     "A backup in the log": "raft.replica.restoration",
     "The digest": "raft.replica.digest",

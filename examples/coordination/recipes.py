@@ -2,8 +2,10 @@
 
 import sqlite3
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from raft.coordination import GONE, Coordination
+from raft.errors import LeaseLost, Timeout
 
 
 async def report(
@@ -69,3 +71,25 @@ async def deliver(c: Coordination, send: Callable[[object], Awaitable[object]]) 
 async def nightly(c: Coordination) -> None:
     job = ["put", "jobs", "report"]
     await c.schedule("nightly", cron="0 3 * * *", zone="Europe/Berlin", operation=job)
+
+
+async def allow(c: Coordination, user: str, limit: int = 100, seconds: float = 60) -> bool:
+    key = f"rate/{user}"
+    is_first, (count,) = await c.commit(
+        [["revision", key, "==", 0]],
+        then=[["set", key, 1, {"ttl": seconds}]],
+        otherwise=[["add", key, 1]],
+    )
+    return is_first or count <= limit
+
+
+async def announce(c: Coordination, service: str, address: str) -> None:
+    while True:  # an outage may end the lease
+        with suppress(LeaseLost, Timeout):
+            async with c.lease(seconds=10) as lease:
+                await c.set(f"services/{service}/{address}", address, lease=lease)
+                await lease.lost
+
+
+async def discover(c: Coordination, service: str) -> list[str]:
+    return [address for _, address, _ in await c.scan(f"services/{service}/")]

@@ -5,7 +5,7 @@ import unittest
 from datetime import UTC, datetime
 
 import recipes
-from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
 
 from raft.testing import InProcessCluster, RaftClusterMixin
 
@@ -47,6 +47,29 @@ def test_three_parties_double_a_setting(raft_cluster: InProcessCluster) -> None:
         ensureDeferred(recipes.load(c, lambda: recipes.double(c)))
         raft_cluster.advance(1)
         assert settings == {"config/size": size}
+
+
+def test_a_rate_is_limited_in_each_window(raft_cluster: InProcessCluster) -> None:
+    c, run = raft_cluster.coordination(), raft_cluster.run
+    for _ in range(2):
+        assert [run(recipes.allow(c, "ada", 2, 5)) for _ in range(3)] == [True, True, False]
+        assert run(recipes.allow(c, "bo", 2, 5))
+        raft_cluster.advance(6)
+
+
+def test_a_server_is_listed_while_it_can_be_reached(raft_cluster: InProcessCluster) -> None:
+    c, server = raft_cluster.coordination(), raft_cluster.coordination()
+    announcing = ensureDeferred(recipes.announce(server, "api", "a:80"))
+    announcing.addErrback(lambda failure: failure.trap(CancelledError))
+    for listed, step in [
+        (["a:80"], lambda: raft_cluster.cut_off(server)),
+        ([], raft_cluster.heal),
+        (["a:80"], announcing.cancel),
+        ([], raft_cluster.heal),
+    ]:
+        raft_cluster.advance(15)
+        assert raft_cluster.run(recipes.discover(c, "api")) == listed
+        step()
 
 
 class QueueTest(RaftClusterMixin, unittest.TestCase):

@@ -1,4 +1,6 @@
-"""Locks, elections, watches, queues and timers, on a cluster with `machine = "coordination"`.
+"""Locks, elections, watches, queues and timers.
+
+The cluster needs `machine = "coordination"`, or a `raft.objects.Coordinated` class.
 
 For example::
 

@@ -49,7 +49,7 @@ class Coordination:
         """Connect to nothing yet.
 
         Args:
-            client: of a cluster with the coordination machine. It stays yours to close.
+            client: of a cluster that serves coordination. It stays yours to close.
             lease_seconds: for how long the locks of a dead process stay.
             clock: the client's reactor by default.
 

@@ -1,11 +1,15 @@
-"""The timers of a `Coordinated` class: three of its tables, which share its undo log and snapshots.
+"""The timers of a `Coordinated` class: three tables that share its undo log and snapshots.
 
     _raft_timers    name -> (the cluster's time at which it is due, the encoded command)
     _raft_agenda    (that time, name) -> None, for each timer that is not paused
     _raft_failing   name -> (how often its command has failed, the last error)
 
 The leader appends `["$timer", name]` for each timer that is due. So each has an entry of its own,
-with its own `context.index`, and `raft skip` can name one that stops the nodes.
+with its own `context.index`, and `raft skip` can name one that stops the nodes. The empty name
+only records the time, after 10 s without a command.
+
+While the schema in force has these tables, the class's snapshot goes on behind `["$end"]` with a
+snapshot of the coordination machine.
 """
 
 from __future__ import annotations

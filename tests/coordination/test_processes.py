@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.client import HTTPConnection
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -371,6 +372,34 @@ def test_the_singleton_of_the_manual_moves(python: Any, address: str) -> None:
     first.wait(PATIENCE)
     until(lambda: all("reminders sent" in each.said() for each in both))
     assert "Traceback" not in first.said()
+
+
+@pytest.mark.skipif(not find_spec("celery"), reason="needs the dependency group `servers`")
+def test_one_celery_beat_runs_and_another_takes_over(
+    python: Any, address: str, raft: Any, tmp_path: Path
+) -> None:
+    (tmp_path / "proj.py").write_text(
+        "from celery import Celery\n"
+        "app = Celery(broker='memory://')\n"
+        "app.conf.beat_schedule = {'report': {'task': 'report', 'schedule': 0.2}}\n"
+    )
+    guide = (ROOT / "docs/howto/coordination/recipes.md").read_text()
+    _, *words = guide.split("```sh\n")[1].split("```")[0].split()
+    variables = {
+        "PATH": os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]]),
+        "PYTHONPATH": os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")]),
+        "RAFT_ENDPOINTS": address,
+        "RAFT_TIMEOUT": PATIENCE,
+    }
+    both = [python(*RAFT, *words, "--loglevel=INFO", **variables) for _ in range(2)]
+    (first,) = until(lambda: [each for each in both if "Sending due task" in each.said()])
+    until(
+        lambda: [1 for row in json.loads(raft("coordination", "locks", "--json")) if row["waiting"]]
+    )
+    assert [each for each in both if each.said()] == [first]
+    first.terminate()
+    first.wait(PATIENCE)
+    until(lambda: all("Sending due task" in each.said() for each in both))
 
 
 def test_the_site_goes_on_without_its_scheduler(files: ProcessCluster, python: Any) -> None:

@@ -25,12 +25,14 @@ from typing import IO, Any
 import msgspec
 from attrs import define
 from hall import Booking, Hall
+from mailer import RemoteTickets
 from twisted.application.service import IService
 from twisted.internet.defer import gatherResults
 from twisted.protocols import amp
 
 import raft
 from raft import Member, RaftClient, RaftService, Value
+from raft.blocking import BlockingCoordination
 from raft.codec import Codec
 from raft.errors import NotApplied, RaftError
 from raft.objects import AsyncProxy, Refusal, Replicated, command
@@ -45,6 +47,7 @@ class Journal:
     def clear(self) -> None: ...
 
 client: RaftClient
+coordination: BlockingCoordination
 file: IO[str]
 follower: RaftService
 hall: RemoteHall
@@ -52,6 +55,7 @@ jobs: IService
 leader: RaftService
 many: list[tuple[str, list[str]]]
 node: RaftService
+tickets: RemoteTickets
 
 def alert(text: str) -> None: ...
 async def load_everything() -> None: ...
