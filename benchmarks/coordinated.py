@@ -32,7 +32,7 @@ from raft.testing.processes import ProcessCluster
 
 ROUNDS, WRITES, STARTS = 15, 20_000, 3000
 PENDING, DUE, LATE, ROWS = 1_000_000, 100_000, 100, 1_000_000
-BATCH, HOUR, DAY = 1000, 3600, 86_400
+NODES, BATCH, HOUR, DAY = 3, 1000, 3600, 86_400
 
 CODE = """
 from attrs import Factory, define, frozen
@@ -114,7 +114,7 @@ def write_code(directory, code=CODE):
 def running(directory, name="App"):
     settings = {"machine_path": directory, "upgrades": "manual"}
     cluster = ProcessCluster(
-        tempfile.mkdtemp(dir=directory), machine=f"app:{name}", settings=settings
+        tempfile.mkdtemp(dir=directory), NODES, machine=f"app:{name}", settings=settings
     )
     try:
         cluster.start_processes()
@@ -185,7 +185,7 @@ def start(directory):
         ]
         cpu, _ = cost_of(*side, starts)
         write_all(side[1], (["$cancel-timer", key] for key in keys))
-        return 1e6 * cpu / 3 / STARTS
+        return 1e6 * cpu / NODES / STARTS
 
     write_code(directory)
     with running(directory) as empty, running(directory) as full:
@@ -225,7 +225,7 @@ def watching_writes(cluster, client):
     print(f"  {elections} elections; {len(waits):,} writes meanwhile,", end=" ")
     print(f"median {1000 * statistics.median(waits):.0f} ms, longest {1000 * max(waits):,.0f} ms")
     print(
-        f"  CPU time of a node: {(sum(of_nodes(cluster, client, 'cpu_seconds')) - cpu) / 3:.1f} s"
+        f"  CPU time of a node: {(sum(of_nodes(cluster, client, 'cpu_seconds')) - cpu) / NODES:.1f} s"
     )
     keys = "most_resident_bytes", "resident_bytes"
     most, after = (max(of_nodes(cluster, client, key)) >> 20 for key in keys)

@@ -28,10 +28,10 @@ RUNS = {
     "pace": ({"ROUNDS": 1, "PACES": {"at once": (0.0, 10)}}, "", "main()", r"\d+ us of CPU"),
     "objects": ({"WRITES": 10}, "--rounds 1 --rows 100", "react(b.main)", r"ratio: (?s:.*)memory"),
     "coordinated": (
-        {"ROUNDS": 1, "WRITES": 10, "STARTS": 10, "PENDING": 10, "DUE": 10, "LATE": 2, "ROWS": 10},
+        dict.fromkeys("NODES ROUNDS WRITES STARTS PENDING DUE LATE ROWS".split(), 1),
         "",
         "main()",
-        r"(?s)by CPU time.*10 pending.*each with a job.*were late.*10 rows migrated",
+        r"(?s)by CPU time.*1 pending.*each with a job.*were late.*1 rows migrated",
     ),
     "coordination": ({"LOCKS": 1}, "locks", "main()", r"lock and release [\d.]+ ms"),
     "command_line": ({"ASKING": ("status",)}, "", "main(1)", r"--config, TLS +median +\d+ ms"),

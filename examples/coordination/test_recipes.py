@@ -61,15 +61,18 @@ def test_a_server_is_listed_while_it_can_be_reached(raft_cluster: InProcessClust
     c, server = raft_cluster.coordination(), raft_cluster.coordination()
     announcing = ensureDeferred(recipes.announce(server, "api", "a:80"))
     announcing.addErrback(lambda failure: failure.trap(CancelledError))
-    for listed, step in [
-        (["a:80"], lambda: raft_cluster.cut_off(server)),
-        ([], raft_cluster.heal),
-        (["a:80"], announcing.cancel),
-        ([], raft_cluster.heal),
-    ]:
+
+    def listed_later() -> list[str]:
         raft_cluster.advance(15)
-        assert raft_cluster.run(recipes.discover(c, "api")) == listed
-        step()
+        return raft_cluster.run(recipes.discover(c, "api"))
+
+    assert listed_later() == ["a:80"]
+    raft_cluster.cut_off(server)
+    assert listed_later() == []
+    raft_cluster.heal()
+    assert listed_later() == ["a:80"]
+    announcing.cancel()
+    assert listed_later() == []
 
 
 class QueueTest(RaftClusterMixin, unittest.TestCase):

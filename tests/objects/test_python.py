@@ -324,7 +324,8 @@ def test_a_restore_shows_the_former_rows_until_it_has_all_new_ones():
     rows = iter(node.instance.rows)
     next(rows)
     steps = node.machine.restoring(iter([node.snapshot()]))
-    assert [len(node.instance.rows) for _ in steps][::3] == [1000] * 5
+    counts = [len(node.instance.rows) for _ in steps]
+    assert (set(counts), len(counts) > 10) == ({1000}, True)
     with pytest.raises(RuntimeError, match="replaced by a restore"):
         next(rows)
 
