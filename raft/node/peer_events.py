@@ -73,6 +73,8 @@ class PeerEvents:
         """See `IPeerEvents`."""
         self._node.founding.answered(peer)
         own, greeting = self._node.network.identity.engine, self._node.network.greeting_of(peer)
+        if greeting is not None:
+            self._node.versions.engines[peer] = greeting.engine
         if own and greeting is not None and greeting.engine not in ("", own):
             _log.warn(
                 "{peer} runs {other}, and this node runs {own}; the same statement may store "

@@ -5,9 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 import msgspec
+from zope.interface import Interface
 
 from raft.replica.snapshot_format import Header, unwrap, wrap
 from raft.replica.versions import SECTION as _VERSION_SECTION
+
+
+class IBackupCheckingStateMachine(Interface):
+    """A built-in machine whose snapshots are read by a library, which the members name `engine`."""
+
+    def _checking(chunks: Iterator[bytes], doubtful: list[str]) -> Iterator[None]:
+        """Try a snapshot in steps, and leave the state as it is.
+
+        The parts that an older engine may be unable to read are added to `doubtful`.
+
+        Raises:
+            StateMachineFailed, OSError: this node could not restore it.
+        """
 
 
 def content_around(chunks: Iterable[bytes], version: int) -> Iterator[bytes]:

@@ -26,7 +26,7 @@ from raft.cli.sql import staging
 from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, not_loaded, private_database, shortened
 from raft.cli.tables import harmless
-from raft.errors import CommandError, NotApplied, OutcomeUnknown, Timeout, cause_of
+from raft.errors import BadBackup, CommandError, NotApplied, OutcomeUnknown, Timeout, cause_of
 from raft.machines.sqlite.tokens import deferrals
 
 LOAD_SECONDS: Final = 3600.0
@@ -218,6 +218,8 @@ def _send(cluster: Cluster, backup: Path, size_bytes: int, replace: bool, second
 
         try:
             return client.restore(str(backup), seconds, replace=True, progress=sent)
+        except BadBackup as error:
+            raise not_loaded(": ".join(error.args)) from error
         except (NotApplied, Timeout, OutcomeUnknown) as error:
             if isinstance(error, OutcomeUnknown) or getattr(error, "appended", False):
                 raise click.ClickException(

@@ -12,6 +12,7 @@ import os
 import re
 import sqlite3
 import weakref
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
@@ -23,6 +24,9 @@ KEPT_STATEMENTS: Final = 32
 
 LONG_TEXT: Final = 16 * 1024
 """A longer statement is not kept: prepared it has some thirty times as many bytes."""
+
+SYNC_BYTES: Final = 4 << 20
+"""A restore syncs its file after this many bytes, so that no sync has to write a whole database."""
 
 _GENERATION: Final = re.compile(r"database-([0-9]{10})\.sqlite")
 _OWN_NAME: Final = re.compile(
@@ -66,6 +70,26 @@ def remove_leftovers(current: Path) -> None:
         with suppress(sqlite3.Error, OSError):
             if database.suffix == ".tmp" or not is_foreign(database):
                 current.with_name(name).unlink()
+
+
+def remove_database(path: Path) -> None:
+    """Remove a database that is closed, and the files that SQLite keeps beside it."""
+    for suffix in ("", "-wal", "-shm", "-journal"):
+        path.with_name(path.name + suffix).unlink(missing_ok=True)
+
+
+def writing(path: Path, chunks: Iterator[bytes]) -> Iterator[None]:
+    """Write a private file, one chunk in each step."""
+    unsynced_bytes = 0
+    with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600), "wb") as file:
+        for chunk in chunks:
+            unsynced_bytes += file.write(chunk)
+            # If these steps are dropped, a late close must not write into the next ones' file.
+            file.flush()
+            if unsynced_bytes >= SYNC_BYTES:
+                os.fsync(file.fileno())
+                unsynced_bytes = 0
+            yield
 
 
 def connection(path: Path, any_thread: bool = False) -> sqlite3.Connection:

@@ -35,7 +35,7 @@ import os
 import secrets
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from threading import Timer
 from typing import Any, Final, TypeVar, cast
@@ -74,8 +74,10 @@ from raft.machines.sqlite.files import (
     close_unused_descriptors,
     is_foreign,
     newest_generation,
+    remove_database,
     remove_leftovers,
     wal_of,
+    writing,
 )
 from raft.machines.sqlite.files import connection as _connection
 from raft.machines.sqlite.files import sync as _sync
@@ -83,10 +85,12 @@ from raft.machines.sqlite.files import whole_connection as _whole_connection
 from raft.machines.sqlite.functions import Functions, LogAnswers, Told
 from raft.machines.sqlite.migrations import Migration, migration_of
 from raft.machines.sqlite.parameters import Parameters, Statement
+from raft.machines.sqlite.portability import doubtful_definitions
 from raft.machines.sqlite.queries import Queries
 from raft.machines.sqlite.rules import Scalar, may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
 from raft.machines.sqlite.statements import Room, parameters_of, run, run_portably
+from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
 from raft.replica.durable import IPreviewingStateMachine, NeedsNewBatch
 
@@ -97,9 +101,6 @@ QUERY_SECONDS: Final = 1.0
 WAL_BYTES: Final = 256 << 20
 """The size of the `-wal` file from which on long queries let SQLite start it again."""
 _KEPT_WAL_BYTES: Final = 64 << 20
-
-SYNC_BYTES: Final = 4 << 20
-"""A restore syncs its file after this many bytes, so that no sync has to write a whole database."""
 
 # What statements do depends on these, and a build of SQLite may have other defaults
 # (sqlite.org/compile.html, sqlite.org/pragma.html).
@@ -138,6 +139,7 @@ class _Command:
     IProgressingStateMachine,
     IChecksummedStateMachine,
     IPreviewingStateMachine,
+    IBackupCheckingStateMachine,
 )
 class SQLiteDatabase:
     """The machine; the module docstring lists its commands and queries."""
@@ -595,20 +597,39 @@ class SQLiteDatabase:
             self.restore(chunks)
 
     def _receiving(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        path, unsynced_bytes = self._path(self._generation + 1).with_suffix(".tmp"), 0
-        with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600), "wb") as file:
-            for chunk in chunks:
-                unsynced_bytes += file.write(chunk)
-                # If these steps are dropped, a late close must not write into the next ones' file.
-                file.flush()
-                if unsynced_bytes >= SYNC_BYTES:
-                    os.fsync(file.fileno())
-                    unsynced_bytes = 0
-                yield
-        # Bytes that are no database fail here, while the old one is still there.
-        with closing(_whole_connection(path)) as connection:
-            connection.execute("DELETE FROM _raft_notes")
-        self._restored = path
+        path = self._path(self._generation + 1).with_suffix(".tmp")
+        yield from writing(path, chunks)
+        # A database that cannot be read fails here, while the old one is still there.
+        with self._received(path):
+            self._restored = path
+
+    @contextmanager
+    def _received(self, path: Path) -> Iterator[sqlite3.Connection]:
+        """Open the database of a snapshot, and remove its notes."""
+        try:
+            with closing(_whole_connection(path)) as connection:
+                connection.execute("DELETE FROM _raft_notes")
+                yield connection
+        except sqlite3.Error as error:
+            is_schema = str(error).startswith("malformed database schema")
+            remedy = "; upgrade SQLite, or change that definition" if is_schema else ""
+            raise StateMachineFailed(
+                f"{self.engine} cannot open the database: {error}{remedy}"
+            ) from error
+
+    def _checking(self, chunks: Iterator[bytes], doubtful: list[str]) -> Iterator[None]:
+        """See `IBackupCheckingStateMachine`."""
+        kind = type(self)
+        if (kind.restore, kind.restoring) != (SQLiteDatabase.restore, SQLiteDatabase.restoring):
+            # The snapshots of this subclass may have a format of their own.
+            return
+        path = self._directory / f"backup-{secrets.token_hex(8)}.tmp"
+        try:
+            yield from writing(path, chunks)
+            with self._received(path) as backup:
+                doubtful += doubtful_definitions(backup.execute, self._own)
+        finally:
+            remove_database(path)
 
     def _move_to(self, restored: Path, notes: Mapping[bytes, bytes | None]) -> None:
         with closing(_whole_connection(restored)) as connection:
@@ -629,8 +650,7 @@ class SQLiteDatabase:
         restored.rename(self.path)
         _sync(self._directory)
         self._connect()
-        for suffix in ("", "-wal", "-shm", "-journal"):
-            old.with_name(old.name + suffix).unlink(missing_ok=True)
+        remove_database(old)
         close_unused_descriptors()
 
 

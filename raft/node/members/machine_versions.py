@@ -7,9 +7,10 @@ the switch once every member is connected and can the version, and lets no serve
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
-from attrs import define
+from attrs import Factory, define
 from twisted.logger import Logger
 
 from raft.codec import UNREADABLE
@@ -47,6 +48,10 @@ Span = tuple[int, int]
 """The oldest and the newest version that a server's machine can."""
 
 
+def _numbers(engine: str) -> list[int]:
+    return [int(each) for each in re.findall("[0-9]+", engine)]
+
+
 @define(eq=False)
 class MachineVersions:
     """The versions that the members of one node's cluster can, and what a leader makes of it."""
@@ -55,6 +60,8 @@ class MachineVersions:
     pending: PendingRequests
     network: PeerNetwork
     upgrades: Upgrades
+    engines: dict[str, str] = Factory(dict)
+    """The `engine` in the last handshake of each peer, also while it is not connected."""
     _asked: tuple[int, int] = (0, 0)
     """In which term this node has appended which version, until that is applied."""
     _not_before: float = 0.0
@@ -174,6 +181,27 @@ class MachineVersions:
                 f"it may have another schema than {', '.join(sorted(doubtful))} can read; run the "
                 f"code of {self.context.id} on every member, and restore when all of them are up"
             )
+
+    def check_engines(self, doubtful: list[str]) -> None:
+        """Raise `BadBackup` if a member may have too old an engine for these parts of a backup.
+
+        This node has read them, and so can every engine that is not older.
+        """
+        if not doubtful:
+            return
+        own, leader = self.network.identity.engine, self.context.id
+        others = self.context.server.configuration.ids - {leader}
+        oldest = min(sorted(others), key=lambda id: _numbers(self.engines.get(id, "")), default="")
+        engine = self.engines.get(oldest, "")
+        if not oldest or _numbers(engine) >= _numbers(own):
+            return
+        if engine:
+            cause = f"{oldest} has {engine}, which may be unable to read it"
+            remedy = f"upgrade its SQLite, or let it check the file: raft transfer {oldest}"
+        else:
+            cause = f"the version of SQLite on {oldest} is unknown"
+            remedy = f"start {oldest} with this release of txraft, or remove it"
+        raise BadBackup(f"{leader} can read its {doubtful[0]} with {own}, but {cause}; {remedy}")
 
     def _refuse_if_manual(self) -> None:
         if self.upgrades.is_manual:

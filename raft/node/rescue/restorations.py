@@ -6,7 +6,7 @@ silent for too long, an entry gives it up, and snapshots may be taken again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -39,7 +39,7 @@ from raft.node.requests.answers import Outcome, error_of
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
-from raft.replica.backups import machine_chunks
+from raft.replica.backups import IBackupCheckingStateMachine, machine_chunks
 from raft.replica.restoration import ID_BYTES, PIECE_BYTES, End, GiveUp, Piece, Step, encode_step
 
 IDLE_SECONDS: Final = 60.0
@@ -158,30 +158,40 @@ class Restorations:
             self.versions.check_backup(current.meta)
             content = replica.restorations.content(replica.last_applied + 1)
             self.context.calls.run("check_schema", self.versions.check_backup_schema, content)
-            await self._check_values(
-                current, replica.restorations.content(replica.last_applied + 1)
-            )
+            await self._check_content(current)
         except BadBackup:
             with suppress(RaftError):
                 await self._propose(current, GiveUp(current.id), timeout_seconds)
                 self._end(current)
             raise
 
-    async def _check_values(self, current: Current, content: Iterator[bytes]) -> None:
-        """Raise `BadBackup` if a class would refuse to start on the data of a backup."""
-        context, machine = self.context, self.context.replica.class_machine
-        if machine is None:
-            return
-        current.is_busy = True
+    async def _check_content(self, current: Current) -> None:
+        """Raise `BadBackup` if a class, or a member's SQLite, would refuse the data of a backup."""
+        replica = self.context.replica
+        content = replica.restorations.content(replica.last_applied + 1)
+        if (machine := replica.class_machine) is not None:
+            await self._run_check(current, lambda: machine.checking(machine_chunks(content)))
+        elif (database := IBackupCheckingStateMachine(replica.machine, None)) is not None:
+            doubtful: list[str] = []
+            await self._run_check(
+                current, lambda: database._checking(machine_chunks(content), doubtful)
+            )
+            self.versions.check_engines(doubtful)
+
+    async def _run_check(self, current: Current, begin: Callable[[], Iterator[None]]) -> None:
+        """Take the steps of a check, and serve others between them."""
+        context, current.is_busy = self.context, True
         try:
-            steps, pause_at = machine.checking(machine_chunks(content)), 0.0
+            steps, pause_at = begin(), 0.0
             while context.calls.run("check_schema", next, steps, False) is None:
                 if context.clock() >= pause_at:
                     await deferLater(context.reactor, 0)
                     if self._of_this_term() is not current:
                         raise RestoreAbandoned("its leader has changed: begin anew")
                     pause_at = context.clock() + CHECK_SECONDS
-        except (BadConfiguration, StateMachineFailed, *UNREADABLE) as error:
+        except StateMachineFailed as error:
+            raise BadBackup(*error.args) from error
+        except (BadConfiguration, OSError, *UNREADABLE) as error:
             raise BadBackup(cause_of(error)) from error
         finally:
             current.is_busy = False
