@@ -194,9 +194,14 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
     """Return the diverged nodes, as any node names them, and the undecided disputes."""
     first: dict[str, int] = {}
     disputes: set[str] = set()
+    engines: set[str] = set()
     for row in rows:
         said = row.status or {}
         diverged, sides = said.get("diverged"), said.get("disputed")
+        members = said.get("members")
+        for each in members if isinstance(members, list) else ():
+            if isinstance(each, dict) and each.get("engine"):
+                engines.add(str(each["engine"]))
         for id, index in diverged.items() if isinstance(diverged, dict) else ():
             if isinstance(index, int):
                 first[str(id)] = min(index, first.get(str(id), index))
@@ -207,12 +212,15 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
         "why, remove it and let it join again with empty directories."
         for id, index in sorted(first.items())
     ]
-    texts += [
-        f"The states of the servers differ ({sides}), and no side is a majority: compare their "
-        "data, and remove those that are wrong."
-        for sides in sorted(disputes)
+    advice = (
+        "and their versions of SQLite may read the same file differently: remove no node, and "
+        "finish the upgrade of SQLite"
+        if len(engines) > 1
+        else "and no side is a majority: compare their data, and remove those that are wrong"
+    )
+    return texts + [
+        f"The states of the servers differ ({sides}), {advice}." for sides in sorted(disputes)
     ]
-    return texts
 
 
 def _members_text(row: Row) -> str:

@@ -269,14 +269,30 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
             ("Start a third node, and let it join:", _joined(status)),
         )
     if status["disputed"]:
-        sides = " against ".join(_names(side) for side in status["disputed"])
-        yield _problem(
+        yield _dispute(status)
+
+
+def _dispute(status: Facts) -> Problem:
+    sides = " against ".join(_names(side) for side in status["disputed"])
+    since = f"Since entry {status['disputed_index']:,}: {sides}."
+    if len(set(_engines(status).values())) > 1:
+        return _problem(
             "disputed",
             "",
-            f"Since entry {status['disputed_index']:,}: {sides}. All go on, some wrongly.",
-            ("Start the nodes that are down: their data may decide it.", ""),
-            ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
+            f"{since} Their versions of SQLite may read the same file differently.",
+            ("Remove no node. Finish the upgrade of SQLite: docs/howto/sqlite.md.", ""),
         )
+    return _problem(
+        "disputed",
+        "",
+        f"{since} All go on, some wrongly.",
+        ("Start the nodes that are down: their data may decide it.", ""),
+        ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
+    )
+
+
+def _engines(status: Facts) -> dict[str, str]:
+    return {each["id"]: each["engine"] for each in status["members"] if each.get("engine")}
 
 
 def _members_remedy(status: Facts) -> str:
@@ -361,7 +377,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
         )
     elif "switch" in status.get("paused", ()):
         yield _problem("switch-paused", "", "The nodes behave as the former version.", again)
-    engines = {each["id"]: each["engine"] for each in status["members"] if each.get("engine")}
+    engines = _engines(status)
     if len(set(engines.values())) > 1:
         named = ", ".join(f"{id} has {engine}" for id, engine in engines.items())
         yield _problem(

@@ -28,8 +28,8 @@ class IChecksumView(Interface):
         """Return an unsigned checksum of 64 bits. It is called once, in another thread.
 
         Equal states have equal checksums, whether they came from the log, a snapshot or a backup,
-        and whatever the `engine` and the version of Python. The replica's notes are left out. The
-        call releases the GIL often, and its memory does not grow with the state.
+        and whatever the version of Python, if the `engine` is the same. The replica's notes are
+        left out. The call releases the GIL often, and its memory does not grow with the state.
 
         Raises:
             ChecksumAbandoned: it was interrupted or closed, or keeping the view cost too much.

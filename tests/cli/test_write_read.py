@@ -381,6 +381,9 @@ async def test_who_has_diverged_is_told_below_the_table(raft: Any, node: Node) -
     told = " ".join(out.split())
     assert "The state of [c] has diverged at entry 40: keep its data directory" in told
     assert "The states of the servers differ (a, b | c, [d]), and no side is a majority" in told
+    known = members(node, n2="")
+    node.said["members"] = [each | {"engine": f"SQLite 3.{n}"} for n, each in enumerate(known)]
+    assert "remove no node" in " ".join((await raft("status", "-e", node.address))[1].split())
     for nothing in ({}, [], None, "?", [["a"], 7]):
         node.said |= {"diverged": nothing, "disputed": nothing}
         assert "state" not in (await raft("status", "-e", node.address))[1]

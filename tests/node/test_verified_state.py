@@ -252,6 +252,42 @@ def test_rows_are_compared_after_a_start_and_a_tie_expels_nobody(databases):
     assert (databases.failures(), databases.problems()) == ({}, ["disputed"])
 
 
+class NewerSQLite(SQLiteDatabase):
+    """Reads every file otherwise than the installed version does."""
+
+    engine = "SQLite 9.9"
+
+    def checksum_view(self):
+        view = super().checksum_view()
+        view.checksum = lambda checksum=view.checksum: checksum() ^ 1
+        return view
+
+
+def upgrade_sqlite(cluster, id):
+    directory = cluster.nodes[id].replica.machine.path.parent
+    cluster.install(id, lambda: NewerSQLite(directory))
+    cluster.advance(20)
+
+
+def test_no_node_is_set_aside_for_how_its_sqlite_reads_the_file(databases):
+    *first, last = sorted(databases.nodes)
+    for id in first:
+        upgrade_sqlite(databases, id)
+        assert (databases.failures(), databases.problems()) == ({}, ["disputed", "engines"])
+        assert "Remove no node" in str(databases.nodes[id].status()["problems"])
+    upgrade_sqlite(databases, last)
+    assert (databases.failures(), databases.problems()) == ({}, [])
+
+
+def test_wrong_rows_are_found_once_one_of_the_majority_has_the_same_sqlite(databases):
+    first, *others = sorted(databases.nodes)
+    tamper(databases.nodes[first], 2)
+    for id in (first, *others):
+        assert not databases.failures()
+        upgrade_sqlite(databases, id)
+    assert {at: type(it) for at, it in databases.failures().items()} == {first: Diverged}
+
+
 def test_different_versions_of_sqlite_are_named(databases, logged_texts):
     machine = databases.nodes[id := databases.follower].replica.machine
     other = type("Other", (SQLiteDatabase,), {"engine": "SQLite 9.9"})

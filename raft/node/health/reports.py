@@ -66,6 +66,7 @@ class RowsReport(msgspec.Struct, frozen=True):
     checksum: int = 0
     is_copied: bool = False
     is_computing: bool = False
+    engine: str = ""
 
 
 class Outage(msgspec.Struct, frozen=True):

@@ -3,7 +3,9 @@
 The digest covers results, and a statement can store other bytes on one node and still have the same
 result. So the leader appends a marker to the log, once an hour and after a node's start. Each node
 takes a read view at that entry, computes its checksum in a thread, and puts it into its reports.
-A node whose checksum differs from that of a majority has diverged.
+A node whose checksum differs from that of a majority has diverged, if one of that majority has the
+same SQLite. Two versions can read one file differently: a row does not store the default of a
+column that was added later, and each version computes it.
 """
 
 from __future__ import annotations
@@ -36,6 +38,14 @@ PERIOD_SECONDS: Final = 3600.0
 RETRY_SECONDS: Final = 5.0
 """The first wait between two markers. It doubles while a node that has started gets no checksum."""
 
+_NO_MAJORITY: Final = (
+    "No side is a majority of the voters yet. Compare their data, and remove those that are wrong"
+)
+_MIXED: Final = (
+    "Their versions of SQLite differ, and may read the same file differently. Remove no node, and "
+    "finish the upgrade of SQLite"
+)
+
 
 @define(eq=False)
 class RowChecks:
@@ -44,7 +54,7 @@ class RowChecks:
     Attributes:
         own: what this node reports.
         agreed_index: the last entry at which a majority had this node's checksum.
-        dispute: checksums that differ while none has a majority, or None.
+        dispute: checksums that differ while no node can be judged, or None.
     """
 
     context: NodeContext
@@ -93,7 +103,8 @@ class RowChecks:
     def report(self) -> RowsReport:
         """Return this node's part of a report."""
         own = self.own
-        return RowsReport(own.index, own.checksum, own.is_copied, self._view is not None)
+        is_computing = self._view is not None
+        return RowsReport(own.index, own.checksum, own.is_copied, is_computing, self.machine.engine)
 
     def check(self, now: float) -> None:
         """Compare the members' checksums, and let a leader ask for new ones. Once a second."""
@@ -128,27 +139,29 @@ class RowChecks:
         # A node that got its rows from another one's snapshot is no independent witness.
         witnesses = {at: [id for id in ids if not found[id].is_copied] for at, ids in sides.items()}
         right = next((at for at in sides if configuration.majority(witnesses[at])), None)
-        if right is None and len(sides) > 1:
-            self._disputed(Dispute(index, tuple(map(tuple, sides.values()))))
-            return
-        if right is not None and right != own.checksum:
+        engines = {each.engine for each in found.values() if each.checksum == right}
+        wrong = {id for id, it in found.items() if it.checksum != right and it.engine in engines}
+        if right is not None and self.context.id in wrong:
             _log.critical("The rows of this node differ from those of a majority")
             majority = tuple(sides[right])
             self.divergence.set_aside(Judgement(index, False, index, own.checksum, right, majority))
             return
-        if configuration.majority(sides[own.checksum]):
-            self.agreed_index, self.dispute = index, None
-        if right is not None or configuration.voters <= set(sides[own.checksum]):
-            self._confirmed_index = index
-        for id in found.keys() - set(sides[own.checksum]):
+        for id in wrong:
             self.divergence.accuse(id, index, is_exact=False)
+        if own.checksum == right or configuration.voters <= set(sides[own.checksum]):
+            self._confirmed_index = index
+        left = (tuple(id for id in ids if id not in wrong) for ids in sides.values())
+        if len(undecided := tuple(filter(None, left))) > 1:
+            self._disputed(Dispute(index, undecided), len({it.engine for it in found.values()}) > 1)
+        elif configuration.majority(sides[own.checksum]):
+            self.agreed_index, self.dispute = index, None
 
-    def _disputed(self, dispute: Dispute) -> None:
+    def _disputed(self, dispute: Dispute, is_mixed: bool) -> None:
         if self.dispute is None or self.dispute.sides != dispute.sides:
             _log.critical(
-                "The rows of the nodes differ at entry {index}: {sides}. No side is a majority of "
-                "the voters yet. Compare their data, and remove those that are wrong",
+                "The rows of the nodes differ at entry {index}: {sides}. {advice}",
                 index=dispute.index,
                 sides=" | ".join(", ".join(side) for side in dispute.sides),
+                advice=_MIXED if is_mixed else _NO_MAJORITY,
             )
         self.dispute = dispute
