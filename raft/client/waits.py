@@ -5,6 +5,7 @@ They do not count as questions of their connection: its silence means nothing wh
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
@@ -18,7 +19,7 @@ from raft.errors import NodeFailed, NotApplied, Overloaded, RaftError, Refused, 
 from raft.interfaces import ReadTerms
 
 PAUSE_SECONDS: Final = 0.1
-"""The pause before another node is looked for."""
+"""The shortest time from one search for a node to the next."""
 
 POLL_SECONDS: Final = 1.0
 """How long a query waits in the client, if its node cannot hold it."""
@@ -58,7 +59,7 @@ class Lookout:
     closed: Callable[[], RaftError | None]
     watch: Callable[[], None]
     _link: NodeLink | None = None
-    _has_looked: bool = False
+    _searched_at: float = -math.inf
     _seekers: list[Deferred[NodeLink]] = Factory(list)
 
     def wait(self, question: WaitingQuery) -> Deferred[Any]:
@@ -116,10 +117,12 @@ class Lookout:
         return seeker
 
     async def _seek(self) -> NodeLink:
-        if self._has_looked:
-            await deferLater(self.reactor, PAUSE_SECONDS)
-        self._has_looked = True
-        self._link = await self.find()
+        if (seconds := self._searched_at + PAUSE_SECONDS - self.reactor.seconds()) > 0:
+            await deferLater(self.reactor, seconds)
+        try:
+            self._link = await self.find()
+        finally:
+            self._searched_at = self.reactor.seconds()
         return self._link
 
     def _found(self, result: NodeLink | Failure) -> None:

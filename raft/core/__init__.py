@@ -33,6 +33,7 @@ The rooms follow the chapters of Ongaro's dissertation:
 - `elections`: votes, pre-vote, stickiness (3.4, 4.2.3, 9.6).
 - `replication`: AppendEntries from both ends, commitment, check-quorum (3.5, 3.6, 6.2).
 - `reads`: ReadIndex (6.4). `transfer`: leadership transfer (3.10).
+- `failover`: replacing a crashed leader without waiting for a timeout.
 - `keepalives`: what a server says while it is busy in its state machine.
 - `ordinary`: a short way for the event that just continues what is going on.
 - `membership`: changes of the configuration (4).

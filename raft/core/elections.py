@@ -34,7 +34,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from raft.core import founding, replication
+from raft.core import failover, founding, replication
 from raft.core.messages import PreVote, PreVoteResult, RequestVote, RequestVoteResult
 from raft.core.roles import Candidate, Follower, Leader, PreCandidate
 
@@ -167,7 +167,7 @@ def _other_voters(server: Server) -> list[str]:
 
 
 def answer_pre_vote(server: Server, sender: str, request: PreVote) -> None:
-    """Say whether `sender` would get this server's vote; change nothing [RULES E5]."""
+    """Say whether `sender` would get this server's vote, without casting it [RULES E5]."""
     granted = (
         request.term >= server.current_term
         and server.would_elect(request.last_log_index, request.last_log_term)
@@ -176,6 +176,8 @@ def answer_pre_vote(server: Server, sender: str, request: PreVote) -> None:
     )
     term = request.term if granted else server.current_term
     server.send(sender, PreVoteResult(term, granted))
+    if server.crashed_leader:
+        failover.pre_vote_answered(server, sender, request, granted)
 
 
 def count_pre_vote(server: Server, sender: str, result: PreVoteResult) -> None:

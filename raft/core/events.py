@@ -155,6 +155,13 @@ class Unreachable:
 
 
 @value
+class PeerDown:
+    """The connections of `peer` are closed, and its host refuses a new one [RULES E12]."""
+
+    peer: str
+
+
+@value
 class Resumed:
     """A slow call into a state machine has returned; it began at `began_at` [RULES E11]."""
 
@@ -198,6 +205,7 @@ Event = (
     | PinIncarnations
     | Unfit
     | Unreachable
+    | PeerDown
     | Resumed
     | SnapshotSaved
     | SnapshotSent

@@ -116,8 +116,9 @@ class AppendEntriesResult:
     one asked for [RULES L6], and `last_log_index` is the follower's own last: if it is
     below what the follower acknowledged, its disk went back [RULES L5].
     `promise_seconds` is how long the follower refuses other candidates after hearing this
-    leader: its own election timeout. `repairing`, in a refusal, says that the follower's log was
-    damaged, that it knows how far it was, and that it fetches the lost part again [RULES D1].
+    leader: its own election timeout, or 0 without leader leases. `repairing`, in a refusal, says
+    that the follower's log was damaged, that it knows how far it was, and that it fetches the lost
+    part again [RULES D1].
     """
 
     term: int

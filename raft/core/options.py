@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+from attrs import field, frozen
 
 
 @frozen
@@ -30,3 +30,9 @@ class Options:
     check_quorum: bool = True
     busy_timeout_seconds: float = 10.0
     """How long a server sends keepalives during one call of a state machine; 0 for not at all."""
+    promise_seconds: float = field(init=False, repr=False)
+    """How long after it has heard a leader a server elects no other, even if that one is down."""
+
+    @promise_seconds.default
+    def _promise_with_leases(self) -> float:
+        return self.election_timeout_seconds if self.clock_drift_bound else 0.0

@@ -116,7 +116,7 @@ def _follow(server: Server, follower: Follower, event: Event | None) -> Effects 
             return _append(server, entry, run.term, run.size_bytes), (), (), ()
     else:
         return None
-    verified, promise = follower.verified_index, server.options.election_timeout_seconds
+    verified, promise = follower.verified_index, server.options.promise_seconds
     match = min(verified, log.saved_index)
     yes = AppendEntriesResult(server.current_term, True, match, sequence, verified, 0, 0, promise)
     return None, (Send(leader, yes),), (), ()

@@ -161,7 +161,7 @@ def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
         )
     follower = server.become_follower(sender)
     server.heard_at = server.now
-    server.failed_elections = server.excluded_index = 0
+    server.failed_elections, server.excluded_index, server.crashed_leader = 0, 0, ""
     elections.reset_timer(server)
     follower.sequence = max(follower.sequence, sequence)
     return follower
@@ -200,7 +200,7 @@ def _refuse(server: Server, sender: str, request: AppendEntries) -> None:
         last_log_index=server.log.last_index,
         hint_index=hint_index,
         hint_term=hint_term,
-        promise_seconds=server.options.election_timeout_seconds,
+        promise_seconds=server.options.promise_seconds,
         repairing=server.is_repairing,
     )
     server.send(sender, result)
@@ -218,7 +218,7 @@ def _acknowledge(server: Server, leader: str, follower: Follower, sequence: int)
         match_index=min(follower.verified_index, server.log.saved_index),
         sequence=sequence,
         last_log_index=follower.verified_index,
-        promise_seconds=server.options.election_timeout_seconds,
+        promise_seconds=server.options.promise_seconds,
     )
     server.send(leader, result)
 

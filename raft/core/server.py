@@ -19,6 +19,7 @@ from attrs import Factory, define, field
 
 from raft.core import (
     elections,
+    failover,
     founding,
     keepalives,
     membership,
@@ -116,6 +117,8 @@ class Server:
     patience_seconds: float = 0.0
     """How long its leader may be silent; drawn again for each leader [RULES E9]."""
     failed_elections: int = 0
+    crashed_leader: str = ""
+    """The leader of the current term, while it is believed to be down [RULES E12]."""
     incarnation: str = ""
     """The random name of its data directory; empty if nothing checks that."""
     excluded_index: int = 0
@@ -381,6 +384,8 @@ class Server:
                 membership.unfit(self, event)
             case ev.Unreachable():
                 replication.unreachable(self, event.peer)
+            case ev.PeerDown():
+                failover.peer_down(self, event.peer)
             case ev.Resumed():
                 keepalives.resume(self, event.began_at, event.progress_seconds)
             case ev.SnapshotSaved():
@@ -457,7 +462,7 @@ class Server:
         """Go to a newer term, as a follower without a leader or a vote [RULES E1]."""
         if term <= self.current_term:
             raise InvariantViolated(f"term {term} adopted after {self.current_term}")
-        self.current_term, self.voted_for = term, None
+        self.current_term, self.voted_for, self.crashed_leader = term, None, ""
         self._hard_state_changed()
         self.become_follower(None)
 

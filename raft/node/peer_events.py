@@ -87,3 +87,7 @@ class PeerEvents:
     def disconnected(self, peer: str) -> None:
         """See `IPeerEvents`."""
         self._turns.post(ev.Unreachable(peer))
+
+    def down(self, peer: str) -> None:
+        """See `IPeerEvents`."""
+        self._turns.post(ev.PeerDown(peer))

@@ -74,9 +74,7 @@ def test_it_acknowledges_what_it_has_and_no_more() -> None:
     server = repairing()
     assert answer(hear(server, "b", append((2, 1), term=3))).match_index == 2
     refusal = answer(hear(server, "b", append((5, 3), [3], term=3, sequence=2)))
-    assert refusal == AppendEntriesResult(
-        3, False, 5, 2, 2, 2, 1, server.options.election_timeout_seconds, repairing=True
-    )
+    assert refusal == AppendEntriesResult(3, False, 5, 2, 2, 2, 1, repairing=True)
 
 
 def test_it_is_whole_once_its_log_is_saved_as_far_as_it_was() -> None:

@@ -119,9 +119,7 @@ def test_an_acknowledgement_waits_for_its_save() -> None:
         next_deadline=server.election_deadline,
     )
     outputs = save(server)
-    assert outputs.send == (
-        Send("b", AppendEntriesResult(1, True, 3, 5, 3, promise_seconds=TIMEOUT)),
-    )
+    assert outputs.send == (Send("b", AppendEntriesResult(1, True, 3, 5, 3)),)
 
 
 def test_a_heartbeat_is_answered_at_once_but_for_what_is_saved() -> None:
@@ -447,9 +445,9 @@ def test_a_refusal_hints_at_the_last_entry_of_a_term_not_above() -> None:
     """L6: (hint index, its term): the largest index whose term is at most the probe's."""
     server = build("a", [1, 1, 2, 2, 5, 5, 5])
     outputs = hear(server, "b", append((6, 4), [6], term=6))
-    assert answer(outputs) == AppendEntriesResult(6, False, 6, 1, 7, 4, 2, TIMEOUT)
+    assert answer(outputs) == AppendEntriesResult(6, False, 6, 1, 7, 4, 2)
     outputs = hear(server, "b", append((30, 6), [6], term=6))
-    assert answer(outputs) == AppendEntriesResult(6, False, 30, 1, 7, 7, 5, TIMEOUT)
+    assert answer(outputs) == AppendEntriesResult(6, False, 30, 1, 7, 7, 5)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 RULES = [
-    *(f"E{number}" for number in range(1, 12)),
+    *(f"E{number}" for number in range(1, 13)),
     *(f"L{number}" for number in range(1, 11)),
     *(f"R{number}" for number in range(1, 9)),
     *(f"M{number}" for number in range(1, 8)),

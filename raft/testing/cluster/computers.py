@@ -121,7 +121,8 @@ class Computer:
         def connect() -> None:
             found = self.room.ports.get(port)
             if found is None or not found.computer.is_alive or is_cut:
-                factory.clientConnectionFailed(None, Failure(error.ConnectError()))
+                kind: Any = error.ConnectError if is_cut else error.ConnectionRefusedError
+                factory.clientConnectionFailed(None, Failure(kind()))
             else:
                 found.accept(self, factory)
 

@@ -33,7 +33,7 @@ _match_result: Final = re.compile(
     + _numbers(b"term")
     + re.escape(pair(b"success", b"True"))
     + _numbers(b"match_index", b"sequence", b"last_log_index")
-    + _numbers(b"promise_seconds", form=rb"\d{1,4}\.\d+")
+    + b"(?:%b)?" % _numbers(b"promise_seconds", form=rb"\d{1,4}\.\d+")
     + rb"\x00\x00",
     re.DOTALL,
 ).fullmatch
@@ -43,7 +43,8 @@ def lone_message(octets: bytes) -> tuple[AppendEntries | AppendEntriesResult, by
     """Return the message and its records if `octets` are one such box, and nothing else."""
     if found := _match_result(octets):
         term, match, sequence, last = map(int, found.group(1, 2, 3, 4))
-        return AppendEntriesResult(term, True, match, sequence, last, 0, 0, float(found[5])), b""
+        promise = float(found[5] or 0)
+        return AppendEntriesResult(term, True, match, sequence, last, 0, 0, promise), b""
     if found := _match_append(octets):
         at = found.end()
         if (

@@ -54,6 +54,9 @@ class IPeerEvents(Interface):
     def disconnected(peer: str) -> None:
         """Learn that they no longer can; the last ones may be lost."""
 
+    def down(peer: str) -> None:
+        """Learn that a peer has no connection left, and that its host refuses a new one."""
+
     def foreign_node_refused(greeting: Greeting) -> None:
         """Learn that a node of another cluster was refused."""
 

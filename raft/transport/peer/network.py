@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from attrs import frozen
@@ -157,6 +158,7 @@ class PeerNetwork:
                     self.counters.log,
                     self._tls,
                 )
+                link.refused = partial(self._check_down, peer)
                 link.start()
 
     def _drop(self, peer: str) -> None:
@@ -369,7 +371,16 @@ class PeerNetwork:
 
     def _incoming_lost(self, text: str, connection: Incoming) -> str:
         self._incoming.pop(connection, None)
+        if connection.is_greeted:
+            self._check_down(connection.speaker)
         return text
+
+    def _check_down(self, peer: str) -> None:
+        """Report a peer whose host refuses connections, unless its own connection is still open."""
+        link = self._links.get(peer)
+        is_refused = link is not None and link.is_port_closed
+        if is_refused and all(each.speaker != peer for each in self._incoming):
+            self._events.down(peer)
 
     def refuse(self, sender: str, reason: str) -> None:
         """Close the connection of `sender`, because of a wrong message; it may dial again."""

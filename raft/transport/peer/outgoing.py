@@ -9,6 +9,7 @@ and which the follower has.
 
 from __future__ import annotations
 
+import math
 import random
 from collections import deque
 from collections.abc import Callable
@@ -16,7 +17,8 @@ from typing import Any, Final
 
 from attrs import define, evolve
 from OpenSSL import SSL
-from twisted.internet import defer, tcp
+from twisted.internet import defer, error, tcp
+from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
@@ -35,7 +37,7 @@ from raft.transport.boxes import (
     BoxParser,
 )
 from raft.transport.connection import BoxConnection, Counters
-from raft.transport.endpoints import client_endpoint, parse_dial
+from raft.transport.endpoints import client_endpoint, parse_dial, quoted
 from raft.transport.greeting import (
     Greeting,
     Identity,
@@ -275,6 +277,15 @@ class Outgoing(BoxConnection):
         super().connectionLost(reason)
 
 
+PROBES: Final = 3
+"""How many dials follow a lost connection without a backoff, to find out whether the peer is down.
+
+One is not enough: a dying process may close its connections before its listening socket.
+"""
+PROBE_INTERVAL_SECONDS: Final = 0.5
+"""A peer that closes each connection after its handshake is probed only this often."""
+
+
 @define
 class RedialBackoff:
     """The pauses before the next dial: growing, jittered, capped; in seconds."""
@@ -296,6 +307,8 @@ class PeerLink:
 
     Attributes:
         refusal: why either side refused the last connection, or empty.
+        is_port_closed: whether the peer's host has refused the last dial.
+        refused: is called when that becomes true.
     """
 
     def __init__(
@@ -324,6 +337,12 @@ class PeerLink:
         self._retry: Any = None
         self._stopped = False
         self._told = self.refusal = ""
+        self.is_port_closed = False
+        self.refused: Callable[[], object] = bool
+        self._reached = address
+        """The address of the last connection, with the host's name resolved."""
+        self._probes_left = 0
+        self._probed_at = -math.inf
 
     @property
     def ready(self) -> Outgoing | None:
@@ -341,7 +360,8 @@ class PeerLink:
         connection = self._open_connection(self)
         connection.closed.addCallback(self._lost, connection)
         try:
-            endpoint = client_endpoint(self._reactor, self.address, self._connect_seconds)
+            address = self._reached if self._probes_left else self.address
+            endpoint = client_endpoint(self._reactor, address, self._connect_seconds)
             self._secure(connection)
         except BadConfiguration as wrong:
             self._later(str(wrong))
@@ -366,7 +386,7 @@ class PeerLink:
 
     def greeted(self) -> None:
         """Note that the handshake is done: the next failure counts as the first."""
-        self._pauses.failures = 0
+        self._pauses.failures = self._probes_left = 0
         self._told = self.refusal = ""
 
     def hurry(self) -> None:
@@ -375,14 +395,22 @@ class PeerLink:
             self._retry.cancel()
             self.start()
 
-    def _connected(self, _: object) -> None:
-        self._attempt = None
+    def _connected(self, connection: Outgoing) -> None:
+        self._attempt, self.is_port_closed = None, False
+        peer = connection.transport.getPeer() if connection.transport is not None else None
+        if isinstance(peer, IPv4Address | IPv6Address) and parse_dial(self.address).kind == "tcp":
+            self._reached = f"tcp:host={quoted(peer.host)}:port={peer.port}"
 
     def _failed(self, failure: Failure) -> None:
         self._attempt = self.connection = None
         self.refusal = ""
         if not self._stopped:
             failure.trap(Exception)
+            was_closed = self.is_port_closed
+            self.is_port_closed = bool(failure.check(error.ConnectionRefusedError))
+            self._probes_left = 0
+            if self.is_port_closed and not was_closed:
+                self.refused()
             if failure.check(defer.TimeoutError, defer.CancelledError):
                 self._later(f"no connection within {self._connect_seconds} s")
             else:
@@ -394,13 +422,18 @@ class PeerLink:
             self._was_hung_up = connection.tls is not None and connection.tls.was_hung_up
             is_refused = connection.is_refused or (connection.tls and connection.tls.refusal)
             self.refusal = text if is_refused else ""
+            now = self._reactor.seconds()
+            if connection.is_greeted and now - self._probed_at >= PROBE_INTERVAL_SECONDS:
+                self._probes_left, self._probed_at = PROBES, now
+            elif self._probes_left:
+                self._probes_left = 0 if is_refused else self._probes_left - 1
             self._later(text)
         return text
 
     def _later(self, reason: str) -> None:
         if self._stopped:
             return
-        wait = self._pauses.next()
+        wait = (PROBES - self._probes_left) * 0.002 if self._probes_left else self._pauses.next()
         # The same trouble again and again is one line, not one for each attempt.
         if reason != self._told:
             self._told = reason

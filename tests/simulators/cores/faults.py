@@ -215,6 +215,9 @@ class Faults:
     def crash(self, node: ModelNode, down_seconds: float | None = None) -> None:
         """Take the power from `node`, for a while that is drawn where it is not given."""
         node.crash()
+        for other in self.network.listeners if self.swarm.suspects else ():
+            if other != node.id:
+                self.network.reset(node.id, other)
         if down_seconds is None:
             down_seconds = self._rng.uniform(0, 50) * TICK_SECONDS
         self.timeline.after(down_seconds, self._restart, node)

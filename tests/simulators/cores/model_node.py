@@ -18,6 +18,7 @@ from raft.core.configuration import Configuration
 from raft.core.events import (
     Bootstrap,
     Event,
+    PeerDown,
     Propose,
     Read,
     Received,
@@ -322,6 +323,8 @@ class ModelNode:
         """Hear that the connection to `peer` broke."""
         if self.up:
             self.hand(Unreachable(peer))
+            if self.swarm.suspects:
+                self.hand(PeerDown(peer))
 
     def hand(self, event: Event) -> None:
         """Give the core an event, at once or with others of its turn; a dead one hears none."""

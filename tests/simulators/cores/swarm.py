@@ -90,6 +90,8 @@ class Swarm:
     in_order: bool = False
     short_ways: bool = False
     """Whether ordinary events take the short way, while a copy takes the general one."""
+    suspects: bool = False
+    """Whether a node takes a peer for down after a crash, and wrongly after any lost connection."""
     turn_seconds: float = 0.0
     """How long a node gathers events before it steps; 0 steps for each."""
     save_seconds: tuple[float, float] = (0.0, 0.0)
@@ -163,6 +165,7 @@ class Swarm:
             loss=rng.choice((0.0, 0.0, 0.02, 0.1, 0.3)),
             duplicate=rng.choice((0.0, 0.0, 0.05, 0.2)),
             short_ways=random.Random(f"{seed}/short").random() < 0.2,
+            suspects=random.Random(f"{seed}/suspects").random() < 0.3,
             in_order=rng.random() < 0.5,
             turn_seconds=rng.choice((0.0, 0.0, 0.0, 0.002, 0.02)),
             save_seconds=rng.choice(((0.0, 0.0), (0.0005, 0.005), (0.01, 0.15))),
