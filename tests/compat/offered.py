@@ -19,14 +19,15 @@ import click
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-# What the manual names besides `raft` itself.
+WHOLLY_PUBLIC = "raft raft.aio raft.blocking raft.coordination raft.objects raft.testing".split()
+# What a manual has named besides these.
 DOCUMENTED = {
     "raft.aio": ["AsyncClient", "AsyncCoordination"],
-    "raft.api": ["start_node", "stop_node", "test_cluster"],
+    "raft.api": ["start_node", "stop_node", "test_cluster", "use"],
     "raft.blocking": ["BlockingClient", "BlockingCoordination"],
     "raft.client": ["RaftClient", "SavedSession"],
     "raft.codec": ["PLAIN", "Codec"],
-    "raft.config": ["read_config"],
+    "raft.config": ["read_config", "NodeConfig"],
     "raft.coordination": (
         "GONE AlreadyHeld Coordination CoordinationMachine Elected Election HistoryGone Hold Item "
         "KeyChange KeyEntry Lease LeaseInDoubt LeaseLost LimitReached Lock SharedCounter "
@@ -39,6 +40,7 @@ DOCUMENTED = {
         *("IPreparingStateMachine", "IVersionedStateMachine", "Value", "Indexed", "ReadTerms"),
     ],
     "raft.machines.kv": ["KeyValueStore"],
+    "raft.machines.overlaid": ["Overlaid"],
     "raft.machines.slices": ["packed", "unpacked"],
     "raft.machines.sqlite": ["SQLiteDatabase"],
     "raft.node.settings": ["NodeSettings"],
@@ -48,7 +50,7 @@ DOCUMENTED = {
     "raft.tap": ["Options", "make_node", "makeService"],
     "raft.testing": ["MachineFault", "SimCluster", "check_determinism"],
     "raft.testing.history": ["Recorder"],
-    "raft.testing.linearizability": ["Verdict", "check"],
+    "raft.testing.linearizability": ["Model", "Report", "Verdict", "check"],
     "raft.testing.processes": ["ProcessCluster"],
     "raft.transport.commands": [],
 }
@@ -56,8 +58,9 @@ DOCUMENTED = {
 
 def names() -> dict[str, Any]:
     """Return the arguments of everything public, by its full name."""
-    root = importlib.import_module("raft")
-    wanted = {"raft": list(root.__all__), **DOCUMENTED}
+    wanted = {name: list(listed) for name, listed in DOCUMENTED.items()}
+    for name in WHOLLY_PUBLIC:
+        wanted.setdefault(name, []).extend(importlib.import_module(name).__all__)
     found: dict[str, Any] = {}
     for module, listed in wanted.items():
         home = importlib.import_module(module)
@@ -65,7 +68,7 @@ def names() -> dict[str, Any]:
             each = getattr(home, name)
             found[f"{module}.{name}"] = arguments(each)
             if inspect.isclass(each):
-                for method, function in inspect.getmembers(each, callable):
+                for method, function in inspect.getmembers(each):
                     if not method.startswith("_"):
                         found[f"{module}.{name}.{method}"] = arguments(function)
     return found
