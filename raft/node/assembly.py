@@ -23,6 +23,7 @@ from raft.node.components import Components
 from raft.node.context import NodeContext
 from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
+from raft.node.health.copied_state import CopiedState
 from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
@@ -112,6 +113,7 @@ class Assembly:
         node.turn.log.encoding.date = self.date
         node.checkpoints = CheckpointWriter(node.context, directory, node.snapshots.threads.call)
         _follow_members(node, noted, self.diverged)
+        _remember_copied_state(node, directory)
         _serve_callers(node, self.api, self.date)
         _watch_service(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
@@ -223,6 +225,16 @@ def _follow_members(
     if machine is not None and context.settings.reports:
         rows = RowChecks(context, node.turn, machine, node.self_check.reports, node.divergence)
         node.self_check.rows, node.turn.applying.marked = rows, rows.marked
+
+
+def _remember_copied_state(node: Components, directory: DataDirectory) -> None:
+    def is_copied() -> bool:
+        rows = node.self_check.rows
+        return node.divergence.is_copied or (rows is not None and rows.is_copied)
+
+    if was_copied := directory.is_copied():
+        node.replica.copied_index = 1
+    node.copied_state = CopiedState(directory, node.snapshots.threads.call, is_copied, was_copied)
 
 
 def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) -> None:

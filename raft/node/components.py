@@ -23,6 +23,7 @@ from raft.node.callers.write_once import WriteOnce
 from raft.node.client_service import ClientService
 from raft.node.context import NodeContext, Serving, TurnQueue
 from raft.node.health.checkpoints import CheckpointWriter
+from raft.node.health.copied_state import CopiedState
 from raft.node.health.divergence import DivergenceWatch
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
@@ -96,6 +97,7 @@ class Components:
     # Health.
     divergence: DivergenceWatch
     checkpoints: CheckpointWriter
+    copied_state: CopiedState
     changed_replay: tuple[int, int] | None = None
     unfit_leader: UnfitLeader
     slowness: SlownessWatch
@@ -155,6 +157,7 @@ class Components:
                 self.versions.follow()
                 self.self_check.memory.follow()
                 self.unfit_leader.follow()
+                self.copied_state.update()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:
                 self.divergence.turned()

@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from attrs import Factory, define, field, frozen, validators
+from attrs import Factory, define, evolve, field, frozen, validators
 from zope.interface import implementer
 
 from raft import IStateMachine
@@ -16,6 +16,7 @@ from raft.errors import BadBackup, BadConfiguration, Diverged
 from raft.formats.checkpoint import Checkpoint
 from raft.machines.coordination import CoordinationMachine
 from raft.machines.sqlite import SQLiteDatabase
+from raft.node.bounds import Bounds
 from raft.node.health import row_checks
 from raft.objects import Replicated, Table, command, query
 from raft.storage.directory.checkpoint import decode_checkpoint, encode_checkpoint
@@ -220,7 +221,9 @@ def test_a_subclass_of_a_built_in_machine_is_restored_by_its_own_method():
 @pytest.fixture
 def databases(tmp_path):
     paths = (str(tmp_path / str(number)) for number in itertools.count())
-    with Deployment(lambda: SQLiteDatabase(next(paths))) as cluster:
+    with Deployment(
+        lambda: SQLiteDatabase(next(paths)), bounds=Bounds(trailing_entries=0)
+    ) as cluster:
         cluster.write(["execute", "CREATE TABLE t (a)"])
         cluster.write(["execute", "INSERT INTO t VALUES (1)"])
         cluster.advance(10)
@@ -286,6 +289,41 @@ def test_wrong_rows_are_found_once_one_of_the_majority_has_the_same_sqlite(datab
         assert not databases.failures()
         upgrade_sqlite(databases, id)
     assert {at: type(it) for at, it in databases.failures().items()} == {first: Diverged}
+
+
+def test_a_copy_of_wrong_rows_is_no_witness_even_after_its_restart(databases):
+    wrong, copy = databases.nodes[databases.leader], databases.follower
+    directory = str(Path(databases.nodes[copy].replica.machine.path).parent)
+    databases.crash(copy)
+    tamper(wrong, 0)
+    for _ in range(2):
+        databases.advance(40)
+        databases.write(["execute", "INSERT INTO t VALUES (2)"])
+        databases.run(wrong.take_snapshot())
+    for _ in range(2):
+        databases.install(copy, lambda: SQLiteDatabase(directory))
+        databases.advance(60)
+        assert (databases.directory(copy) / "copied").exists()
+        assert (databases.failures(), databases.problems()) == ({}, ["disputed"])
+
+    for node in databases.nodes.values():
+        tamper(node, 1)
+    databases.install(copy)
+    databases.advance(60)
+    assert not (databases.directory(copy) / "copied").exists()
+
+
+def test_the_checksum_of_a_predecessor_does_not_count(databases):
+    leader, id = databases.nodes[databases.leader], databases.follower
+    reports = leader.components.self_check.reports
+    assert reports.is_of_member(id)
+    databases.crash(id)
+    member = leader.context.server.configuration.member(id)
+    databases.run(databases.caller.remove(id))
+    databases.caller.add(evolve(member, incarnation="", voter=False)).addErrback(lambda _: None)
+    databases.advance(0.1)
+    assert id in leader.context.server.configuration.ids
+    assert not reports.is_of_member(id)
 
 
 def test_different_versions_of_sqlite_are_named(databases, logged_texts):

@@ -202,7 +202,7 @@ class DivergenceWatch:
         value = digest.at(index)
         if not index or value is None:
             return
-        message = StateDigest(index, value, digest.origin, asks, copied=self._is_copied)
+        message = StateDigest(index, value, digest.origin, asks, copied=self.is_copied)
         for peer in sorted(self.context.server.configuration.ids - {self.context.id}):
             self.network.send_digest(peer, message)
         self._note(self.context.id, index, digest.origin, value)
@@ -303,12 +303,13 @@ class DivergenceWatch:
                     del self._copies[server]
 
     @property
-    def _is_copied(self) -> bool:
+    def is_copied(self) -> bool:
+        """Whether the state is from another node's snapshot, and no digest has confirmed it."""
         return self.context.replica.copied_index > self._borne_out_index
 
     def _is_copy(self, server: str) -> bool:
         if server == self.context.id:
-            return self._is_copied
+            return self.is_copied
         return server in self._copies and self._copies[server][0] == self._member(server)
 
     def _sides(self, index: int, origin: int) -> dict[int, list[str]]:

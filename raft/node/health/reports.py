@@ -123,6 +123,8 @@ class Reports:
     is_news: bool = False
     _heard: dict[str, tuple[int, float]] = Factory(dict)
     """The tick and the time of each member's newest report."""
+    _senders: dict[str, str] = Factory(dict)
+    """The incarnation that each member had when its newest report arrived."""
     _told: Sequence[str] = ()
     _led_tick: int = 0
     _marks: deque[tuple[int, float]] = Factory(lambda: deque(maxlen=MARKS))
@@ -130,13 +132,19 @@ class Reports:
 
     def heard(self, sender: str, content: bytes) -> None:
         """Take a report; one that cannot be read is still a sign of life."""
-        if sender in self.context.server.configuration.ids:
+        if (member := self.context.server.configuration.member(sender)) is not None:
+            self._senders[sender] = member.incarnation
             self._heard[sender], self.is_news = (self.ticks, self.context.clock()), True
             try:
                 self.newest[sender] = _decode(content)
                 self.asked_count += self.newest[sender].asks
             except UNREADABLE:
                 self.newest.pop(sender, None)
+
+    def is_of_member(self, id: str) -> bool:
+        """Tell whether the newest report of `id` is from the member, and not from a predecessor."""
+        member = self.context.server.configuration.member(id)
+        return member is not None and self._senders.get(id) == member.incarnation
 
     def send(self, report: NodeReport) -> None:
         """Send this node's report to all members."""

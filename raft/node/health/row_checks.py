@@ -71,6 +71,11 @@ class RowChecks:
     _confirmed_index: int = 0
     """The last entry at which this node's checksum was confirmed, even if its state was copied."""
 
+    @property
+    def is_copied(self) -> bool:
+        """Whether the rows are from another node's snapshot, and no checksum has confirmed them."""
+        return self.context.replica.copied_index > self._confirmed_index
+
     def marked(self) -> None:
         """Begin a checksum: the last entry that was applied is a marker."""
         context, index = self.context, self.context.replica.last_applied
@@ -89,8 +94,7 @@ class RowChecks:
             return
         self.stop()
         if isinstance(result, int):
-            is_copied = self.context.replica.copied_index > self._confirmed_index
-            self.own = RowsReport(index, result, is_copied)
+            self.own = RowsReport(index, result, self.is_copied)
         elif isinstance(result, Failure) and not result.check(ChecksumAbandoned):
             _log.error("The rows cannot be read for their checksum: {error}", error=result.value)
 
@@ -108,11 +112,10 @@ class RowChecks:
 
     def check(self, now: float) -> None:
         """Compare the members' checksums, and let a leader ask for new ones. Once a second."""
-        configuration = self.context.server.configuration
         found = {
             id: report.rows
             for id, report in self.reports.newest.items()
-            if report.rows and id in configuration.ids and id not in self.divergence.diverged
+            if report.rows and self.reports.is_of_member(id) and id not in self.divergence.diverged
         }
         found[self.context.id] = self.report()
         if self.own.index:

@@ -50,6 +50,7 @@ _log = Logger(namespace="raft.storage")
 FORMAT_VERSION = 1
 IDENTITY_NAME = survivor.IDENTITY_NAME
 LOCK_NAME = "lock"
+COPIED_NAME = "copied"
 MOST_IDENTITY_BYTES = 65536
 
 
@@ -286,6 +287,17 @@ class DataDirectory:
     def write_checkpoint(self, checkpoint: Checkpoint, is_synced: bool) -> None:
         """Overwrite the checkpoint of the digest. It blocks, and may raise OSError."""
         write_checkpoint(self._files, self.path, self.identity.incarnation, checkpoint, is_synced)
+
+    def is_copied(self) -> bool:
+        """Tell whether the state is a copy that no comparison has confirmed yet. Blocks."""
+        return COPIED_NAME in self._files.names(self.path)
+
+    def set_copied(self, is_copied: bool) -> None:
+        """Store what `is_copied` returns. It blocks, and may raise OSError."""
+        if is_copied:
+            replace_file(self._files, self.path, COPIED_NAME, b"")
+        elif self.is_copied():
+            self._files.unlink(os.path.join(self.path, COPIED_NAME))
 
     def release(self) -> None:
         """Let go of the lock; a second call does nothing."""

@@ -1,0 +1,37 @@
+"""A node remembers across restarts that its state is an unconfirmed copy of another node's.
+
+Such a node is no independent witness when digests or rows are compared: with the node from which it
+has copied a wrong state, it would outvote the one that is right.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from attrs import define
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from raft.storage.directory.data_directory import DataDirectory
+
+
+@define(eq=False)
+class CopiedState:
+    """Keeps the file `copied` in the data directory for as long as `is_copied` says so."""
+
+    directory: DataDirectory
+    in_thread: Callable[..., Deferred[object]]
+    is_copied: Callable[[], bool]
+    _is_stored: bool
+    _is_writing: bool = False
+
+    def update(self) -> None:
+        """Create or remove the file if necessary. After an error the next call tries again."""
+        if not self._is_writing and (wanted := self.is_copied()) != self._is_stored:
+            self._is_writing = True
+            self.in_thread(self.directory.set_copied, wanted).addBoth(self._written, wanted)
+
+    def _written(self, result: object, wanted: bool) -> None:
+        self._is_writing = False
+        if not isinstance(result, Failure):
+            self._is_stored = wanted
