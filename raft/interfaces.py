@@ -703,8 +703,8 @@ class IClientService(Interface):
     def leader() -> object:
         """Return (leader's id, its client address), both empty if none is known.
 
-        A third item may list the client addresses of all members, and a fourth the ids of those
-        that are in a slow query.
+        A third item may list the client addresses of all members, a fourth the ids of those that
+        are in a slow query, and a fifth whether this node forwards requests.
         """
 
     def set_configuration(

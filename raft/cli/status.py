@@ -45,13 +45,20 @@ def status(cluster: Cluster, as_json: bool) -> int:
         _name_strays(rows, cluster.context)
         if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
             say(f"Nothing is applied on {', '.join(held)}: started with --hold.")
-    return 0 if _writes_work(leader) or leader.get("machine_held") else FAILING
+    is_held = bool(leader) and all(row.status.get("machine_held") for row in rows if row.status)
+    return 0 if _writes_work(leader) or is_held else FAILING
 
 
 def _leader(rows: Sequence[Row]) -> dict[str, Any]:
     """Return the status of the leader of the latest term; empty if no leader has answered."""
     leaders = (row.status for row in rows if row.status and row.leads)
-    return max(leaders, key=lambda each: each.get("term", 0), default={})
+    leader = max(leaders, key=lambda each: each.get("term", 0), default={})
+    # The status of txraft 0.1 has no verdict, but an upgraded follower has one.
+    followers = (row.status for row in rows if row.status and leader)
+    failing = (each for each in followers if each.get("leader") == leader.get("id"))
+    if any(each.get("writes_work") is False for each in failing):
+        return {"writes_work": False, **leader}
+    return leader
 
 
 def _writes_work(leader: dict[str, Any]) -> bool:

@@ -80,7 +80,12 @@ class ClusterRequests:
 
     async def finalize_upgrade(self, remaining: Remaining) -> bool:
         """Switch to the new version or schema; return whether one was waiting."""
-        return bool((await self._order(remaining, "FinalizeUpgrade"))["switched"])
+
+        async def step(link: Link, seconds: float) -> dict[str, Any]:
+            # A node of txraft 0.1 does not know the request, and so cannot name the leader.
+            return await timed(await self.search.leading(link, seconds), "FinalizeUpgrade", seconds)
+
+        return bool((await self.search.order(step, remaining))["switched"])
 
     async def set_configuration(
         self,

@@ -77,6 +77,7 @@ class NodeSearch(Generic[L]):
         self.pauses = RetryPauses(chance)
         self.trouble: RaftError | None = None
         self._chance = chance
+        self._failing_since: dict[str, float] = {}
 
     def share_members(self, other: NodeSearch[L]) -> None:
         """Know what `other` learns of the members, and the other way round."""
@@ -149,15 +150,24 @@ class NodeSearch(Generic[L]):
 
     def _leader_in(self, answer: dict[str, Any], link: Link) -> tuple[str, str]:
         leader, address = answer["leader"], answer["address"]
+        self._failing_since.pop(link.address, None)
         if answer.get("members") and (leader or not self.members):
             self._learn(answer["members"])
         # If the leader's address is unknown, this node may pass requests on.
         link.leads = bool(leader) and (
-            not address or leader == link.server or is_same(address, link.address)
+            not address
+            or leader == link.server
+            or is_same(address, link.address)
+            or (bool(answer.get("forwards")) and self._is_out_of_reach(address))
         )
         if not leader:
             raise NotLeader(None, address) if address else ElectionInProgress()
         return leader, address
+
+    def _is_out_of_reach(self, address: str) -> bool:
+        """Tell whether dials to a leader have failed for longer than a failover takes."""
+        failed = (at for each, at in self._failing_since.items() if is_same(each, address))
+        return any(self.links.seconds() - at >= PROBE_SECONDS for at in failed)
 
     async def leading(self, link: L, seconds: float) -> L:
         """Return `link` if its node leads, or raise `NotLeader` with the leader's address."""
@@ -236,7 +246,7 @@ class NodeSearch(Generic[L]):
                 # A node that is down explains less than the first error of this round.
                 if not has_reason or not isinstance(error, NotAppended):
                     self.trouble = last = error
-                has_reason, unreachable[address] = True, error
+                has_reason, unreachable[address] = True, self._dial_failed(address, error)
                 continue
             unreachable.pop(address, None)
             try:
@@ -255,6 +265,10 @@ class NodeSearch(Generic[L]):
                             # That another node leads explains less than why it cannot be reached.
                             self.trouble = last = failure
                             has_reason = True
+
+    def _dial_failed(self, address: str, error: RaftError) -> RaftError:
+        self._failing_since.setdefault(address, self.links.seconds())
+        return error
 
     def _route(self, addresses: Iterable[str]) -> Route:
         return Route(addresses, canonical, self.members)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import field, frozen
+from functools import cached_property
+
+from attrs import frozen
 
 
 @frozen
@@ -30,9 +32,8 @@ class Options:
     check_quorum: bool = True
     busy_timeout_seconds: float = 10.0
     """How long a server sends keepalives during one call of a state machine; 0 for not at all."""
-    promise_seconds: float = field(init=False, repr=False)
-    """How long after it has heard a leader a server elects no other, even if that one is down."""
 
-    @promise_seconds.default
-    def _promise_with_leases(self) -> float:
+    @cached_property
+    def promise_seconds(self) -> float:
+        """How long after hearing a leader a server elects no other, even if that one is down."""
         return self.election_timeout_seconds if self.clock_drift_bound else 0.0

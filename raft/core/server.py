@@ -462,8 +462,9 @@ class Server:
         """Go to a newer term, as a follower without a leader or a vote [RULES E1]."""
         if term <= self.current_term:
             raise InvariantViolated(f"term {term} adopted after {self.current_term}")
-        self.current_term, self.voted_for, self.crashed_leader = term, None, ""
+        self.current_term, self.voted_for = term, None
         self._hard_state_changed()
+        self.crashed_leader = ""
         self.become_follower(None)
 
     def vote_for(self, candidate: str) -> None:

@@ -285,7 +285,7 @@ def _watch_service(node: Components) -> None:
     client_port = ClientPortCheck(
         context,
         node.listener.counters,
-        lambda: node.client_service.requests.leader_requests,
+        lambda: node.forwarder.failed_dials,
         lambda: node.forwarder.leader_address,
         tls,
     )

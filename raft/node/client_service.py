@@ -147,19 +147,19 @@ class ClientService:
         """Return the node's status."""
         return self.node.status()
 
-    def leader(self) -> tuple[str, str, list[str], list[str]]:
+    def leader(self) -> tuple[str, str, list[str], list[str], bool]:
         """See `IClientService`.
 
         A server that was removed names the address of a member, and no leader. A leader that is no
         member of what has come here so far has no address for the client: it is better off with the
         word of another node.
         """
-        self.requests.leader_requests += 1
         leader, server = self.node.leader(), self.requests.context.server
         members = [each.client_address for each in server.configuration.members]
         if leader is None or server.configuration.member(leader) is None:
-            return "", elsewhere(server), members, []
-        return leader, self.node.leader_address() or "", members, self.querying()
+            return "", elsewhere(server), members, [], False
+        forwards = self.requests.context.settings.forward
+        return leader, self.node.leader_address() or "", members, self.querying(), forwards
 
     def set_configuration(
         self,

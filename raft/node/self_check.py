@@ -193,6 +193,7 @@ class SelfCheck:
             rows=None if self.rows is None else self.rows.report(),
             fault=self.outages.own_fault(),
             leader_unreachable=self.outages.client_port.failure,
+            is_conclusive=self.outages.client_port.is_conclusive,
             last_applied=self._context.replica.last_applied,
         )
         if server.role is Role.LEADER:

@@ -45,6 +45,7 @@ GONE: Final = ("unreachable", "set-aside")
 KINDS: Final = {
     "no-majority": ("critical", "Writes and reads have stopped"),
     "founding": ("critical", "The new cluster waits for its first members"),
+    "split": ("critical", "{id} serves as a second cluster"),
     "refused": ("critical", "{id} is refused by the cluster"),
     "outage": ("critical", "Writes and reads fail"),
     "no-writes": ("critical", "Writes fail; reads work"),
@@ -230,6 +231,8 @@ def _outside(status: Facts) -> Problem | None:
         return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
     others = [each for each in status["members"] if each["id"] != id]
     if knowing := [each for each in others if _must_join_again(status, each) == id]:
+        if status["leader"] and "was recovered as" in knowing[0]["refusal"]:
+            return _split(id, knowing[0]["id"])
         return _must_join(status, id, knowing[0], "")
     refusing = [each for each in others if each.get("refusal")]
     refusing = [each for each in refusing if not _must_join_again(status, each)]
@@ -329,6 +332,17 @@ def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
     # A recovery has removed it already.
     remedy = steps[1:] if "was recovered as" in reason else steps
     return _problem("refused", id, _refusal_text(reason, others), *remedy)
+
+
+def _split(id: str, recovered: str) -> Problem:
+    return _problem(
+        "split",
+        recovered,
+        f"It was recovered while {id} and a majority went on. Each side may have taken writes that "
+        "the other one lacks.",
+        ("Stop the clients, and take a backup of each side:", "raft backup FILE -e ADDRESS"),
+        ("Keep one side, and let the others join it again: docs/howto/lost-majority.md.", ""),
+    )
 
 
 def _refused(id: str, reason: str, others: str) -> Problem:

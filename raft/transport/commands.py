@@ -637,6 +637,7 @@ class Leader(Question):
     A node that was removed from the cluster answers the address of a member, without a leader.
     `members` is a MessagePack array of the client addresses of all members that the node knows.
     `querying` is one of the ids of members that are in a slow query; it is missing if none is.
+    `forwards` is there if the node passes requests on to the leader.
     """
 
     response: ClassVar = [
@@ -644,6 +645,7 @@ class Leader(Question):
         (b"address", _UNICODE),
         (b"members", _OPTIONAL_LARGE_BYTES),
         (b"querying", _OPTIONAL_LARGE_BYTES),
+        (b"forwards", _OPTIONAL_BOOLEAN),
     ]
     method: ClassVar = "leader"
     role: ClassVar = "reader"
@@ -652,6 +654,7 @@ class Leader(Question):
         "address": lambda found: _or_empty(found[1]),
         "members": lambda found: pack_plain(found[2]) if len(found) > 2 else None,
         "querying": lambda found: pack_plain(found[3]) if len(found) > 3 and found[3] else None,
+        "forwards": lambda found: True if len(found) > 4 and found[4] else None,
     }
 
 

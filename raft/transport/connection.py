@@ -52,6 +52,7 @@ class Counters:
         malformed: connections closed for bytes that were no message.
         stalled: connections closed because nothing moved for too long.
         dropped: messages that were not sent.
+        leader_searches: requests for the leader from clients that wait for nothing else here.
         errors: questions that were answered with an error, by its code.
         log: for complaints about connections: a stranger must not fill a disk with it.
     """
@@ -62,6 +63,7 @@ class Counters:
     malformed: int = 0
     stalled: int = 0
     dropped: int = 0
+    leader_searches: int = 0
     errors: Counter[str] = field(factory=Counter)
     log: RateLimitedLog = field(factory=lambda: RateLimitedLog(_log))
 

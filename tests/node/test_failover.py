@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 
 from raft.core.options import Options
 from raft.testing import InProcessCluster
+from tests.node.test_health import block_dials
 
 SET = ["set", "key", 1]
 
@@ -85,3 +86,12 @@ def test_a_leader_keeps_its_office_when_all_connections_are_reset(seconds):
             cluster.restart(follower)
             cluster.advance(0.6)
         assert (cluster.leader, cluster.nodes["n1"].status()["term"]) == before
+
+
+def test_a_client_that_cannot_reach_the_leader_stays_with_a_node_that_forwards(monkeypatch):
+    with InProcessCluster(forward=True) as cluster:
+        leader, client = cluster.nodes[cluster.leader], cluster.client()
+        port = int(leader.leader_address().rpartition(":")[2])
+        block_dials(monkeypatch, lambda host, to: (host, to) == (client.reactor, port))
+        cluster.run(client.write(SET))
+        assert cluster.run(client.read(["get", "key"]))

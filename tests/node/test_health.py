@@ -14,9 +14,11 @@ import pytest
 from msgspec.structs import replace
 from twisted.logger import globalLogBeginner
 
+from raft import RaftClient
 from raft.errors import RaftError
 from raft.machines.kv import KeyValueStore
 from raft.storage.memory import MemoryStorage
+from raft.testing.cluster.computers import Computer
 from tests.node.test_verified_state import Deployment
 
 SLOW_SECONDS = 4.0
@@ -205,6 +207,50 @@ def test_a_leader_that_cannot_serve_hands_over_unless_all_are_as_bad(condition):
         condition(cluster, leader)
         assert not writes(cluster, 20)
         assert cluster.leader == leader
+
+
+def block_dials(monkeypatch, is_blocked):
+    """Let a firewall refuse the dials for which `is_blocked(host, port)` is true."""
+    connect = Computer.connectTCP
+
+    def filtered(host, name, port, *rest, **more):
+        connect(host, name, 1 if is_blocked(host, port) else port, *rest, **more)
+
+    monkeypatch.setattr(Computer, "connectTCP", filtered)
+
+
+def test_a_firewall_between_the_nodes_is_no_outage(monkeypatch):
+    with Deployment(Store) as cluster:
+        hosts = [cluster._computers[id] for id in cluster.nodes]
+        block_dials(monkeypatch, lambda host, port: host in hosts and port > 7100)
+        leader, address = cluster.leader, cluster._members[int(cluster.follower[1]) - 1]
+        waiting, monitor = (
+            RaftClient(address.client_address, reactor=cluster.client().reactor) for _ in "12"
+        )
+        for _ in range(10):
+            waiting.wait(["changes", "key", 10**9], 100).addErrback(lambda _: None)
+        for _ in range(30):
+            cluster.run(monitor.leader())
+            cluster.advance(1)
+            assert [node.unready() for node in cluster.nodes.values()] == [""] * 3
+        assert cluster.leader == leader
+
+
+def test_a_leader_that_no_follower_can_forward_to_hands_over():
+    with Deployment(Store) as cluster:
+        follower = cluster.nodes[cluster.follower]
+        blocked_client_port(cluster, cluster.leader)
+        write = follower.write_once(["set", "a", 1], 15)
+        cluster.until(lambda: "cannot forward" in follower.unready(), 5)
+        cluster.run(write)
+
+
+def test_a_single_held_node_does_not_keep_the_lead():
+    with Deployment(Store) as cluster:
+        cluster.install(held := cluster.follower, hold=True)
+        cluster.advance(2)
+        cluster.run(cluster.nodes[cluster.leader].transfer_leadership(held))
+        assert writes(cluster, 5)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,8 @@ from msgspec.structs import asdict
 from raft.node.health.figures import Load
 from raft.node.health.reports import Condition
 
+RECOVERED = "the cluster old was recovered as old+new, and this node must join again"
+
 TLS = {"expires_seconds": 86_400, "expires_soon": False, "reload_error": ""}
 
 TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
@@ -18,6 +20,10 @@ TROUBLES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
         {"state": "unreachable"},
     ),
     "refused": ({"voters_up": 2}, {"state": "unreachable", "refusal": "refused: join again"}),
+    "split": (
+        {"voters_up": 2},
+        {"state": "unreachable", "refusal": f"refused by the other side: {RECOVERED}"},
+    ),
     "outage": ({"outage": {"kind": "slow", "cause": "slow"}, "reads_work": False}, {}),
     "no-writes": ({"outage": {"kind": "client-port", "cause": "shut"}, "reads_work": True}, {}),
     "changed-replay": ({"changed_replay": [1, 7]}, {}),

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 import pytest
 
-from raft.core import keepalives
+from raft.core import failover, keepalives
 from raft.core.messages import KeepAlive
 from raft.core.progress import Progress
 from raft.core.roles import Leader
@@ -57,3 +58,16 @@ def a_busy_follower_counts_as_dead(patch: pytest.MonkeyPatch) -> None:
 def a_keepalive_on_the_wire_extends_the_lease(patch: pytest.MonkeyPatch) -> None:
     """The same in whole nodes."""
     a_keepalive_extends_the_lease(patch)
+
+
+@planted("R9", "I18")
+def a_suspicion_ends_the_promise(patch: pytest.MonkeyPatch) -> None:
+    """A leader that is taken for down may live, and read by its lease [RULES E12]."""
+    peer_down = failover.peer_down
+
+    def forgetting(server: Server, peer: str) -> None:
+        if peer == server.leader_id:
+            server.heard_at = -math.inf
+        peer_down(server, peer)
+
+    patch.setattr(failover, "peer_down", forgetting)

@@ -21,7 +21,7 @@ STATES = {
     "three campaigns": 16474,
     "a command": 59886,
     "a command, one by one": 85406,
-    "a crash": 50945,
+    "a crash": 50403,
     "a message twice": 58288,
     "a slow save": 29243,
     "slow saves and a crash": 1718,

@@ -98,7 +98,6 @@ class ClientRequests:
     _writes: JoinedWrites = field(init=False)
     _reads: JoinedReads = field(init=False)
     _withheld: WithheldResults = field(init=False)
-    leader_requests: int = 0
     """How often clients have asked for the leader."""
 
     def __attrs_post_init__(self) -> None:

@@ -53,11 +53,13 @@ class Forwarder:
     Attributes:
         client_address: returns where clients reach a member, or nothing.
         tls: the node's. With it each question names its caller, or else this node.
+        failed_dials: how often it could not connect to the leader.
     """
 
     context: NodeContext
     client_address: Callable[[str], str]
     tls: NodeTls | None = None
+    failed_dials: int = 0
     _address: str = ""
     _connection: ClientConnection | None = None
     _dialling: Deferred[None] | None = None
@@ -184,6 +186,7 @@ class Forwarder:
 
     def _failed(self, failure: Failure) -> None:
         self._dialling = None
+        self.failed_dials += 1
         cause = cause_of(failure.value or NotAppended())
         for question in self._taken():
             question.refuse(NotAppended(f"forwarding to the leader failed: {cause}"))

@@ -1,8 +1,9 @@
 """Whether clients can reach the leader, which only the nodes that redirect them can notice.
 
 A client that cannot connect to the leader comes back to a follower, again and again. That follower
-then dials the leader's client address itself, and reports a failure. The leader believes it only if
-no new client arrives either, because a firewall may separate just the nodes' client ports.
+then dials the leader's client address itself, and reports a failure. This alone proves little,
+because a firewall may separate just the nodes from each other's client ports. So the follower also
+dials the other members, and the leader believes the report only if no new client arrives.
 """
 
 from __future__ import annotations
@@ -12,10 +13,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from attrs import define
-from twisted.internet.defer import Deferred
-from twisted.python.failure import Failure
+from twisted.internet.defer import CancelledError, Deferred
 
-from raft.errors import NotAppended, NotLeader, PeerRefused, cause_of
+from raft.errors import NotAppended, NotLeader, PeerRefused, RaftError, cause_of
 from raft.node.context import NodeContext
 from raft.transport.client.dialling import dial
 from raft.transport.connection import Counters
@@ -28,6 +28,8 @@ RECENT_SECONDS: Final = 3.0
 """A follower reports a failure for this long after it last redirected a client."""
 QUIET_SECONDS: Final = RECENT_SECONDS + 1.0
 """The leader believes such a report after this long without a new client."""
+RETRIES: Final = 3
+"""So many redirects between two checks come from a client that retries, and from no monitor."""
 
 
 @define(eq=False)
@@ -36,19 +38,27 @@ class ClientPortCheck:
 
     Attributes:
         counters: those of this node's client port.
-        leader_requests: returns how often clients have asked this node for the leader.
+        failed_forwards: returns how often this node could not connect to forward a request.
         leader_address: returns the leader's client address, or nothing.
+        is_conclusive: whether the last failure was particular to the leader's address.
     """
 
     context: NodeContext
     counters: Counters
-    leader_requests: Callable[[], int]
+    failed_forwards: Callable[[], int]
     leader_address: Callable[[], str]
     tls: NodeTls | None
+    is_conclusive: bool = False
     _redirects: int = 0
+    _forwards: int = 0
     _redirected_at: float = -math.inf
+    _retried_at: float = -math.inf
+    _forwarded_at: float = -math.inf
     _handshakes: int = 0
+    _commit_index: int = 0
     _arrived_at: float = -math.inf
+    _committed_at: float = -math.inf
+    _checked_at: float = math.inf
     _failure: tuple[str, str] = ("", "")
     """The address that could not be reached, and why."""
     _not_before: float = 0.0
@@ -57,39 +67,74 @@ class ClientPortCheck:
     @property
     def failure(self) -> str:
         """Why the clients that this follower redirects cannot reach the leader, or nothing."""
-        address, cause = self._failure
-        is_recent = self.context.clock() - self._redirected_at < RECENT_SECONDS
-        return cause if is_recent and address == self.leader_address() else ""
+        return self._failure_since(self._redirected_at if self.is_conclusive else self._retried_at)
 
     @property
-    def is_deserted(self) -> bool:
-        """Whether no new client has connected to this node lately."""
+    def forwarding_failure(self) -> str:
+        """Why the requests that this follower forwards do not reach the leader, or nothing."""
+        return self._failure_since(self._forwarded_at)
+
+    def _failure_since(self, moment: float) -> str:
+        address, cause = self._failure
+        is_recent = self.context.clock() - moment < RECENT_SECONDS
+        return cause if is_recent and address == self.leader_address() else ""
+
+    def is_deserted(self, is_conclusive: bool) -> bool:
+        """Tell whether no new client has connected lately, nor written, if reports are doubtful."""
+        since = self._arrived_at if is_conclusive else max(self._arrived_at, self._committed_at)
+        now = self.context.clock()
+        # A node that has stood still has not seen the clients that wait for it.
+        is_awake = now - self._checked_at < RECENT_SECONDS
         is_unchanged = self.counters.connected == self._handshakes
-        return is_unchanged and self.context.clock() - self._arrived_at >= QUIET_SECONDS
+        return is_awake and is_unchanged and now - since >= QUIET_SECONDS
 
     def check(self, now: float) -> None:
         """Dial the leader if clients keep being redirected. It is called once a second."""
-        if self.counters.connected != self._handshakes:
-            self._handshakes, self._arrived_at = self.counters.connected, now
-        count = self.counters.errors.get(NotLeader.code, 0) + self.leader_requests()
+        context, counters = self.context, self.counters
+        if counters.connected != self._handshakes or now - self._checked_at >= RECENT_SECONDS:
+            self._handshakes, self._arrived_at = counters.connected, now
+        if context.server.commit_index != self._commit_index:
+            self._commit_index, self._committed_at = context.server.commit_index, now
+        if (forwards := self.failed_forwards()) != self._forwards:
+            self._forwards, self._forwarded_at = forwards, now
+        self._checked_at = now
+        count = counters.errors.get(NotLeader.code, 0) + counters.leader_searches + forwards
         if count == self._redirects:
             return
-        is_repeated = count > self._redirects + 2 or now - self._redirected_at < RECENT_SECONDS
-        self._redirects, self._redirected_at = count, now
-        context, address = self.context, self.leader_address()
+        if count >= self._redirects + RETRIES:
+            self._retried_at = now
+        is_repeated = now - max(self._redirected_at, self._retried_at) < RECENT_SECONDS
+        self._redirects, self._redirected_at, address = count, now, self.leader_address()
         is_due = is_repeated and now >= self._not_before and self._dialling is None
         if is_due and address and context.server.leader_id != context.id:
-            self._dialling = dial(context.reactor, address, DIAL_SECONDS, tls=self.tls)
-            self._dialling.addBoth(self._dialled, address)
+            dialling = Deferred.fromCoroutine(self._dial_members(address))
+            self._dialling = None if dialling.called else dialling
 
-    def _dialled(self, result: Any, address: str) -> None:
-        self._dialling = None
-        if isinstance(result, Failure) and result.check(NotAppended, PeerRefused):
-            self._failure = address, cause_of(result.value or NotAppended())
-            return
-        self._failure, self._not_before = ("", ""), self.context.clock() + AGAIN_SECONDS
-        if not isinstance(result, Failure):
-            result.close()
+    async def _dial_members(self, address: str) -> None:
+        server, network = self.context.server, self.context.network
+        others = [
+            each.client_address
+            for each in server.configuration.members
+            if each.client_address not in ("", address) and network.is_connected(each.id)
+        ]
+        try:
+            if not (cause := await self._dial(address)):
+                self._not_before = self.context.clock() + AGAIN_SECONDS
+            elif self._failure[0] != address or not self.is_conclusive:
+                self.is_conclusive = not others or not await self._dial(others[0])
+            self._failure = address, cause
+        except CancelledError:
+            pass
+        finally:
+            self._dialling = None
+
+    async def _dial(self, address: str) -> str:
+        """Return why a client port cannot be reached, or nothing."""
+        try:
+            (await dial(self.context.reactor, address, DIAL_SECONDS, tls=self.tls)).close()
+        except RaftError as error:
+            return cause_of(error) if isinstance(error, NotAppended | PeerRefused) else ""
+        return ""
 
     def stop(self) -> None:
         """Give up a connection that is being made."""

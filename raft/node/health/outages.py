@@ -7,7 +7,7 @@ gives the verdict before the first write has failed. Followers repeat the leader
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from attrs import define
 
@@ -53,16 +53,22 @@ class Outages:
         """Return why this node could not serve clients as their leader, or nothing."""
         if self.context.storage.full:
             return "its disk is full"
-        return self._closed_port()
+        if self.context.settings.hold:
+            return "it runs with --hold"
+        return self._closed_port(only_conclusive=True)
 
-    def _closed_port(self) -> str:
+    def _closed_port(self, only_conclusive: bool = False) -> str:
         if self.has_expired():
             return "its certificate has expired"
-        if not isinstance(self.context.server.state, Leader) or not self.client_port.is_deserted:
+        if not isinstance(self.context.server.state, Leader):
             return ""
-        near = (each for id, each in self.reports.newest.items() if self.reports.is_near(id))
-        cause = next(filter(None, (each.leader_unreachable for each in near)), "")
-        return cause and f"clients do not reach it ({cause})"
+        for id, report in self.reports.newest.items():
+            # A node whose own certificate has expired reaches nobody.
+            cause = "" if "certificate" in report.fault else report.leader_unreachable
+            is_believed = self.reports.is_near(id) and (report.is_conclusive or not only_conclusive)
+            if cause and is_believed and self.client_port.is_deserted(report.is_conclusive):
+                return f"clients do not reach it ({cause})"
+        return ""
 
     def can_lead(self, id: str) -> bool:
         """Tell whether another member could serve clients; an older release may not say."""
@@ -80,6 +86,10 @@ class Outages:
             return self._as_leader(server.state)
         if server.leader_id is None:
             return Outage("no-leader", f"{server.id} knows no leader")
+        if cause := self.client_port.forwarding_failure:
+            return Outage("client-port", f"{server.id} cannot forward to the leader ({cause})")
+        if self._has_old_leader and (cause := self._without_majority(())):
+            return Outage("members", cause, reads_work=True)
         report = self.reports.newest.get(server.leader_id)
         if report is None or report.role != "leader":
             return None
@@ -87,6 +97,12 @@ class Outages:
         if call and call.is_running and call.seconds >= self.context.settings.timeout_seconds:
             return Outage("slow", f"the leader, {server.leader_id}, is in a slow call")
         return report.outage
+
+    @property
+    def _has_old_leader(self) -> bool:
+        """Whether the leader runs txraft 0.1, whose reports have no verdict."""
+        greeting = self.reports.network.greeting_of(self.context.server.leader_id or "")
+        return greeting is not None and not greeting.release
 
     def _as_leader(self, leader: Leader) -> Outage | None:
         context, server, id = self.context, self.context.server, self.context.id
@@ -121,17 +137,11 @@ class Outages:
 
     def _refusal_of_writes(self) -> str:
         """Return why no write can succeed, if that is known before one has failed."""
-        context, configuration = self.context, self.context.server.configuration
+        context = self.context
         if context.storage.full:
             return f"the disk of the leader, {context.id}, is full"
-        faults = dict.fromkeys(self.reports.away(), "is unreachable")
-        for id, report in self.reports.newest.items():
-            if report.condition.storage_full and id != context.id:
-                faults.setdefault(id, "has a full disk")
-        voters = configuration.voters | configuration.outgoing
-        if not configuration.majority(voters - faults.keys()):
-            named = ", ".join(f"{id} {faults[id]}" for id in sorted(voters & faults.keys()))
-            return f"no majority can store entries ({named})"
+        if cause := self._without_majority(self.reports.away()):
+            return cause
         if context.replica.versions.is_behind:
             return "not all members support the state machine's version"
         try:
@@ -140,3 +150,16 @@ class Outages:
         except NotAppended as error:
             return cause_of(error)
         return ""
+
+    def _without_majority(self, unreachable: Iterable[str]) -> str:
+        """Return which voters cannot store entries, if the others are no majority."""
+        context, configuration = self.context, self.context.server.configuration
+        faults = dict.fromkeys(unreachable, "is unreachable")
+        for id, report in self.reports.newest.items():
+            if context.storage.full if id == context.id else report.condition.storage_full:
+                faults.setdefault(id, "has a full disk")
+        voters = configuration.voters | configuration.outgoing
+        if configuration.majority(voters - faults.keys()):
+            return ""
+        named = ", ".join(f"{id} {faults[id]}" for id in sorted(voters & faults.keys()))
+        return f"no majority can store entries ({named})"

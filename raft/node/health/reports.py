@@ -96,6 +96,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     """Why the sender could not serve clients as their leader."""
     leader_unreachable: str = ""
     """Why the sender cannot connect to the address to which it redirects clients."""
+    is_conclusive: bool = False
+    """Whether the sender can connect to another member, so that the cause is with the leader."""
     last_applied: int | None = None
 
 

@@ -58,7 +58,9 @@ class Upgrades:
         context = self.context
         first_ids = {each.id for each in context.settings.first_members}
         counts = {context.identity.lives.count, *(e.lives.count for e in self.greetings().values())}
-        return counts == {1} and first_ids == context.server.configuration.ids
+        # A restored backup may be from a former release.
+        is_own_state = not context.replica.revived_index
+        return is_own_state and counts == {1} and first_ids == context.server.configuration.ids
 
     @property
     def may_switch(self) -> bool:

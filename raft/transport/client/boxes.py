@@ -181,5 +181,5 @@ def error_in(box: Box) -> RaftError:
     code = box.get(b"_error_code", b"").decode("utf-8", "replace")
     description = box.get(b"_error_description", b"")
     if box.get(b"_error_code") == b"UNHANDLED":
-        return Refused("the node does not know this question: it may be of an older version")
+        return Refused("the node does not know this request; upgrade it, and all other nodes")
     return error_from_description(code, description)

@@ -114,6 +114,7 @@ class ClientServer(PatientConnection):
         self._limits = limits
         self._in_flight = 0
         self._in_flight_bytes = 0
+        self._has_waited = False
         self._is_reading = True
         self._held_reads: deque[tuple[Box, int]] = deque()
         self._open_reads = 0
@@ -149,6 +150,9 @@ class ClientServer(PatientConnection):
             if question is None:
                 self._refuse_unknown(ask, command)
             else:
+                # A client that waits for an answer asks for the leader only to probe this node.
+                is_idle = not (self._in_flight or self._has_waited)
+                self.counters.leader_searches += is_idle and question is commands.Leader
                 self._ask_rarely(ask, box, question)
 
     def _batch(self, ask: bytes, box: Box, key: bytes) -> None:
@@ -185,6 +189,7 @@ class ClientServer(PatientConnection):
 
     def _wait(self, ask: bytes, box: Box) -> None:
         """Hand on a query that waits. It is not in flight: it must not stop the reading."""
+        self._has_waited = True
 
         def answer(outcome: bytes | Stated | RaftError) -> None:
             if isinstance(outcome, Stated):

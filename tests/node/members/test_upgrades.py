@@ -71,3 +71,14 @@ def test_a_backup_of_the_new_version_is_refused_before_the_switch(old, new, comm
         roll_out(cluster, new)
         with pytest.raises(BadBackup, match="raft upgrade finalize"):
             cluster.run(cluster.caller.restore(backup, replace=True))
+
+
+def test_a_new_cluster_keeps_the_version_of_a_restored_backup(tmp_path):
+    with Deployment(Adder, nodes=1) as old:
+        old.write(1)
+        old.run(old.caller.backup(tmp_path / "backup"))
+    with Deployment(Second, upgrades="manual") as cluster:
+        cluster.advance(3)
+        cluster.run(cluster.caller.restore(tmp_path / "backup"))
+        cluster.advance(5)
+        assert (state(cluster), cluster.read(0)) == (("ready", "manual"), 1)

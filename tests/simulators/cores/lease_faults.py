@@ -81,6 +81,9 @@ class LeaseFaults:
     def _alone(self, leader: ModelNode) -> None:
         """The leader is cut off and has only the promises that it got."""
         self.network.isolate(leader.id)
+        for other in self.faults.nodes if self.faults.swarm.suspects else ():
+            if other != leader.id:
+                self.network.reset(leader.id, other)
         self.faults.reserve_links(self._between(2, 3))
 
     def _asleep(self, leader: ModelNode) -> None:
