@@ -76,7 +76,7 @@ class ClientPortCheck:
 
     def _failure_since(self, moment: float) -> str:
         address, cause = self._failure
-        is_recent = self.context.clock() - moment < RECENT_SECONDS
+        is_recent = self.context.clock() - min(moment, self._checked_at) < RECENT_SECONDS
         return cause if is_recent and address == self.leader_address() else ""
 
     def is_deserted(self, is_conclusive: bool) -> bool:
@@ -91,7 +91,11 @@ class ClientPortCheck:
     def check(self, now: float) -> None:
         """Dial the leader if clients keep being redirected. It is called once a second."""
         context, counters = self.context, self.counters
-        if counters.connected != self._handshakes or now - self._checked_at >= RECENT_SECONDS:
+        if has_stalled := now - self._checked_at >= RECENT_SECONDS:
+            # The leader may have been in the same slow call, and a dial cannot end in time here.
+            self.stop()
+            self._failure = "", ""
+        if counters.connected != self._handshakes or has_stalled:
             self._handshakes, self._arrived_at = counters.connected, now
         if context.server.commit_index != self._commit_index:
             self._commit_index, self._committed_at = context.server.commit_index, now

@@ -96,7 +96,10 @@ class SlowCalls:
                 self._report_after = call.seconds + BUSY_REPORT_SECONDS
                 running = SlowCall(call.method, call.index, round(call.seconds, 3), True)
                 condition = msgspec.structs.replace(report.condition, slow_call=running)
-                report = msgspec.structs.replace(report, condition=condition)
+                # What the last check has found may no longer be true.
+                report = msgspec.structs.replace(
+                    report, condition=condition, is_fit=False, leader_unreachable=""
+                )
                 self.network.stalled.report(msgspec.msgpack.encode(report))
         elif limit_seconds and not self._is_overdue:
             # The call may never return, so this line cannot wait for the reactor's thread.
