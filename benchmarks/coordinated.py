@@ -225,7 +225,8 @@ def watching_writes(cluster, client):
     print(f"  {elections} elections; {len(waits):,} writes meanwhile,", end=" ")
     print(f"median {1000 * statistics.median(waits):.0f} ms, longest {1000 * max(waits):,.0f} ms")
     print(
-        f"  CPU time of a node: {(sum(of_nodes(cluster, client, 'cpu_seconds')) - cpu) / NODES:.1f} s"
+        "  CPU time of a node: "
+        f"{(sum(of_nodes(cluster, client, 'cpu_seconds')) - cpu) / NODES:.1f} s"
     )
     keys = "most_resident_bytes", "resident_bytes"
     most, after = (max(of_nodes(cluster, client, key)) >> 20 for key in keys)

@@ -15,6 +15,7 @@ from attrs import frozen
 from raft.codec import Codec
 from raft.errors import BadConfiguration, StorageFailed
 from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
+from raft.objects.schema import Schema
 from raft.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
 from raft.replay.recording import Entry, Recording, RecordingWriter, State
 from raft.replay.replica import ReplayingReplica
@@ -163,7 +164,10 @@ class _Run:
             if self._options.migrates:
                 report.note("No switch is waiting, so no migration was run.")
         elif not self._options.migrates:
-            report.note("This code has a new schema; --migrate tries the switch, with migrations.")
+            active = machine.active
+            # A newer format of the same class runs no migration, so there is nothing to try.
+            if Schema.decode(machine.schema).in_format(active.format) != active:
+                report.note("This code has a new schema. Use --migrate to try the switch to it.")
         else:
             began = time.monotonic()
             with _as_a_node():
