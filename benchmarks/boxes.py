@@ -24,7 +24,7 @@ from raft.transport import commands, wire
 from raft.transport.arguments import pack_array, pack_commands, pack_result
 from raft.transport.boxes import BoxParser, encode_box
 from raft.transport.client.dialling import dial
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.server.listener import ClientListener
 
 READ_BYTES = 65536

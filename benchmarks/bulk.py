@@ -23,12 +23,12 @@ from twisted.internet.threads import deferToThread
 
 from raft import RaftClient
 from raft.aio import AsyncClient
-from raft.bench.generators import ClosedLoop, operations
-from raft.bench.worker import through
-from raft.bench.workloads import VALUE_BYTES
 from raft.blocking import BlockingClient
 from raft.ops.process_usage import usage
 from raft.testing.processes import ProcessCluster
+from raft.tools.bench.generators import ClosedLoop, operations
+from raft.tools.bench.worker import through
+from raft.tools.bench.workloads import VALUE_BYTES
 
 OUTSTANDING = 1000
 TIMEOUT_SECONDS = 10.0

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from raft.node.service import RaftService
     from raft.node.settings import NodeSettings
     from raft.numbering import Numbering, OpenedSession, SessionCall
-    from raft.ordered import OrderedServices
+    from raft.runtime.ordered_services import OrderedServices
     from raft.security.credentials import Credentials, NodeCredentials
     from raft.security.keys import Keyring
     from raft.tap import make_node
@@ -133,7 +133,7 @@ _ROOMS = {
     "raft.node.health.observers": ("ServingEnded",),
     "raft.node.settings": ("NodeSettings",),
     "raft.numbering": ("Numbering", "OpenedSession", "SessionCall"),
-    "raft.ordered": ("OrderedServices",),
+    "raft.runtime.ordered_services": ("OrderedServices",),
     "raft.security.credentials": ("Credentials", "NodeCredentials"),
     "raft.security.keys": ("Keyring",),
     "raft.node.service": ("RaftService",),

@@ -30,7 +30,6 @@ from twisted.internet.defer import CancelledError, Deferred, fail, gatherResults
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from raft.clock import elapsed_seconds
 from raft.codec import ANY_SIZE
 from raft.core.configuration import Member
 from raft.errors import (
@@ -47,6 +46,7 @@ from raft.machines.kv import KeyValueStore
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
 from raft.numbering import OpenedSession, SessionCall, checked_session
+from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.security.credentials import Credentials

@@ -30,7 +30,6 @@ from twisted.python import usage
 from twisted.python.components import Componentized
 from twisted.python.failure import Failure
 
-from raft.clock import elapsed_seconds
 from raft.codec import Codec, codec_of
 from raft.config import LimitsTable, NodeConfig, make_machine, read_config
 from raft.config.own_names import check_own_names
@@ -43,6 +42,7 @@ from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
 from raft.ops.process_usage import out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
+from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.stop_signals import defer_stop_signals
 from raft.runtime.twisted_internals import drop_log_prefixes

@@ -18,7 +18,7 @@ from raft.transport import commands
 from raft.transport.arguments import pack_plain, unpack_sessions
 from raft.transport.client.protocol import Results
 from raft.transport.endpoints import parse_dial
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 
 decode = msgspec.msgpack.decode
 

@@ -24,22 +24,22 @@ from twisted.protocols import amp
 
 import raft
 from raft import config, errors
-from raft.bench.rows import KEYS as BENCH_KEYS
-from raft.bench.workloads import WORKLOADS
-from raft.chaos.storm import FAULTS
 from raft.cli.cluster_options import cluster_options
 from raft.cli.main import COMMANDS
 from raft.cli.main import raft as command_line
 from raft.config.readers import default_as_toml
 from raft.core import messages
 from raft.machines.sqlite import rules as sqlite_rules
-from raft.node import status
 from raft.node.bounds import Bounds
+from raft.node.health import status
 from raft.node.log import entries
 from raft.ops.api.routes import STATUSES
 from raft.ops.http import ROUTES
 from raft.ops.metrics import COUNTERS, DERIVED, GAUGES, HISTOGRAMS
 from raft.tap import Options
+from raft.tools.bench.rows import KEYS as BENCH_KEYS
+from raft.tools.bench.workloads import WORKLOADS
+from raft.tools.chaos.storm import FAULTS
 from raft.transport import boxes, commands
 from raft.transport.peer import network as peers
 from raft.transport.server import protocol as questions
@@ -337,8 +337,8 @@ FORMATS = {
     "checkpoint": "raft.storage.directory.checkpoint",
     "diverged": "raft.storage.directory.divergence",
     "repair": "raft.storage.repair.execution",
-    "Recordings of raft replay": "raft.replay.recording",
-    "State hashes in a recording": "raft.replay.states",
+    "Recordings of raft replay": "raft.tools.replay.recording",
+    "State hashes in a recording": "raft.tools.replay.states",
 }
 
 

@@ -33,12 +33,10 @@ PURE_STANDARD_LIBRARY = frozenset(
 # is no circle between rooms.
 ARROWS = """
 errors
-clock
-defaults
 release
 scanning
 canonical           scanning
-runtime             clock errors
+runtime             errors
 core                errors
 numbering           errors
 security            errors
@@ -46,92 +44,72 @@ interfaces          core errors numbering
 internal_interfaces errors interfaces
 codec               canonical errors interfaces scanning
 formats             codec core errors security
-replica             canonical clock codec core errors formats interfaces scanning
-replica             internal_interfaces
-transport           internal_interfaces
-transport           clock codec core defaults errors formats interfaces numbering security runtime
+replica             canonical codec core errors formats interfaces internal_interfaces runtime
+replica             scanning
+transport           codec core errors formats interfaces internal_interfaces numbering runtime
+transport           security
 batching            core errors interfaces numbering transport
-ordered             transport runtime
 machines            codec errors interfaces replica scanning
-objects             canonical errors interfaces internal_interfaces machines scanning
-objects             codec replica
-ops                 codec core errors interfaces numbering objects release transport security
-ops                 scanning
-storage             codec core defaults errors formats interfaces security
+objects             canonical codec errors interfaces internal_interfaces machines replica
+objects             scanning
+ops                 codec core errors numbering objects release scanning security transport
+storage             codec core errors formats interfaces runtime security
 node.bounds
-node.settings       codec core errors formats node.bounds storage transport security
-node.settings       defaults
+node.settings       codec core errors formats node.bounds runtime security transport
 node.watchdog       interfaces replica
-node.context        core errors interfaces node.settings node.watchdog replica transport runtime
+node.context        core errors interfaces node.settings node.watchdog replica runtime transport
 node.requests       codec core errors formats interfaces node.bounds node.context replica
 node.requests       transport
 node.log            codec core errors formats interfaces node.context replica
 node.snapshots      codec core errors formats interfaces node.bounds node.context node.log
 node.snapshots      node.requests replica transport
-node.turn           core errors formats interfaces node.bounds node.context node.log
+node.turn           core errors formats interfaces internal_interfaces node.context node.log
 node.turn           node.requests node.snapshots replica transport
-node.due_timers     errors internal_interfaces node.requests node.turn
-node.ticks          core errors interfaces node.context node.requests node.turn replica
-node.ticks          internal_interfaces node.due_timers
-node.parked_queries errors interfaces node.context node.requests node.turn
 node.members        codec core errors formats node.context node.requests replica storage transport
-node.rescue         codec core errors formats interfaces node.context node.log node.requests
-node.rescue         node.members node.snapshots replica
-node.callers        batching
-node.callers        codec core errors formats interfaces node.context node.requests numbering
-node.callers        node.parked_queries node.watchdog transport security
-node.health         codec core errors formats interfaces node.context ops storage transport
-node.health         node.log node.requests node.turn node.watchdog replica runtime
-node.client_service core interfaces node.callers node.members node.requests node.rescue
-node.client_service errors internal_interfaces numbering security transport
-node.memory         core errors formats node.context node.requests ops
-node.self_check     core node.health node.memory node.turn transport
-node.status         node.self_check ops release
-node.status         core errors formats node.callers node.context node.health node.members
-node.status         internal_interfaces node.ticks node.turn replica transport
-node.components     core errors interfaces node.callers node.client_service node.context
-node.components     node.health node.members node.parked_queries node.requests node.rescue
-node.components     node.self_check node.settings node.snapshots node.status node.ticks node.turn
+node.recovery       codec core errors formats interfaces node.context node.log node.members
+node.recovery       node.requests node.snapshots replica
+node.frontend       batching codec core errors formats interfaces internal_interfaces node.context
+node.frontend       node.recovery node.requests node.turn node.watchdog numbering security
+node.frontend       transport
+node.health         codec core errors formats interfaces internal_interfaces node.context
+node.health         node.frontend node.log node.members node.requests node.turn node.watchdog ops
+node.health         release replica runtime storage transport
+node.components     core errors interfaces node.context node.frontend node.health node.members
+node.components     node.recovery node.requests node.settings node.snapshots node.turn
 node.components     node.watchdog replica runtime storage transport
-node.peer_events    core node.components node.members transport
-node.assembly       core errors interfaces node.callers node.client_service node.components
-node.assembly       node.context node.health node.log node.members node.parked_queries
-node.assembly       node.peer_events node.rescue node.self_check node.settings node.status
-node.assembly       node.ticks node.turn release replica storage transport
-node.service        clock codec core errors formats interfaces node.assembly node.callers
-node.service        node.components node.context node.health node.log node.members node.requests
-node.service        node.rescue node.settings node.status node.turn numbering ops replica runtime
-node.service        batching storage transport
+node.assembly       core errors interfaces node.components node.context node.frontend node.health
+node.assembly       node.log node.members node.recovery node.settings node.turn release replica
+node.assembly       storage transport
+node.service        batching codec core errors formats interfaces node.assembly node.components
+node.service        node.context node.frontend node.health node.log node.members node.recovery
+node.service        node.requests node.settings node.turn numbering ops replica runtime storage
+node.service        transport
 service             node.service
-config              codec core errors interfaces transport security
-config              defaults formats node.bounds
-tap                 clock codec config core errors formats node.bounds node.service
-tap                 node.settings ops transport runtime
-api                 clock codec core errors formats interfaces machines node.service
-api                 node.settings numbering storage transport security runtime
-client              batching
-client              codec core errors formats interfaces numbering transport security runtime
-coordination        client clock errors interfaces machines transport runtime
-bridge              client clock codec coordination errors numbering security
-aio                 batching
-aio                 bridge client codec coordination errors formats interfaces machines numbering
-aio                 clock config node.service security tap transport runtime
-blocking            batching
-blocking            bridge client clock codec coordination errors formats interfaces numbering
-blocking            machines security transport runtime
-replay              codec errors formats interfaces machines objects replica security storage
-replay              internal_interfaces runtime
-testing             aio blocking bridge coordination node.service node.ticks runtime
-testing             client codec config core errors formats interfaces node.bounds node.callers
-testing             node.context node.health node.requests node.settings
-testing             node.turn numbering replica storage transport security
-chaos               aio blocking client codec config errors interfaces replica testing transport
-bench               client codec config errors node.service ops storage tap testing transport
-bench               runtime security
-cli                 internal_interfaces ops
-cli                 blocking codec coordination core node.log release security
-cli                 bench chaos client config errors formats interfaces storage testing
-cli                 machines replay replica runtime transport security
+config              codec core errors formats interfaces node.bounds runtime security transport
+tap                 codec config core errors formats node.bounds node.service node.settings ops
+tap                 runtime transport
+api                 codec core errors formats interfaces machines node.service node.settings
+api                 numbering runtime security transport
+client              batching codec core errors formats interfaces numbering runtime security
+client              transport
+coordination        client errors interfaces machines runtime
+bridge              client codec coordination errors numbering runtime security
+aio                 batching bridge client codec config coordination errors formats interfaces
+aio                 machines node.service numbering runtime security tap
+blocking            batching bridge client codec coordination errors formats interfaces machines
+blocking            numbering runtime security transport
+tools.replay        codec errors formats interfaces internal_interfaces machines objects replica
+tools.replay        runtime security storage
+testing             aio blocking bridge client codec config coordination core errors formats
+testing             interfaces node.bounds node.context node.frontend node.health node.requests
+testing             node.service node.settings node.turn numbering replica runtime security
+testing             storage transport
+tools.chaos         aio blocking client codec config errors interfaces replica testing transport
+tools.bench         client codec config errors node.service ops runtime security storage tap
+tools.bench         testing transport
+cli                 blocking client codec config coordination errors formats interfaces
+cli                 internal_interfaces machines node.log ops release replica runtime security
+cli                 storage testing tools.bench tools.chaos tools.replay transport
 """
 
 FORBIDDEN_MODULES = frozenset({"pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle"})

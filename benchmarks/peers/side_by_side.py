@@ -20,7 +20,7 @@ from pathlib import Path
 
 from systems import SYSTEMS, CannotRun, Figures, Shape, Span, System
 
-from raft.bench import facts
+from raft.tools.bench import facts
 
 SHAPES = (
     Shape("W0", 2500, clients=5, inside=True),

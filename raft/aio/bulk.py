@@ -10,7 +10,7 @@ from raft.batching.iterators import BulkWrite, Wait
 from raft.batching.pipeline import Pipeline, require_session
 from raft.bridge.remote import RemoteClient
 from raft.client.checks import checked_timeout
-from raft.clock import elapsed_seconds
+from raft.runtime.clock import elapsed_seconds
 
 
 def write_many(

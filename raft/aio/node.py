@@ -13,9 +13,9 @@ from twisted.logger import ILogObserver, LogEvent, STDLibLogObserver, globalLogP
 from zope.interface import provider
 
 from raft.batching.iterators import BulkWrite
-from raft.clock import elapsed_seconds
 from raft.codec import Codec
 from raft.errors import NodeStopped
+from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import MonotonicReactor
 
 if TYPE_CHECKING:

@@ -17,8 +17,8 @@ from typing import Any, Final, TypeVar
 
 from raft.blocking.interrupts import Interrupt, is_from_handler, pass_on
 from raft.client.search import PROBE_SECONDS
-from raft.clock import elapsed_seconds
 from raft.errors import NotAppended, OutcomeUnknown, RaftError, Timeout
+from raft.runtime.clock import elapsed_seconds
 from raft.transport.boxes import PIECE_BYTES, BadBox, Box, BoxParser
 from raft.transport.client.boxes import (
     ANSWER_BYTES,

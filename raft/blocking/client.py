@@ -30,11 +30,11 @@ from raft.client.links import Remaining
 from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
 from raft.client.results import ClientCodec
 from raft.client.route import FoundCluster
-from raft.clock import elapsed_seconds
 from raft.codec import PLAIN, Codec
 from raft.errors import BadConfiguration, NotAppended, Timeout
 from raft.interfaces import Indexed, ReadTerms, Value
 from raft.numbering import SavedSession
+from raft.runtime.clock import elapsed_seconds
 from raft.security.credentials import Credentials, checked_token
 from raft.security.keys import NO_KEYS, Keyring
 

@@ -13,9 +13,9 @@ from raft.blocking.interrupts import Interrupt, passing_interrupts
 from raft.blocking.sockets import Sockets, unreachable
 from raft.client.route import FoundCluster
 from raft.client.search import SUSPECT_SECONDS, NodeSearch, canonical
-from raft.clock import elapsed_seconds
 from raft.codec import COMMAND_LIMIT_BYTES
 from raft.errors import InvariantViolated, NotAppended, PeerRefused, RaftError, Timeout
+from raft.runtime.clock import elapsed_seconds
 from raft.transport.client.boxes import check_hello, hello_box, response_values
 from raft.transport.client.failures import connect_timed_out, handshake_failed
 from raft.transport.endpoints import parse_dial

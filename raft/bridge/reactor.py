@@ -18,7 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from raft.clock import elapsed_seconds
+from raft.runtime.clock import elapsed_seconds
 
 _log = Logger()
 

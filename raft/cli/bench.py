@@ -12,16 +12,16 @@ from typing import Any
 
 import click
 
-from raft.bench import facts
-from raft.bench.loaded import TIMEOUT_SECONDS, failed
-from raft.bench.plan import Plan, Running, Task
-from raft.bench.plot import svg
-from raft.bench.runner import measured
-from raft.bench.workloads import WORKLOADS, Workload, chosen
 from raft.cli.bench_report import Report
 from raft.cli.cluster_options import NODE_FILE, Cluster, tls_options
 from raft.cli.reactor import perform
 from raft.errors import RaftError
+from raft.tools.bench import facts
+from raft.tools.bench.loaded import TIMEOUT_SECONDS, failed
+from raft.tools.bench.plan import Plan, Running, Task
+from raft.tools.bench.plot import svg
+from raft.tools.bench.runner import measured
+from raft.tools.bench.workloads import WORKLOADS, Workload, chosen
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 

@@ -10,9 +10,9 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from raft.bench.plan import Row
-from raft.bench.rows import mebibytes
 from raft.storage.filesystems import MEMORY_FILESYSTEMS
+from raft.tools.bench.plan import Row
+from raft.tools.bench.rows import mebibytes
 
 RATES = ("ops_per_second", "ops_per_second_least", "ops_per_second_most")
 LATENCIES = ("p50_ms", "p99_ms", "p999_ms", "max_ms")

@@ -17,13 +17,13 @@ from attrs import asdict
 from rich.console import Console
 from rich.text import Text
 
-from raft.chaos.cluster import Template, template_of
-from raft.chaos.run import ChaosPlan, ChaosResult, Run
-from raft.chaos.storm import FAULTS, unavailable
 from raft.cli.exit_codes import BadInput, JudgingCommand
 from raft.cli.reactor import perform
 from raft.errors import BadConfiguration, RaftError
 from raft.interfaces import Value
+from raft.tools.chaos.cluster import Template, template_of
+from raft.tools.chaos.run import ChaosPlan, ChaosResult, Run
+from raft.tools.chaos.storm import FAULTS, unavailable
 
 FINE, VIOLATED, UNDECIDED = 0, 1, 2
 SEEDS_END: Final = 1 << 31

@@ -25,11 +25,11 @@ from raft.config import NodeConfig, load_machine, read_tables
 from raft.config.machines import as_machine
 from raft.errors import BadConfiguration, RaftError
 from raft.interfaces import IOnDiskStateMachine
-from raft.replay import run
-from raft.replay.recording import FORMAT_VERSION, Header, Recording, RecordingWriter
-from raft.replay.source import Source
 from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.repair.inspection import stopped_log
+from raft.tools.replay import run
+from raft.tools.replay.recording import FORMAT_VERSION, Header, Recording, RecordingWriter
+from raft.tools.replay.source import Source
 
 REPEAT_SECONDS: Final = 1.0
 """A signal that follows another within this time must not interrupt the cleanup."""

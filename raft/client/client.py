@@ -30,10 +30,9 @@ from raft.client.cluster_requests import (
     no_progress,
 )
 from raft.client.connections import AdaptiveDial, Dial, NodeLink, NodeLinks
-from raft.client.first_questions import FirstQuestions
 from raft.client.links import Remaining
 from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
-from raft.client.pinning import OneCluster
+from raft.client.pinning import FirstQuestions, OneCluster
 from raft.client.probes import Probes
 from raft.client.read_balancing import ReadBalancer
 from raft.client.recording import Recording, Target

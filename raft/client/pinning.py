@@ -8,9 +8,12 @@ from typing import Any
 from attrs import Factory, define, field
 from twisted.internet.defer import Deferred
 
+from raft.client.connections import NodeLink, NodeLinks
 from raft.client.route import FoundCluster
+from raft.client.session import SessionLife
 from raft.errors import PeerRefused
 from raft.runtime.name_resolver import with_rotating_names
+from raft.transport import commands
 from raft.transport.client.dialling import Early, dial
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.tls.client_side import TlsDialler
@@ -58,3 +61,27 @@ class OneCluster:
             connection.close()
             raise
         return connection
+
+
+@define(eq=False)
+class FirstQuestions:
+    """Reaches nodes for the search of the leader."""
+
+    links: NodeLinks
+    cluster: OneCluster
+    life: SessionLife | None
+
+    async def reach(self, address: str, seconds: float) -> NodeLink:
+        """Do as `NodeLinks.reach`; a new connection has its first answers on the way."""
+        link = await self.links.reach(address, seconds, self._dial)
+        if self.life is not None:
+            self.life.take_early(link)
+        return link
+
+    def _dial(self, address: str, seconds: float) -> Deferred[ClientConnection]:
+        def ask(connection: ClientConnection) -> None:
+            connection.early[commands.Leader] = connection.call(commands.Leader, seconds)
+            if self.life is not None:
+                self.life.ask_early(connection)
+
+        return self.cluster(address, seconds, ask)

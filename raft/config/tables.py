@@ -31,9 +31,9 @@ from raft.config.readers import (
     shown,
 )
 from raft.core.options import Options
-from raft.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
+from raft.runtime.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
 from raft.security.credentials import TLS_VERSIONS, NodeCredentials
 from raft.security.keys import Keyring
 from raft.transport.host_names import host_patterns

@@ -3,7 +3,7 @@
 It may be a first member on its first day. Or it was a first member years ago and lost its data
 directory, while its file still names the first members: then its votes and entries are forgotten,
 and the cluster lives on beside it. No server can see in its own directory which of the two it is;
-the others can tell it (`raft.node.members.founding`). What it may do until then, and after that,
+the others can tell it (`raft.node.members.bootstrap`). What it may do until then, and after that,
 is decided here and nowhere else.
 
 Founding writes one entry, in term 1, and the first leader's term is 2. So a log whose last entry

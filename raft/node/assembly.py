@@ -8,19 +8,22 @@ from collections.abc import Callable
 from functools import partial
 
 from attrs import evolve, frozen
+from twisted.logger import Logger
+from zope.interface import implementer
 
 from raft.core import events as ev
 from raft.core.configuration import Configuration
 from raft.errors import Diverged
 from raft.interfaces import IStorage, Recovered
-from raft.node.callers.client_requests import ClientRequests
-from raft.node.callers.forwarding import Forwarder
-from raft.node.callers.local_calls import LocalReads, LocalWrites
-from raft.node.callers.session_entries import SessionEntries
-from raft.node.callers.write_once import WriteOnce
-from raft.node.client_service import ClientService, NodeApi
 from raft.node.components import Components
 from raft.node.context import NodeContext
+from raft.node.frontend.client_requests import ClientRequests
+from raft.node.frontend.client_service import ClientService, NodeApi
+from raft.node.frontend.forwarding import Forwarder
+from raft.node.frontend.local_calls import LocalReads, LocalWrites
+from raft.node.frontend.session_entries import SessionEntries
+from raft.node.frontend.waiting_queries import ParkedQueries
+from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.copied_state import CopiedState
@@ -28,28 +31,25 @@ from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.row_checks import RowChecks
+from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.start_report import tell_start
+from raft.node.health.status import Parts
 from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.log.entries import stored_records
+from raft.node.members.bootstrap import FoundingWatch, has_committed
 from raft.node.members.changes import Changes
-from raft.node.members.cloned_directories import ClonedDirectories
 from raft.node.members.connections import Connections
-from raft.node.members.founding import FoundingWatch, has_committed
+from raft.node.members.directory_checks import ClonedDirectories, KnownStarts, durable_term
 from raft.node.members.known_members import KnownMembers
-from raft.node.members.known_starts import KnownStarts
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.members.upgrades import Upgrades
-from raft.node.parked_queries import ParkedQueries
-from raft.node.peer_events import HandshakePolicy, PeerEvents
-from raft.node.rescue.backups import Backups
-from raft.node.rescue.restorations import Restorations
-from raft.node.rescue.skipping import Skipping
-from raft.node.self_check import SelfCheck
+from raft.node.recovery.backups import Backups
+from raft.node.recovery.restorations import Restorations
+from raft.node.recovery.skipping import Skipping
 from raft.node.settings import NodeSettings, client_limits, peer_limits
-from raft.node.status import Parts
-from raft.node.ticks import Ticks
+from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.release import VERSION
 from raft.replica import digest, schemas
@@ -57,7 +57,8 @@ from raft.replica.checksums import IChecksummedStateMachine
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import PeerLives
 from raft.storage.repair.plan import recover
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Greeting, Identity
+from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.server.listener import ClientListener
 
@@ -314,3 +315,81 @@ def _bootstrap(node: Components, recovered: Recovered) -> None:
     empty = not (recovered.runs or recovered.snapshot or recovered.hard_state.current_term)
     if empty and node.settings.first_members:
         node.turns.post(ev.Bootstrap(Configuration(node.settings.first_members)))
+
+
+_log = Logger()
+
+
+@implementer(IHandshakePolicy)
+@frozen
+class HandshakePolicy:
+    """See `IHandshakePolicy`."""
+
+    node: Components
+
+    def describe(self, identity: Identity) -> Identity:
+        """See `IHandshakePolicy`."""
+        server = self.node.context.server
+        return evolve(
+            identity,
+            term=durable_term(server),
+            committed=has_committed(server),
+            member_index=self.node.members.own_index,
+            is_new=self.node.founding.is_open,
+            withheld=tuple(sorted(self.node.upgrades.own_withheld(), reverse=True)[:16]),
+        )
+
+    def rejection(self, greeting: Greeting) -> str | None:
+        """See `IHandshakePolicy`."""
+        return self.node.members.judge(greeting)
+
+    def excluded_index(self, greeting: Greeting) -> int:
+        """See `IHandshakePolicy`."""
+        return self.node.members.exclusion(greeting)
+
+    def is_outlived(self, greeting: Greeting) -> bool:
+        """See `IHandshakePolicy`."""
+        return self.node.members.is_wrong_directory(greeting)
+
+    def is_member(self, id: str) -> bool:
+        """See `IHandshakePolicy`."""
+        return self.node.is_member(id)
+
+
+@implementer(IPeerEvents)
+class PeerEvents:
+    """See `IPeerEvents`. Its methods are those of the components, which saves a call a message."""
+
+    def __init__(self, node: Components) -> None:
+        self._turns = node.turns
+        self.receive = node.turn.receive
+        self.receive_alone = partial(node.turn.receive, is_alone=True)
+        self.fragment_received = node.turn.contact
+        self.digest_received = node.divergence.heard
+        self.report_received = node.self_check.report_received
+        self._node = node
+        self.foreign_node_refused = node.founding.met_stranger
+        self.outlived = node.founding.outlived
+
+    def connected(self, peer: str) -> None:
+        """See `IPeerEvents`."""
+        self._node.founding.answered(peer)
+        own, greeting = self._node.network.identity.engine, self._node.network.greeting_of(peer)
+        if greeting is not None:
+            self._node.versions.engines[peer] = greeting.engine
+        if own and greeting is not None and greeting.engine not in ("", own):
+            _log.warn(
+                "{peer} runs {other}, and this node runs {own}; the same statement may store "
+                "different values on them",
+                peer=peer,
+                other=greeting.engine,
+                own=own,
+            )
+
+    def disconnected(self, peer: str) -> None:
+        """See `IPeerEvents`."""
+        self._turns.post(ev.Unreachable(peer))
+
+    def down(self, peer: str) -> None:
+        """See `IPeerEvents`."""
+        self._turns.post(ev.PeerDown(peer))

@@ -16,41 +16,41 @@ from twisted.logger import Logger
 from raft.core import outputs as out
 from raft.errors import NodeStopped, Refused
 from raft.interfaces import IStorage
-from raft.node.callers.forwarding import Forwarder
-from raft.node.callers.local_calls import LocalReads, LocalWrites
-from raft.node.callers.session_entries import SessionEntries
-from raft.node.callers.write_once import WriteOnce
-from raft.node.client_service import ClientService
 from raft.node.context import NodeContext, Serving, TurnQueue
+from raft.node.frontend.client_service import ClientService
+from raft.node.frontend.forwarding import Forwarder
+from raft.node.frontend.local_calls import LocalReads, LocalWrites
+from raft.node.frontend.session_entries import SessionEntries
+from raft.node.frontend.waiting_queries import ParkedQueries
+from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.checkpoints import CheckpointWriter
 from raft.node.health.copied_state import CopiedState
 from raft.node.health.divergence import DivergenceWatch
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.observers import Observers
+from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
+from raft.node.health.status import Parts
 from raft.node.health.unfit_leader import UnfitLeader
+from raft.node.members.bootstrap import FoundingWatch
 from raft.node.members.changes import Changes
-from raft.node.members.cloned_directories import ClonedDirectories
 from raft.node.members.connections import Connections
-from raft.node.members.founding import FoundingWatch
+from raft.node.members.directory_checks import ClonedDirectories
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.members.transfer import hand_over
 from raft.node.members.upgrades import Upgrades
-from raft.node.parked_queries import ParkedQueries
+from raft.node.recovery.backups import Backups
+from raft.node.recovery.restorations import Restorations
+from raft.node.recovery.skipping import Skipping
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
-from raft.node.rescue.backups import Backups
-from raft.node.rescue.restorations import Restorations
-from raft.node.rescue.skipping import Skipping
-from raft.node.self_check import SelfCheck
 from raft.node.settings import NodeSettings
 from raft.node.snapshots.snapshots import Snapshots
-from raft.node.status import Parts
-from raft.node.ticks import Ticks
+from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.node.watchdog.calls import MachineCalls, Watchdog
 from raft.replica import Replica

@@ -24,7 +24,7 @@ from raft.node.watchdog.calls import MachineCalls
 from raft.replica import Replica
 from raft.runtime.monotonic_reactor import check_thread
 from raft.runtime.rate_limited_log import RateLimitedLog
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.wire import SnapshotChunk
 
 _log = Logger()

@@ -27,7 +27,6 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
 from raft.batching.iterators import BulkWrite
-from raft.clock import elapsed_seconds
 from raft.codec import Codec, codec_of
 from raft.core import member_edits as edits
 from raft.core import outputs as out
@@ -36,23 +35,24 @@ from raft.errors import Diverged, NodeStopped, NotAppended, RaftError
 from raft.formats.backup_file import BackupMeta
 from raft.interfaces import Indexed, IStorage, ReadTerms
 from raft.node.assembly import Assembly, StorageFactory
-from raft.node.callers.http_calls import HttpCalls
 from raft.node.components import Components
 from raft.node.context import NodeContext
+from raft.node.frontend.http_calls import HttpCalls
 from raft.node.health.divergence import Judgement
 from raft.node.health.observers import Observer, ServingEnded
+from raft.node.health.status import status_of, stopped_status
 from raft.node.log.entries import entry_at
 from raft.node.members.changes import Edit
+from raft.node.recovery.restorations import restore_file
 from raft.node.requests.reads import ReadBatch
 from raft.node.requests.waiters import following
-from raft.node.rescue.restore_file import restore_file
 from raft.node.settings import NodeSettings, check_settings
-from raft.node.status import status_of, stopped_status
 from raft.node.turn.turn import Turn
 from raft.numbering import OpenedSession, SessionCall
 from raft.ops.histogram import Histogram
 from raft.ops.process_usage import out_of_memory
 from raft.replica import Replica
+from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.divergence import Divergence
@@ -60,7 +60,7 @@ from raft.storage.directory.starts import PeerLives
 from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
 from raft.storage.wal.log import WriteAheadLog
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.ports import address_of, at_once, bound_address
 from raft.transport.tls.node_side import NodeTls
 

@@ -10,10 +10,10 @@ import twisted
 from raft.codec import LARGEST_COMMAND_BYTES
 from raft.core.configuration import Member
 from raft.core.server import Options
-from raft.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
 from raft.errors import BadConfiguration
 from raft.formats.records import SessionLimits
 from raft.node.bounds import Bounds
+from raft.runtime.defaults import REQUEST_TIMEOUT_SECONDS, SEGMENT_SIZE_BYTES, SESSION_RESULTS
 from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
 from raft.transport.endpoints import UNCHECKED_TLS, parse_listen, require_private

@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from twisted.logger import Logger
 
-from raft.clock import elapsed_seconds
 from raft.codec import DECODE_ERRORS, PLAIN, WIDE_BYTES, Codec, collector_paused, is_wide
 from raft.core.configuration import Configuration
 from raft.core.values import value
@@ -100,6 +99,7 @@ from raft.replica.snapshot_format import Content, Header, unwrap, wrap
 from raft.replica.versions import SECTION as _VERSION_SECTION
 from raft.replica.versions import Versions
 from raft.replica.work import Work
+from raft.runtime.clock import elapsed_seconds
 from raft.scanning import Steps
 
 SLICE_SECONDS: Final = 0.005

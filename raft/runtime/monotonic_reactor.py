@@ -20,8 +20,8 @@ from twisted.internet.task import Clock
 from twisted.python.threadpool import ThreadPool
 from zope.interface import directlyProvides, implementer, providedBy
 
-from raft.clock import elapsed_seconds
 from raft.errors import WrongThread
+from raft.runtime.clock import elapsed_seconds
 from raft.runtime.name_resolver import NameResolver
 from raft.runtime.twisted_internals import is_default_resolver
 

@@ -12,7 +12,7 @@ from attrs import Factory, define
 from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
-from raft.clock import elapsed_seconds
+from raft.runtime.clock import elapsed_seconds
 
 BURST_LINES: Final = 20
 """The most lines of one kind that may follow each other at once."""

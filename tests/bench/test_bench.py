@@ -14,14 +14,22 @@ from click.testing import CliRunner
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
-from raft.bench import facts, rows
-from raft.bench.generators import KEY_BYTES, KEYS, PREPARED, ClosedLoop, keys, operations, summary
-from raft.bench.workloads import SIZES, WORKLOADS, chosen
 from raft.cli.bench import Numbers, loadable
 from raft.cli.bench_report import durability
 from raft.cli.main import run
 from raft.errors import BadConfiguration, InvariantViolated, NotLeader, OutcomeUnknown
 from raft.ops.process_usage import Usage, usage
+from raft.tools.bench import facts, rows
+from raft.tools.bench.generators import (
+    KEY_BYTES,
+    KEYS,
+    PREPARED,
+    ClosedLoop,
+    keys,
+    operations,
+    summary,
+)
+from raft.tools.bench.workloads import SIZES, WORKLOADS, chosen
 from tests.loaded_side import Side
 
 

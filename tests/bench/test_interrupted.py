@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from raft.bench.clusters import ExistingCluster
+from raft.tools.bench.clusters import ExistingCluster
 
 
 class Silent:

@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 
-from raft.bench.generators import LATE_SECONDS, TICK_SECONDS, OpenLoop, operations
-from raft.bench.worker import among
 from raft.errors import OutcomeUnknown, Overloaded
+from raft.tools.bench.generators import LATE_SECONDS, TICK_SECONDS, OpenLoop, operations
+from raft.tools.bench.worker import among
 from tests.loaded_side import Side
 
 

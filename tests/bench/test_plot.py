@@ -7,11 +7,11 @@ from xml.etree import ElementTree
 
 import pytest
 
-from raft.bench.plan import Row
-from raft.bench.plot import svg
-from raft.bench.rows import KEYS, blank
-from raft.bench.workloads import chosen
 from raft.cli.main import run
+from raft.tools.bench.plan import Row
+from raft.tools.bench.plot import svg
+from raft.tools.bench.rows import KEYS, blank
+from raft.tools.bench.workloads import chosen
 
 
 def line(name: str, outstanding: int, rate: float, p99_ms: float | None) -> Row:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 import raft
-from raft.bench.growth import disk_usage
 from raft.cli.main import run
+from raft.tools.bench.growth import disk_usage
 
 
 @pytest.mark.integration

@@ -12,10 +12,10 @@ import pytest_twisted
 from attrs import define
 from twisted.internet.defer import Deferred
 
-from raft.chaos.cluster import ChaosCluster, Template
-from raft.chaos.mesh import Mesh
-from raft.chaos.proxy import Mode
 from raft.client import RaftClient
+from raft.tools.chaos.cluster import ChaosCluster, Template
+from raft.tools.chaos.mesh import Mesh
+from raft.tools.chaos.proxy import Mode
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(60)]
 

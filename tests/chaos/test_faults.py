@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from raft.chaos.cluster import Template
-from raft.chaos.run import ChaosPlan, Run
-from raft.chaos.storm import FAULTS, unavailable
+from raft.tools.chaos.cluster import Template
+from raft.tools.chaos.run import ChaosPlan, Run
+from raft.tools.chaos.storm import FAULTS, unavailable
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(90)]
 

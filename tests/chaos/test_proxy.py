@@ -14,8 +14,8 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from raft.chaos.mesh import CLIENTS, Mesh
-from raft.chaos.proxy import STRANGER, Mode
+from raft.tools.chaos.mesh import CLIENTS, Mesh
+from raft.tools.chaos.proxy import STRANGER, Mode
 from raft.transport.boxes import encode_box
 
 pytestmark = pytest.mark.integration

@@ -15,12 +15,12 @@ import pytest_twisted
 from attrs import define
 from twisted.internet.defer import Deferred, succeed
 
-from raft.chaos import wall_clock
-from raft.chaos.clients import ChaosClient, Notes, stale_reads
-from raft.chaos.run import slope
-from raft.chaos.stage import Nobody, Stage
-from raft.chaos.storm import FAULTS, SWARM, FaultSchedule
-from raft.chaos.verdict import Logs, idle, judged
+from raft.tools.chaos import wall_clock
+from raft.tools.chaos.clients import ChaosClient, Notes, stale_reads
+from raft.tools.chaos.run import slope
+from raft.tools.chaos.stage import Nobody, Stage
+from raft.tools.chaos.storm import FAULTS, SWARM, FaultSchedule
+from raft.tools.chaos.verdict import Logs, idle, judged
 
 
 def storm(seed: str, *kinds: str) -> FaultSchedule:

@@ -37,7 +37,7 @@ from raft.interfaces import IClientService
 from raft.machines.kv import KeyValueStore
 from raft.ops.problems import problems
 from raft.transport.arguments import pack_results
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.server.listener import ClientListener
 from tests.ops.statuses import status_with
 

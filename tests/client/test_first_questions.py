@@ -7,7 +7,7 @@ from pytest_twisted import ensureDeferred
 from twisted.internet.defer import Deferred
 
 from raft.client import RaftClient
-from raft.node.callers.forwarding import Forwarder
+from raft.node.frontend.forwarding import Forwarder
 from raft.transport.client.protocol import ClientConnection
 from tests.node.running import Nodes, until
 

@@ -10,7 +10,7 @@ from twisted.internet.defer import succeed
 
 from raft.client import pinning
 from raft.errors import PeerRefused
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from raft.machines.kv import KeyValueStore
 from raft.numbering import OpenedSession, SessionCall
 from raft.transport import commands
 from raft.transport.arguments import pack_results, unpack_commands
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.server.listener import ClientListener
 
 pytestmark = pytest.mark.integration

@@ -13,9 +13,9 @@ import pytest
 from raft.formats.records import Kind
 from raft.interfaces import IStateMachine
 from raft.machines.coordination import CoordinationMachine
-from raft.replay.recording import Recording
 from raft.replica import schemas
 from raft.security.keys import NO_KEYS
+from raft.tools.replay.recording import Recording
 from tests.replay.data import Raw, encoded, listing, replay, write_directory
 from tests.replay.machines import Till
 

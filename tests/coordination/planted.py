@@ -16,9 +16,9 @@ from raft.coordination.waiters import PlaceInLine
 from raft.machines.coordination import history, leases, locks, queues, snapshots, ticking, timers
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.topics import ChangedTopics
+from raft.node.frontend.waiting_queries import ParkedQueries
 from raft.node.log.record_encoding import RecordEncoding
-from raft.node.parked_queries import ParkedQueries
-from raft.node.ticks import Ticks
+from raft.node.turn.ticks import Ticks
 
 FAULTS: dict[str, tuple[Any, str, str]] = {
     "time-not-faster": (

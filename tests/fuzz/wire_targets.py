@@ -22,7 +22,7 @@ from raft.transport.arguments import describe_error, pack_commands, pack_results
 from raft.transport.boxes import BadBox, Box, BoxParser, encode_box
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.connection import Counters
-from raft.transport.greeting import Identity, encode_answer, encode_greeting
+from raft.transport.handshake import Identity, encode_answer, encode_greeting
 from raft.transport.peer.incoming import Incoming, IncomingHooks
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import ReadingTurns

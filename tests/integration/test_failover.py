@@ -12,12 +12,12 @@ import pytest_twisted
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
-from raft.chaos.clients import Crowd, Notes
-from raft.chaos.verdict import judged, kept
 from raft.client import RaftClient
 from raft.errors import NotApplied, OutcomeUnknown, RaftError, Timeout
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.processes import ProcessCluster
+from raft.tools.chaos.clients import Crowd, Notes
+from raft.tools.chaos.verdict import judged, kept
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(200)]
 

@@ -31,26 +31,26 @@ SENTINELS = (
     Sentinel(
         "who is cut from a batch hears of another one's command",
         "L9",
-        "raft.node.callers.joined_boxes",
+        "raft.node.frontend.joined_boxes",
         "        count = index - self.start\n",
         "        count = index - self.start - 1\n",
-        "tests/node/callers/test_joined_storm.py::test_whoever_was_joined_with_others_hears_what_became_of_its_own_command",
+        "tests/node/frontend/test_joined_storm.py::test_whoever_was_joined_with_others_hears_what_became_of_its_own_command",
     ),
     Sentinel(
         "a command joins those that are before another batch",
         "S9",
-        "raft.node.callers.joined_boxes",
+        "raft.node.frontend.joined_boxes",
         "            or queued[-1] is not batch\n",
         "",
-        "tests/node/callers/test_joined_boxes.py::test_no_command_goes_past_one_that_came_before_it",
+        "tests/node/frontend/test_joined_boxes.py::test_no_command_goes_past_one_that_came_before_it",
     ),
     Sentinel(
         "who writes late in a long turn has the deadline of the first",
         "L9",
-        "raft.node.callers.joined_boxes",
+        "raft.node.frontend.joined_boxes",
         "            or context.clock() > self._until\n        )\n        if begins",
         "        )\n        if begins",
-        "tests/node/callers/test_joined_boxes.py::test_who_comes_late_in_a_long_turn_has_its_own_time",
+        "tests/node/frontend/test_joined_boxes.py::test_who_comes_late_in_a_long_turn_has_its_own_time",
     ),
     Sentinel(
         "a leader that is alone waits for another's answer",
@@ -969,7 +969,7 @@ SENTINELS = (
         "raft.batching.session_writes",
         "        if batch.sequence:\n            return SessionCall(",
         "        if False:\n            return SessionCall(",
-        "tests/node/callers/test_write_once.py::test_a_try_at_a_leader_that_hangs_ends_when_the_next_one_is_known",
+        "tests/node/frontend/test_write_once.py::test_a_try_at_a_leader_that_hangs_ends_when_the_next_one_is_known",
     ),
     Sentinel(
         "a write in doubt is repeated in the next session",
@@ -977,7 +977,7 @@ SENTINELS = (
         "raft.batching.session_writes",
         "if batch.in_doubt or account.resumed]",
         "if account.resumed]",
-        "tests/node/callers/test_write_once.py::test_what_the_last_copy_came_to_says_nothing_of_those_before",
+        "tests/node/frontend/test_write_once.py::test_what_the_last_copy_came_to_says_nothing_of_those_before",
     ),
     Sentinel(
         "a replaced write is answered as if it came back",
@@ -1032,7 +1032,7 @@ SENTINELS = (
     Sentinel(
         "a reader who sees nothing again is excused",
         "I19",
-        "raft.chaos.clients",
+        "raft.tools.chaos.clients",
         "seen = found or 0",
         "seen = found or before",
         "tests/chaos/test_storm.py::test_a_reader_that_sees_nothing_after_something_has_gone_back",
@@ -1040,7 +1040,7 @@ SENTINELS = (
     Sentinel(
         "clients that get nothing done are excused",
         "I17",
-        "raft.chaos.verdict",
+        "raft.tools.chaos.verdict",
         "if count >= IDLE_OPERATIONS and not done[name]",
         "if count >= IDLE_OPERATIONS and done[name] < 0",
         "tests/chaos/test_storm.py::test_a_client_that_never_gets_anything_done_is_a_violation",

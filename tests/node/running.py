@@ -10,7 +10,6 @@ from attrs import evolve
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
 from twisted.internet.task import deferLater
 
-from raft.clock import elapsed_seconds
 from raft.core import messages as ms
 from raft.core import outputs as out
 from raft.core.configuration import Member
@@ -19,6 +18,7 @@ from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
+from raft.runtime.clock import elapsed_seconds
 from raft.transport.ports import address_of
 
 LOOPBACK = "tcp:0:interface=127.0.0.1"

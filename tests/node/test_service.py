@@ -489,7 +489,7 @@ async def test_a_member_that_cannot_be_dialled_stops_nobody(nodes: Nodes) -> Non
 async def test_who_dials_cannot_fill_a_nodes_memory_with_names(nodes: Nodes) -> None:
     await nodes.found("a")
     node = nodes.all["a"]
-    from raft.transport.greeting import Greeting
+    from raft.transport.handshake import Greeting
 
     for number in range(3000):
         node.members.judge(Greeting(1, "", f"s{number}", "1", "peer", "", "tcp:127.0.0.1:1"))

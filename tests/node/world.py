@@ -13,9 +13,9 @@ from raft.codec import PLAIN
 from raft.errors import CommandError
 from raft.interfaces import IStateMachine
 from raft.node.bounds import Bounds
-from raft.node.callers.client_requests import ClientRequests
-from raft.node.callers.forwarding import Forwarder
 from raft.node.context import NodeContext, Serving, TurnQueue
+from raft.node.frontend.client_requests import ClientRequests
+from raft.node.frontend.forwarding import Forwarder
 from raft.node.requests.batches import Batch
 from raft.node.settings import NodeSettings
 from raft.replica import Replica
@@ -23,7 +23,7 @@ from raft.storage.memory import MemoryStorage
 from raft.testing.cluster.whole_node import WholeNode, leader_of
 from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import Outcome, Pool, World
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 
 __all__ = [
     "Journal",

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from raft.node.health.figures import Load
+from raft.node.health.measurements import Load
 from raft.node.health.reports import Condition
 
 RECOVERED = "the cluster old was recovered as old+new, and this node must join again"

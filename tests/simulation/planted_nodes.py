@@ -30,9 +30,8 @@ from raft.interfaces import Value
 from raft.machines.kv import KeyValueStore
 from raft.node.log.record_encoding import RecordEncoding
 from raft.node.members.changes import Changes
-from raft.node.members.cloned_directories import ClonedDirectories
+from raft.node.members.directory_checks import ClonedDirectories, KnownStarts
 from raft.node.members.known_members import KnownMembers
-from raft.node.members.known_starts import KnownStarts
 from raft.node.requests.reads import Reads
 from raft.node.turn.sending import Sending
 from raft.replica.outcomes import Result

@@ -16,7 +16,7 @@ from raft.formats.start_history import Lives
 from raft.numbering import SessionCall
 from raft.transport import boxes, commands, wire
 from raft.transport.client.protocol import ClientConnection
-from raft.transport.greeting import Identity, encode_answer, encode_greeting
+from raft.transport.handshake import Identity, encode_answer, encode_greeting
 from raft.transport.peer import incoming, outgoing
 from raft.transport.peer.network import PeerLimits
 

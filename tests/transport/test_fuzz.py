@@ -16,7 +16,7 @@ from raft.runtime.rate_limited_log import BURST_LINES
 from raft.transport import wire
 from raft.transport.boxes import Box, BoxParser, encode_box
 from raft.transport.connection import Counters
-from raft.transport.greeting import Identity, encode_greeting
+from raft.transport.handshake import Identity, encode_greeting
 from raft.transport.peer.incoming import Incoming, IncomingHooks
 from tests.transport.collaborators import events, policy
 

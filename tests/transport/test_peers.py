@@ -19,7 +19,7 @@ from raft.formats.start_history import Lives
 from raft.transport import wire
 from raft.transport.boxes import Box, BoxParser, encode_box
 from raft.transport.connection import Counters
-from raft.transport.greeting import (
+from raft.transport.handshake import (
     Greeting,
     Identity,
     encode_answer,

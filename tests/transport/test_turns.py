@@ -11,7 +11,7 @@ from zope.interface import classImplements
 from raft.interfaces import IClientService
 from raft.transport.arguments import pack_commands, pack_results
 from raft.transport.boxes import encode_box
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.server.listener import ClientListener
 from raft.transport.server.protocol import ClientServer
 from raft.transport.server.turns import READ_SECONDS

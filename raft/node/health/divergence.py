@@ -30,7 +30,7 @@ from twisted.logger import Logger
 
 from raft.core.outputs import Role
 from raft.node.context import NodeContext
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.wire import StateDigest
 
 PERIOD_SECONDS: Final = 1.0

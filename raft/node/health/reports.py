@@ -20,7 +20,7 @@ from raft.codec import UNREADABLE
 from raft.core.outputs import Role
 from raft.core.roles import Leader
 from raft.node.context import NodeContext
-from raft.node.health.figures import Load
+from raft.node.health.measurements import Load
 from raft.transport.peer.network import PeerNetwork
 
 MISSED: Final = 3

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from raft.core.outputs import Role, RoleChanged
 from raft.errors import RaftError
 from raft.node.context import NodeContext
-from raft.node.health.figures import WINDOW, Figures, usual
+from raft.node.health.measurements import WINDOW, Figures, usual
 from raft.node.health.reports import Reports
 from raft.node.health.slowness import SLOW
 

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
 from raft.transport.endpoints import parse_dial
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()

@@ -14,12 +14,11 @@ from raft.core.roles import Leader
 from raft.core.server import Server
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
+from raft.node.members.bootstrap import FoundingWatch, new_cluster_id
 from raft.node.members.checks import check_founders
-from raft.node.members.cloned_directories import ClonedDirectories
 from raft.node.members.connections import Connections
-from raft.node.members.founding import FoundingWatch, new_cluster_id
-from raft.node.members.known_starts import REJOIN, KnownStarts
-from raft.transport.greeting import Greeting
+from raft.node.members.directory_checks import REJOIN, ClonedDirectories, KnownStarts
+from raft.transport.handshake import Greeting
 from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()

@@ -34,7 +34,7 @@ from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.replica.backups import machine_chunks
 from raft.replica.schemas import fingerprint, switch_payload
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()

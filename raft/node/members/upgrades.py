@@ -16,7 +16,7 @@ from raft.node.context import NodeContext
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 from raft.replica.skips import SWITCH
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.peer.network import PeerNetwork
 
 MANUAL: Final = "upgrade"

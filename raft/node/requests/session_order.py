@@ -27,7 +27,7 @@ from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Time
 from raft.node.bounds import Bounds
 from raft.node.requests.answers import Answered, Outcome
 from raft.node.requests.batches import Batch, Place, Queue, too_early
-from raft.node.requests.gathering import Gathering
+from raft.node.requests.outcome_collector import Gathering
 from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
 

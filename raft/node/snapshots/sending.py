@@ -11,6 +11,7 @@ nobody's delay. A transfer that failed waits before the next try.
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -27,7 +28,6 @@ from raft.core import outputs as out
 from raft.errors import NotFound, StorageDamaged
 from raft.interfaces import SnapshotMeta
 from raft.node.context import NodeContext
-from raft.node.snapshots.allowance import Allowance
 from raft.node.snapshots.receiving import Origin
 from raft.transport.wire import SnapshotChunk
 
@@ -306,3 +306,25 @@ def _message(transfer: Transfer, meta: SnapshotMeta) -> ms.InstallSnapshot:
         meta.configuration_index,
         transfer.sequence,
     )
+
+
+@define(eq=False)
+class Allowance:
+    """Grants bytes in the order of the claims, each when those before have had their time.
+
+    Attributes:
+        bytes_per_second: 0 for no limit.
+    """
+
+    bytes_per_second: int
+    clock: Callable[[], float]
+    _free_at: float = -math.inf
+
+    def claim(self, size_bytes: int) -> float:
+        """Claim bytes; return in how many seconds they may leave."""
+        if not self.bytes_per_second:
+            return 0.0
+        now = self.clock()
+        begin = max(now, self._free_at)
+        self._free_at = begin + size_bytes / self.bytes_per_second
+        return begin - now

@@ -26,11 +26,10 @@ from raft.node.log.node_log import NodeLog
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
-from raft.node.snapshots.allowance import Allowance
 from raft.node.snapshots.installing import Installing
 from raft.node.snapshots.policy import SnapshotPolicy, first_kept
 from raft.node.snapshots.receiving import Receiving
-from raft.node.snapshots.sending import SendingSnapshots
+from raft.node.snapshots.sending import Allowance, SendingSnapshots
 from raft.replica.snapshot_format import GivenUp
 
 _log = Logger()

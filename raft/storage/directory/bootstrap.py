@@ -17,8 +17,8 @@ import re
 from typing import Final
 
 from raft.core.founding import FOUNDING_TERM
-from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import StorageDamaged
+from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files
 from raft.storage.readonly import ReadOnlyFiles
 from raft.storage.wal.recovery import Recovery

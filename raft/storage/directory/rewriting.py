@@ -11,8 +11,8 @@ import contextlib
 import os
 from typing import Final
 
-from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.formats.encryption import FileCipher
+from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, keys_of, read_all, replace_file, sync, write_all
 from raft.storage.snapshots import SnapshotFiles
 from raft.storage.wal import frames, segments

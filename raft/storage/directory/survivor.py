@@ -31,9 +31,9 @@ from zlib import crc32
 from attrs import frozen
 
 from raft.core.outputs import HardState
-from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
 from raft.formats.records import decode
+from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, read_all, replace_file
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import LogWriter

@@ -40,8 +40,8 @@ from attrs import evolve, frozen
 from twisted.logger import Logger
 
 from raft.core.outputs import HardState
-from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import BadConfiguration, StorageDamaged
+from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, read_all, replace_file
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave

@@ -17,9 +17,9 @@ from attrs import define, evolve
 from twisted.logger import Logger
 
 from raft.core.configuration import Configuration
-from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import RaftError, StorageDamaged, StorageFailed, StorageFull
 from raft.interfaces import IStorage, Recovered, SnapshotMeta
+from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import read_peers
 from raft.storage.files import Files, failure

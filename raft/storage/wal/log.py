@@ -32,9 +32,9 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft.core.outputs import HardState
-from raft.defaults import SEGMENT_SIZE_BYTES
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged
 from raft.interfaces import ISnapshotWriter, IStorage, Recovered, SnapshotMeta
+from raft.runtime.defaults import SEGMENT_SIZE_BYTES
 from raft.storage.files import Files, failure
 from raft.storage.reserve import ReservedFiles
 from raft.storage.snapshots import SnapshotFiles

@@ -18,11 +18,11 @@ from raft.core.server import Options
 from raft.errors import Diverged
 from raft.interfaces import ReadTerms, Recovered
 from raft.node.bounds import Bounds
-from raft.node.callers.local_calls import LocalReads, LocalWrites
 from raft.node.context import NodeContext, TurnQueue
+from raft.node.frontend.local_calls import LocalReads, LocalWrites
 from raft.node.health.divergence import DivergenceWatch, Judgement
 from raft.node.settings import NodeSettings
-from raft.node.ticks import Ticks
+from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
 from raft.replica import Replica
 from raft.storage.memory import MemoryStorage

@@ -14,7 +14,7 @@ from raft.node.health.divergence import DivergenceWatch
 from raft.node.turn.turn import Turn
 from raft.testing.cluster.links import Links
 from raft.testing.cluster.world import World
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.wire import SnapshotChunk, StateDigest
 
 DELAY_SECONDS: Final = 0.001

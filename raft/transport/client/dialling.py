@@ -22,7 +22,7 @@ from raft.transport.client.failures import (
 )
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import client_endpoint, parse_dial
-from raft.transport.greeting import Greeting, read_greeting
+from raft.transport.handshake import Greeting, read_greeting
 from raft.transport.tls.client_side import TlsDialler
 from raft.transport.tls.session import TlsSession
 

@@ -52,7 +52,7 @@ from raft.transport.client.boxes import Results as Results
 from raft.transport.client.failures import connection_lost
 from raft.transport.commands import Question
 from raft.transport.connection import BoxConnection, Counters
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.overload import is_too_much
 from raft.transport.wire import BadMessage
 

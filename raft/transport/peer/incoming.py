@@ -18,7 +18,7 @@ from raft.transport.boxes import (
     BoxParser,
 )
 from raft.transport.connection import BoxConnection, Counters
-from raft.transport.greeting import (
+from raft.transport.handshake import (
     Greeting,
     Identity,
     encode_answer,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from zope.interface import Interface
 
 from raft.core.messages import Message
-from raft.transport.greeting import Greeting, Identity
+from raft.transport.handshake import Greeting, Identity
 from raft.transport.wire import SnapshotChunk, StateDigest
 
 

@@ -22,7 +22,7 @@ from raft.core.messages import Message
 from raft.errors import BadConfiguration
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import parse_dial, server_endpoint
-from raft.transport.greeting import Greeting, Identity, objection
+from raft.transport.handshake import Greeting, Identity, objection
 from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff

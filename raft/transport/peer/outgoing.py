@@ -38,7 +38,7 @@ from raft.transport.boxes import (
 )
 from raft.transport.connection import BoxConnection, Counters
 from raft.transport.endpoints import client_endpoint, parse_dial, quoted
-from raft.transport.greeting import (
+from raft.transport.handshake import (
     Greeting,
     Identity,
     encode_greeting,

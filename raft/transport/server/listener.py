@@ -22,7 +22,7 @@ from raft.interfaces import IClientService
 from raft.runtime.monotonic_reactor import MonotonicReactor
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import server_endpoint
-from raft.transport.greeting import Identity
+from raft.transport.handshake import Identity
 from raft.transport.server.authorization import AuthorizingServer
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import NodeTurns, ReadingTurns

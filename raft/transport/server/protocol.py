@@ -18,10 +18,10 @@ from twisted.internet.defer import maybeDeferred
 from twisted.protocols import amp
 from twisted.python.failure import Failure
 
-from raft.defaults import REQUEST_TIMEOUT_SECONDS
 from raft.errors import BadCommand, RaftError, Refused
 from raft.interfaces import PLAIN_TERMS, IWaitService, ReadTerms, Stated
 from raft.numbering import SessionCall
+from raft.runtime.defaults import REQUEST_TIMEOUT_SECONDS
 from raft.transport import commands
 from raft.transport.arguments import BadValue, describe_error, unpack_commands
 from raft.transport.boxes import (
@@ -38,7 +38,7 @@ from raft.transport.boxes import (
 )
 from raft.transport.commands import Question
 from raft.transport.connection import Counters
-from raft.transport.greeting import (
+from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_refusal,

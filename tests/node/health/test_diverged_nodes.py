@@ -21,7 +21,7 @@ from raft.node.service import RaftService
 from raft.storage.directory.data_directory import DataDirectory
 from raft.transport.client.dialling import dial
 from raft.transport.commands import Status
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.wire import StateDigest
 from tests.node.running import Nodes, outcome, until
 

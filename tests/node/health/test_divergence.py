@@ -23,7 +23,7 @@ from raft.node.health.divergence import (
     DivergenceWatch,
 )
 from raft.replica.digest import BLOCK_ENTRIES
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.wire import StateDigest
 from tests.node.world import Journal, Node, Wire, World, leader_of, others
 

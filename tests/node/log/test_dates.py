@@ -16,7 +16,7 @@ from raft.codec import PLAIN
 from raft.formats.backup_file import BackupWriter, encode_meta
 from raft.formats.records import NO_OP_PAYLOAD, Kind, encode
 from raft.interfaces import Context, IRevivedStateMachine, Value
-from raft.node.rescue import restore_file
+from raft.node.recovery import restorations as restore_file
 from raft.replica import Replica
 from raft.testing import SimCluster, check_determinism
 from raft.testing.cluster.in_process import InProcessCluster

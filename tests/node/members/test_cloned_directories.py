@@ -16,12 +16,13 @@ from raft.core.outputs import Role
 from raft.core.server import Options
 from raft.errors import RaftError, StorageFailed, StorageFull
 from raft.formats.start_history import Lives
-from raft.node.members import cloned_directories, connections
-from raft.node.members.cloned_directories import durable_term
+from raft.node.members import connections
+from raft.node.members import directory_checks as cloned_directories
+from raft.node.members.directory_checks import durable_term
 from raft.node.service import RaftService
 from raft.storage.directory.starts import PEER_LIVES_NAME, read_peers
 from raft.storage.files import RealFiles
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, Nodes, until
 

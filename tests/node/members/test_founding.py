@@ -20,10 +20,10 @@ from raft.core.messages import AppendEntries, Entries
 from raft.core.outputs import Role
 from raft.node.health.start_report import founders_warning
 from raft.node.members import connections
-from raft.node.members.founding import FoundingWatch, has_committed, is_ordered
+from raft.node.members.bootstrap import FoundingWatch, has_committed, is_ordered
 from raft.node.service import RaftService
 from raft.transport.boxes import BoxParser
-from raft.transport.greeting import Greeting, Identity, encode_greeting, read_greeting
+from raft.transport.handshake import Greeting, Identity, encode_greeting, read_greeting
 from tests.core.cluster import newcomer
 from tests.node.running import Nodes, until
 from tests.node.world import a_context

@@ -17,7 +17,7 @@ from raft.core.server import Options
 from raft.errors import BadBackup, ConfigurationAbandoned, NotAppended, StateMachineFailed
 from raft.node.bounds import Bounds
 from raft.node.service import RaftService
-from raft.transport.greeting import Greeting
+from raft.transport.handshake import Greeting
 from tests.node.ledgers import Ledger1, Ledger2, Ledger3, PlainLedger
 from tests.node.running import Nodes, outcome, until
 

@@ -1,0 +1,280 @@
+"""Boxes of encoded commands and queries in, packed results out."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import repeat
+
+from attrs import define, field
+
+from raft.codec import Codec
+from raft.errors import NodeStopped, NotAppended, RaftError
+from raft.formats.records import Kind, session_payloads
+from raft.interfaces import PLAIN_TERMS, ReadTerms, Stated, StatedAnswer
+from raft.node.context import NodeContext, Serving
+from raft.node.frontend.forwarding import Forwarder
+from raft.node.frontend.joined_boxes import JoinedReads, JoinedWrites
+from raft.node.frontend.named_callers import NamedCaller
+from raft.node.frontend.withheld_results import WithheldResults
+from raft.node.requests.answers import TOO_LARGE, Answered, Outcome, nobody, pack_outcomes
+from raft.node.requests.batches import Batch, Place
+from raft.node.requests.outcome_collector import Gathering, outcome_of
+from raft.node.requests.pending import PendingRequests
+from raft.node.requests.reads import ReadBatch
+from raft.numbering import SessionCall
+
+
+def packing(answer: StatedAnswer) -> Callable[[list[Outcome] | RaftError], None]:
+    """Return what takes a batch's outcomes and gives `answer` their packed form."""
+
+    def packed(result: list[Outcome] | RaftError) -> None:
+        answer(result if isinstance(result, RaftError) else pack_outcomes(result))
+
+    return packed
+
+
+def _stating(
+    answer: StatedAnswer, batches: list[Batch]
+) -> Callable[[list[Outcome] | RaftError], None]:
+    """Return what gives `answer` the packed outcomes, with the index of the last command."""
+
+    def stated(result: list[Outcome] | RaftError) -> None:
+        end = max(batch.end for batch in batches)
+        if isinstance(result, RaftError) or not end:
+            packing(answer)(result)
+        else:
+            answer(Stated(pack_outcomes(result), end - 1))
+
+    return stated
+
+
+def _numbered(
+    commands: list[bytes], refused: dict[int, Outcome], session: SessionCall
+) -> list[bytes]:
+    """Return the payloads of those commands that are not refused; each keeps its number."""
+    payloads = session_payloads(session.id, session.sequence, session.low_mark, commands)
+    if not refused:
+        return payloads
+    return [payload for at, payload in enumerate(payloads) if at not in refused]
+
+
+def places_of(
+    parts: list[list[bytes]], count: int, refused: dict[int, Outcome], session: SessionCall
+) -> Iterator[Place]:
+    """Yield the place of each part of a box of `count` commands in `session`.
+
+    Numbers of commands that are refused belong to the part before them, or to the first one.
+    """
+    accepted = [at for at in range(count) if at not in refused] if refused else range(count)
+    begin = reached = 0
+    for part in parts:
+        reached += len(part)
+        end = accepted[reached] if reached < len(accepted) else count
+        whole = end - begin == len(part)
+        yield Place(
+            session.id, session.sequence + begin, session.sequence + end, session.low_mark, whole
+        )
+        begin = end
+
+
+@define(eq=False)
+class ClientRequests:
+    """Takes what clients write and read.
+
+    Attributes:
+        take: takes queries, or refuses them if this node may not answer.
+        only_queues: tells whether a command may wait for the next one; None if none may.
+    """
+
+    context: NodeContext
+    serving: Serving
+    pending: PendingRequests
+    forwarder: Forwarder
+    codec: Codec
+    take: Callable[[ReadBatch], None]
+    only_queues: Callable[[bytes], bool] | None = None
+    _writes: JoinedWrites = field(init=False)
+    _reads: JoinedReads = field(init=False)
+    _withheld: WithheldResults = field(init=False)
+    """How often clients have asked for the leader."""
+
+    def __attrs_post_init__(self) -> None:
+        """Join what comes alone."""
+        self._writes = JoinedWrites(self.context, self.pending)
+        self._reads = JoinedReads(self.context, self.pending, self.take)
+        self._withheld = WithheldResults(self.context.clock)
+
+    def write_batch(
+        self,
+        commands: list[bytes],
+        timeout_seconds: float,
+        answer: StatedAnswer,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+        caller: NamedCaller | None = None,
+    ) -> None:
+        """Check, then append; or pass on to the leader if this node is set to forward."""
+        if not self.serving.is_on:
+            raise NodeStopped()
+        if self._withheld.kept and self._answers_retry(session, len(commands), answer):
+            return
+        overloaded = self.pending.backlog.refusal(timeout_seconds, len(commands))
+        if overloaded is not None:
+            # Before anything is spent on the commands: there are many of these.
+            raise overloaded
+        check = self.codec.check if caller is None else caller.check
+        forwards = self.forwarder.is_needed
+        if len(commands) == 1 and session is None and not (with_index or forwards):
+            if self._passes(commands[0], answer, check):
+                self._writes.write(commands[0], timeout_seconds).waiting.append(answer)
+            return
+        deadline = self.context.clock() + timeout_seconds
+        accepted, refused = checked(commands, check)
+        if forwards and (session is not None or (accepted and (caller or not refused))):
+            # The leader must hear of all numbers of a session, of bad commands too.
+            self.forwarder.write_batch(
+                commands, timeout_seconds, answer, with_index, session, caller
+            )
+        elif not accepted:
+            packing(answer)([refused[at] for at in sorted(refused)])
+            if session is not None:
+                # The numbers count as answered: what follows them has its turn all the same.
+                places = places_of([[]], len(commands), refused, session)
+                self._write_in_session([Batch([], deadline, nobody)], places)
+        else:
+            self._append(commands, accepted, refused, deadline, answer, with_index, session)
+
+    def _append(
+        self,
+        commands: list[bytes],
+        accepted: list[bytes],
+        refused: dict[int, Outcome],
+        deadline: float,
+        answer: StatedAnswer,
+        with_index: bool,
+        session: SessionCall | None,
+    ) -> None:
+        """Write the accepted commands of a box, in parts that share one answer."""
+        batches: list[Batch] = []
+        tell = _stating(answer, batches) if with_index else packing(answer)
+        if session is not None:
+            accepted = _numbered(commands, refused, session)
+            tell = partial(self._withheld.answer, session, tell) if len(commands) > 1 else tell
+        parts = list(parts_of(accepted))
+        # All parts are known before the first can be answered.
+        batches += map(Batch, parts, repeat(deadline), gathered(tell, refused, parts))
+        if session is None:
+            for batch in batches:
+                self.pending.write(batch)
+        else:
+            if self.only_queues is not None and len(commands) == 1:
+                batches[0].lingers = self.only_queues(commands[0])
+            places = places_of(parts, len(commands), refused, session)
+            self._write_in_session(batches, places)
+
+    def _answers_retry(self, session: SessionCall | None, count: int, answer: StatedAnswer) -> bool:
+        """Answer a request for results that an earlier answer had no room for, if it is one."""
+        outcomes = None if session is None else self._withheld.retried(session, count)
+        if outcomes is not None:
+            answer(Stated(pack_outcomes(outcomes), self.context.replica.last_applied))
+        return outcomes is not None
+
+    def _passes(self, payload: bytes, answer: StatedAnswer, check: Callable[[bytes], None]) -> bool:
+        """Tell whether the one item of a box may be taken; `answer` hears why not."""
+        try:
+            check(payload)
+        except RaftError as error:
+            answer(pack_outcomes([outcome_of(error)]))
+            return False
+        return True
+
+    def _write_in_session(self, batches: list[Batch], places: Iterable[Place]) -> None:
+        """Write the parts of a box in their order; behind one that is refused none goes."""
+        refused = False
+        for batch, place in zip(batches, places, strict=True):
+            batch.kind, batch.place = Kind.SESSION_COMMAND, place
+            if refused:
+                batch.finish(NotAppended("what comes before it was refused"))
+            else:
+                self.pending.write(batch)
+                refused = batch.answered
+
+    def read_batch(
+        self, queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
+    ) -> None:
+        """Answer from a state as `terms` say, and tell which it was."""
+        if not self.serving.is_on:
+            raise NodeStopped()
+        if len(queries) == 1 and terms is PLAIN_TERMS:
+            if self._passes(queries[0], answer, self.codec.check):
+                self._reads.read(queries[0], timeout_seconds, answer)
+            return
+        deadline = self.context.clock() + timeout_seconds
+        accepted, refused = checked(queries, self.codec.check)
+        if not accepted:
+            packing(answer)([refused[at] for at in sorted(refused)])
+            return
+
+        def tell(result: list[Outcome] | RaftError) -> None:
+            if isinstance(result, RaftError):
+                answer(result)
+            else:
+                packed = pack_outcomes(result, TOO_LARGE)
+                answer(Stated(packed, batch.index, batch.age_seconds))
+
+        (take,) = gathered(tell, refused, [accepted])
+        batch = ReadBatch(accepted, deadline, take, terms, caller=answer)
+        self.take(batch)
+
+
+PART_BYTES = 1 << 20
+"""Commands of one part: followers get them in messages of this order, however uneven they are."""
+
+
+def checked(
+    payloads: list[bytes], check: Callable[[bytes], None]
+) -> tuple[list[bytes], dict[int, Outcome]]:
+    """Return the payloads that pass `check`, and the outcomes of the others by position."""
+    try:
+        for payload in payloads:
+            check(payload)
+    except RaftError:
+        return _sorted_out(payloads, check)
+    return payloads, {}
+
+
+def _sorted_out(
+    payloads: list[bytes], check: Callable[[bytes], None]
+) -> tuple[list[bytes], dict[int, Outcome]]:
+    refused: dict[int, Outcome] = {}
+    for position, payload in enumerate(payloads):
+        try:
+            check(payload)
+        except RaftError as error:
+            refused[position] = outcome_of(error)
+    return [each for at, each in enumerate(payloads) if at not in refused], refused
+
+
+def parts_of(payloads: list[bytes]) -> Iterator[list[bytes]]:
+    """Cut `payloads` into parts of at most `PART_BYTES`, at least one payload each."""
+    if sum(map(len, payloads)) <= PART_BYTES:
+        yield payloads
+        return
+    begin = size_bytes = 0
+    for at, payload in enumerate(payloads):
+        size_bytes += len(payload)
+        if size_bytes > PART_BYTES and at > begin:
+            yield payloads[begin:at]
+            begin, size_bytes = at, len(payload)
+    yield payloads[begin:]
+
+
+def gathered(
+    answer: Answered, refused: dict[int, Outcome], parts: list[list[bytes]]
+) -> list[Answered]:
+    """Return what takes the result of each part, so that `answer` gets one for all of them."""
+    if len(parts) == 1 and not refused:
+        return [answer]
+    gathering = Gathering(answer, refused)
+    return [gathering.part(len(part)) for part in parts]

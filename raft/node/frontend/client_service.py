@@ -1,0 +1,273 @@
+"""What a node offers to its clients: each call is passed on to the part that does it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Protocol
+
+from attrs import asdict, define, field
+from twisted.internet.defer import Deferred
+from zope.interface import implementer
+
+from raft.core.configuration import Member
+from raft.errors import RaftError
+from raft.interfaces import (
+    PLAIN_TERMS,
+    IClientService,
+    IRescueService,
+    IWaitService,
+    ReadTerms,
+    Stated,
+    StatedAnswer,
+)
+from raft.internal_interfaces import IUpgradeService
+from raft.node.frontend.client_requests import ClientRequests
+from raft.node.frontend.named_callers import NamedCaller
+from raft.node.frontend.session_entries import SessionEntries
+from raft.node.recovery.backups import Backups
+from raft.node.recovery.restorations import Restorations
+from raft.node.requests.answers import TOO_LARGE, Outcome, pack_outcome
+from raft.node.requests.reads import ReadBatch
+from raft.node.requests.refusals import elsewhere
+from raft.numbering import OpenedSession, SessionCall
+from raft.security.names import Principal
+from raft.transport.tls.node_side import NodeTls
+
+
+class NodeApi(Protocol):
+    """The calls of `RaftService` that clients reach unchanged."""
+
+    def leader(self) -> str | None:
+        """Return the id of the leader this node knows, or None."""
+
+    def leader_address(self) -> str | None:
+        """Return the leader's client address, or None if it is not known."""
+
+    def status(self) -> dict[str, object]:
+        """Return what this node knows of itself and its cluster, as plain values."""
+
+    def entry(self, index: int) -> dict[str, object]:
+        """Return the committed entry at `index` as a dict of plain values."""
+
+    def take_snapshot(self) -> Deferred[int]:
+        """Take a snapshot; fires with its last index."""
+
+    def transfer_leadership(self, target: str | None, timeout: float) -> Deferred[str]:
+        """Transfer the leadership; fires with the new leader's id."""
+
+    def skip(self, index: int, timeout: float) -> Deferred[int]:
+        """Let no server execute the command of an entry."""
+
+    def finalize_upgrade(self, timeout: float) -> Deferred[bool]:
+        """Switch to the new version or schema."""
+
+    def set_configuration(
+        self,
+        members: Sequence[Member],
+        timeout: float,
+        *,
+        replace: bool,
+        expected_index: int | None,
+        force: bool,
+    ) -> Deferred[None]:
+        """Add or update `members`, or make them the cluster."""
+
+
+@implementer(IClientService, IRescueService, IUpgradeService, IWaitService)
+@define(eq=False)
+class ClientService:
+    """Stands between the client listener and one node."""
+
+    requests: ClientRequests
+    node: NodeApi
+    sessions: SessionEntries
+    backups: Backups
+    restorations: Restorations
+    park: Callable[[ReadBatch], None]
+    querying: Callable[[], list[str]] = list
+    """Returns the members that are in a slow query."""
+
+    def on_behalf_of(self, name: Principal, tls: NodeTls) -> ClientService:
+        """Return the same service for a client with a proven name."""
+        requests = self.requests
+        caller = NamedCaller(name, tls, requests.codec, requests.context.calls)
+        return NamedService(**asdict(self, recurse=False), caller=caller)
+
+    def write_batch(
+        self,
+        commands: list[bytes],
+        timeout_seconds: float,
+        answer: StatedAnswer,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+    ) -> None:
+        """Append commands."""
+        self.requests.write_batch(commands, timeout_seconds, answer, with_index, session)
+
+    def read_batch(
+        self, queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
+    ) -> None:
+        """Answer queries."""
+        self.requests.read_batch(queries, timeout_seconds, terms, answer)
+
+    def wait_for(
+        self, query: bytes, timeout_seconds: float, min_index: int, answer: StatedAnswer
+    ) -> None:
+        """Answer a query when the machine has an answer."""
+
+        def tell(result: list[Outcome] | RaftError) -> None:
+            if isinstance(result, RaftError):
+                answer(result)
+            else:
+                answer(Stated(pack_outcome(result[0], TOO_LARGE), batch.index, batch.age_seconds))
+
+        deadline = self.requests.context.clock() + timeout_seconds
+        terms = ReadTerms("local", min_index) if min_index else PLAIN_TERMS
+        batch = ReadBatch([query], deadline, tell, terms)
+        self.park(batch)
+
+    def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
+        """Open a session."""
+        return self.requests.serving.call(timeout_seconds, partial(self.sessions.open, nonce=nonce))
+
+    def keep_sessions(
+        self, sessions: Sequence[bytes], timeout_seconds: float
+    ) -> Deferred[list[bool]]:
+        """Keep sessions alive."""
+        return self.requests.serving.call(timeout_seconds, partial(self.sessions.keep, sessions))
+
+    def close_sessions(
+        self, sessions: Sequence[bytes], timeout_seconds: float
+    ) -> Deferred[list[bool]]:
+        """End sessions."""
+        return self.requests.serving.call(timeout_seconds, partial(self.sessions.close, sessions))
+
+    def status(self) -> dict[str, object]:
+        """Return the node's status."""
+        return self.node.status()
+
+    def leader(self) -> tuple[str, str, list[str], list[str], bool]:
+        """See `IClientService`.
+
+        A server that was removed names the address of a member, and no leader. A leader that is no
+        member of what has come here so far has no address for the client: it is better off with the
+        word of another node.
+        """
+        leader, server = self.node.leader(), self.requests.context.server
+        members = [each.client_address for each in server.configuration.members]
+        if leader is None or server.configuration.member(leader) is None:
+            return "", elsewhere(server), members, [], False
+        forwards = self.requests.context.settings.forward
+        return leader, self.node.leader_address() or "", members, self.querying(), forwards
+
+    def set_configuration(
+        self,
+        members: tuple[Member, ...],
+        timeout_seconds: float,
+        replace: bool = False,
+        expected_index: int | None = None,
+        force: bool = False,
+    ) -> Deferred[None]:
+        """Add or update `members`, or make them the cluster."""
+        return self.node.set_configuration(
+            members, timeout_seconds, replace=replace, expected_index=expected_index, force=force
+        )
+
+    def get_entry(self, index: int) -> dict[str, object]:
+        """Return the committed entry at `index`."""
+        return self.node.entry(index)
+
+    def transfer_leadership(self, target: str | None, timeout_seconds: float) -> Deferred[str]:
+        """Hand the leadership on."""
+        return self.node.transfer_leadership(target, timeout_seconds)
+
+    def take_snapshot(self) -> Deferred[int]:
+        """Take a snapshot."""
+        return self.node.take_snapshot()
+
+    def skip(self, index: int, timeout_seconds: float) -> Deferred[int]:
+        """Let no server execute the command of an entry."""
+        return self.node.skip(index, timeout_seconds)
+
+    def finalize_upgrade(self, timeout_seconds: float) -> Deferred[bool]:
+        """Switch to the new version or schema."""
+        return self.node.finalize_upgrade(timeout_seconds)
+
+    def begin_backup(self, timeout_seconds: float) -> Deferred[tuple[str, bytes]]:
+        """Begin a backup of this node's state."""
+        return Deferred.fromCoroutine(self.backups.begin(timeout_seconds))
+
+    def backup_piece(self, name: str, number: int) -> Deferred[bytes]:
+        """Return a piece of a backup."""
+        return Deferred.fromCoroutine(self.backups.piece(name, number))
+
+    def end_backup(self, name: str) -> None:
+        """Forget a backup."""
+        self.backups.end(name)
+
+    def begin_restore(self, id: bytes, meta: bytes, replace: bool) -> None:
+        """Take the pieces of a backup from here on."""
+        self.restorations.begin(id, meta, replace)
+
+    def restore_piece(
+        self, id: bytes, offset: int, piece: bytes, timeout_seconds: float
+    ) -> Deferred[None]:
+        """Append a piece of a backup."""
+        piecewise = self.restorations.piece(id, offset, piece, timeout_seconds)
+        return Deferred.fromCoroutine(piecewise)
+
+    def end_restore(
+        self, id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float
+    ) -> Deferred[int]:
+        """Let a backup replace the state."""
+        ending = self.restorations.end(id, size_bytes, digest, timeout_seconds)
+        return Deferred.fromCoroutine(ending)
+
+
+@define(eq=False)
+class NamedService(ClientService):
+    """Keeps a client to its own sessions, and names it in what is passed on to the leader."""
+
+    caller: NamedCaller = field(kw_only=True)
+
+    def write_batch(
+        self,
+        commands: list[bytes],
+        timeout_seconds: float,
+        answer: StatedAnswer,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+    ) -> None:
+        """Append the commands that the caller may write."""
+        caller = self.caller
+        if session is not None and session.id != caller.last_session:
+            caller.require_own("Write", [session.id])
+        self.requests.write_batch(commands, timeout_seconds, answer, with_index, session, caller)
+
+    def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
+        """Open a session that is the caller's."""
+        entries, marked = self.sessions, self.caller.marked(nonce)
+        return self.requests.serving.call(
+            timeout_seconds, lambda seconds: entries.open(seconds, marked, caller=self.caller)
+        )
+
+    def keep_sessions(
+        self, sessions: Sequence[bytes], timeout_seconds: float
+    ) -> Deferred[list[bool]]:
+        """Keep the caller's sessions alive."""
+        self.caller.require_own("KeepSessions", sessions)
+        keep = self.sessions.keep
+        return self.requests.serving.call(
+            timeout_seconds, lambda left: keep(sessions, left, self.caller)
+        )
+
+    def close_sessions(
+        self, sessions: Sequence[bytes], timeout_seconds: float
+    ) -> Deferred[list[bool]]:
+        """End the caller's sessions."""
+        self.caller.require_own("CloseSessions", sessions)
+        close = self.sessions.close
+        return self.requests.serving.call(
+            timeout_seconds, lambda left: close(sessions, left, self.caller)
+        )

@@ -1,0 +1,227 @@
+"""Passing on to the leader what only it can write, for nodes that are set to do so."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import msgspec
+from attrs import Factory, define
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout, cause_of
+from raft.interfaces import Stated, StatedAnswer
+from raft.node.context import NodeContext
+from raft.node.frontend.named_callers import NamedCaller
+from raft.numbering import SessionCall
+from raft.transport.arguments import pack_results
+from raft.transport.boxes import pair
+from raft.transport.client.dialling import dial
+from raft.transport.client.protocol import ClientConnection, Results
+from raft.transport.overload import is_too_much
+from raft.transport.tls.node_side import NodeTls
+
+HOP_SECONDS = 0.05
+"""What each hop takes off the time-out: two nodes that each think the other leads end soon."""
+DIAL_SECONDS = 2.0
+
+
+T = TypeVar("T")
+
+
+@define(eq=False)
+class Forwarded:
+    """A question on its way to another node.
+
+    `ask` asks it over a connection, and is told how many milliseconds are left; `refuse` takes the
+    error if it cannot be asked. `deadline` is in monotonic seconds.
+    """
+
+    size_bytes: int
+    deadline: float
+    ask: Callable[[ClientConnection, int], object]
+    refuse: Callable[[RaftError], object]
+    caller: NamedCaller | None = None
+    timer: Any = None
+
+
+@define(eq=False)
+class Forwarder:
+    """One connection to the present leader's client address, made when it is needed.
+
+    Attributes:
+        client_address: returns where clients reach a member, or nothing.
+        tls: the node's. With it each question names its caller, or else this node.
+        failed_dials: how often it could not connect to the leader.
+    """
+
+    context: NodeContext
+    client_address: Callable[[str], str]
+    tls: NodeTls | None = None
+    failed_dials: int = 0
+    _address: str = ""
+    _connection: ClientConnection | None = None
+    _dialling: Deferred[None] | None = None
+    _waiting: list[Forwarded] = Factory(list)
+
+    @property
+    def follows(self) -> bool:
+        """Whether this node knows another server that leads."""
+        leader = self.context.server.leader_id
+        return leader is not None and leader != self.context.id
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether writes go on to the leader: set so, and another server leads."""
+        return self.context.settings.forward and self.follows
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no question waits for the leader's answer."""
+        return not self._waiting and not (self._connection and self._connection.outstanding)
+
+    @property
+    def leader_address(self) -> str:
+        """The leader's client address, or nothing if it is not known."""
+        leader = self.context.server.leader_id
+        return self.client_address(leader) if leader else ""
+
+    def write_batch(
+        self,
+        commands: list[bytes],
+        timeout_seconds: float,
+        answer: StatedAnswer,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+        caller: NamedCaller | None = None,
+    ) -> None:
+        """Write through the leader; whatever it answers is the answer."""
+
+        def ask(connection: ClientConnection, timeout_ms: int) -> None:
+            connection.write_batch(commands, timeout_ms, with_index, session).addCallbacks(
+                lambda results: answer(_stated(results)),
+                lambda failure: answer(_error(failure)),
+            )
+
+        self._pass_on(timeout_seconds, sum(map(len, commands)), ask, answer, caller)
+
+    def question(
+        self,
+        timeout_seconds: float,
+        ask: Callable[[ClientConnection, int], Deferred[T]],
+        caller: NamedCaller | None = None,
+    ) -> Deferred[T]:
+        """Let `ask` ask the leader; fires, or fails, with its answer."""
+        asked: Deferred[T] = Deferred()
+
+        def asking(connection: ClientConnection, timeout_ms: int) -> None:
+            ask(connection, timeout_ms).addCallbacks(
+                lambda answer: None if asked.called else asked.callback(answer),
+                lambda failure: refuse(_error(failure)),
+            )
+
+        def refuse(error: RaftError) -> None:
+            # A caller that cancelled has its answer.
+            if not asked.called:
+                asked.errback(error)
+
+        self._pass_on(timeout_seconds, 0, asking, refuse, caller)
+        return asked
+
+    def _pass_on(
+        self,
+        timeout_seconds: float,
+        size_bytes: int,
+        ask: Callable[[ClientConnection, int], object],
+        refuse: Callable[[RaftError], object],
+        caller: NamedCaller | None,
+    ) -> None:
+        left, address = timeout_seconds - HOP_SECONDS, self.leader_address
+        if not address or left <= 0:
+            refuse(NotAppended("the leader cannot be reached from here in time"))
+            return
+        if address != self._address:
+            self.close()
+            self._address = address
+        question = Forwarded(size_bytes, self.context.clock() + left, ask, refuse, caller)
+        if self._connection is not None:
+            self._ask(self._connection, question)
+        elif is_too_much(
+            sum(each.size_bytes for each in self._waiting),
+            size_bytes,
+            self.context.settings.bounds.forwarded_bytes,
+        ):
+            refuse(Overloaded("the connection with the leader is not made yet"))
+        else:
+            self._wait(question, left)
+
+    def _wait(self, question: Forwarded, seconds: float) -> None:
+        question.timer = self.context.reactor.callLater(seconds, self._expire, question)
+        self._waiting.append(question)
+        if self._dialling is None:
+            dialled = dial(self.context.reactor, self._address, DIAL_SECONDS, tls=self.tls)
+            # `close` cancels it, and both are told.
+            self._dialling = dialling = dialled.addCallbacks(self._connected, self._failed)
+            if dialling.called:
+                self._dialling = None
+
+    def _expire(self, question: Forwarded) -> None:
+        self._waiting.remove(question)
+        question.refuse(Timeout(False, "the connection with the leader was not made in time"))
+
+    def _taken(self) -> list[Forwarded]:
+        taken, self._waiting = self._waiting, []
+        for question in taken:
+            question.timer.cancel()
+        return taken
+
+    def _connected(self, connection: ClientConnection) -> None:
+        self._dialling = None
+        self._connection = connection
+        connection.rests = False
+        connection.lost.addCallback(lambda _: self._lost(connection))
+        for question in self._taken():
+            self._ask(connection, question)
+
+    def _failed(self, failure: Failure) -> None:
+        self._dialling = None
+        self.failed_dials += 1
+        cause = cause_of(failure.value or NotAppended())
+        for question in self._taken():
+            question.refuse(NotAppended(f"forwarding to the leader failed: {cause}"))
+
+    def _lost(self, connection: ClientConnection) -> None:
+        if self._connection is connection:
+            self._connection = None
+
+    def _ask(self, connection: ClientConnection, question: Forwarded) -> None:
+        timeout_ms = max(1, int((question.deadline - self.context.clock()) * 1000))
+        if self.tls is not None:
+            name = question.caller.name if question.caller else self.tls.principal
+            connection.caller_pair = pair(b"caller", str(name).encode())
+        question.ask(connection, timeout_ms)
+
+    def close(self) -> None:
+        """Close the connection; what is outstanding ends with its own outcome."""
+        connection, self._connection = self._connection, None
+        dialling, self._dialling = self._dialling, None
+        self._address = ""
+        if dialling is not None:
+            dialling.cancel()
+        if connection is not None:
+            connection.close()
+
+
+def _stated(results: Results) -> bytes | Stated:
+    packed = pack_results([_packed(each) for each in results])
+    return Stated(packed, results.last_index) if results.last_index else packed
+
+
+def _packed(result: Any) -> bytes | RaftError:
+    return result if isinstance(result, RaftError) else msgspec.msgpack.encode(result)
+
+
+def _error(failure: Failure) -> RaftError:
+    error = failure.value
+    return error if isinstance(error, RaftError) else OutcomeUnknown(type(error).__name__)

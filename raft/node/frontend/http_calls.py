@@ -1,0 +1,117 @@
+"""The calls of the JSON API: they reach the leader from any node, within the caller's rights."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
+from typing import Any, TypeVar
+
+from attrs import frozen
+from twisted.internet.defer import Deferred, maybeDeferred
+
+from raft.codec import WIDE_BYTES, collector_paused
+from raft.errors import RaftError, Unauthorized
+from raft.formats.records import NONCE_BYTES
+from raft.interfaces import ReadTerms
+from raft.node.frontend.named_callers import NamedCaller
+from raft.node.frontend.write_once import WriteOnce
+from raft.node.requests.answers import Outcome, error_of
+from raft.node.requests.reads import ReadBatch
+from raft.numbering import OpenedSession, SessionCall
+from raft.security.names import RANKS, Principal
+from raft.transport.tls.node_side import NodeTls
+
+T = TypeVar("T")
+
+
+@frozen
+class HttpCalls:
+    """See `raft.ops.api.server.Calls`. A call raises at once what the caller may not do."""
+
+    once: WriteOnce
+    read_batch: Callable[[ReadBatch], None]
+    tls: NodeTls | None
+
+    def watched(self, function: Callable[[bytes], T], content: bytes) -> T:
+        """Call `function` as the state machine is called, so that keepalives leave meanwhile."""
+        with collector_paused() if len(content) > WIDE_BYTES else nullcontext():
+            return self.once.context.calls.run("decode", function, content)
+
+    def _writer(self, name: Principal | None, command: str) -> NamedCaller | None:
+        if name is None or name.role == "peer" or self.tls is None:
+            return None
+        if RANKS[name.role] < RANKS["writer"]:
+            error = Unauthorized(f"{command} needs the role writer; {name} has {name.role}")
+            self.tls.note_refusal(command, error)
+            raise error
+        return NamedCaller(name, self.tls, self.once.codec, self.once.context.calls)
+
+    def _retried(self, timeout: float | None, send: Callable[[float], Deferred[T]]) -> Deferred[T]:
+        """Send to the leader until a try may have had an effect."""
+
+        def attempt(seconds: float) -> Deferred[Any]:
+            return maybeDeferred(self.once.attempt, send, seconds)
+
+        return self.once.serving.call(timeout, partial(self.once.retries.retried, attempt))
+
+    def write(
+        self,
+        payload: bytes,
+        timeout: float | None,
+        session: SessionCall | None,
+        name: Principal | None,
+    ) -> Deferred[bytes]:
+        """Apply a command in the caller's session, or else in that of the node."""
+        seconds, caller = self.once.serving.seconds_of(timeout), self._writer(name, "Write")
+        self.once.codec.check(payload)
+        if caller is not None:
+            caller.check(payload)
+            caller.require_own("Write", [session.id] if session else [])
+        if session is None:
+            return self.once.write_encoded(payload, seconds)
+        write = partial(self.once.write_batch, [payload], session)
+        return self._retried(timeout, lambda left: write(left).addCallback(_only))
+
+    def read(self, payload: bytes, timeout: float | None, consistency: str) -> Deferred[bytes]:
+        """Answer a query."""
+        once = self.once
+        once.codec.check(payload)
+
+        def read(seconds: float) -> Deferred[bytes]:
+            needs_leader = consistency == "lease" and once.forwarder.follows
+            terms = ReadTerms("linearizable" if needs_leader else consistency)
+            deadline = once.context.clock() + once.serving.seconds_of(seconds)
+            answered: Deferred[Any] = Deferred()
+            self.read_batch(ReadBatch([payload], deadline, answered.callback, terms))
+            return answered.addCallback(_only)
+
+        return once.serving.call(timeout, partial(once.retries.retried, read))
+
+    def open(self, timeout: float | None, name: Principal | None) -> Deferred[OpenedSession]:
+        """Open a session that is the caller's."""
+        caller, nonce = self._writer(name, "OpenSession"), secrets.token_bytes(NONCE_BYTES)
+        nonce = caller.marked(nonce) if caller else nonce
+        return self._retried(
+            timeout, partial(self.once.sessions.open, nonce=nonce, anywhere=True, caller=caller)
+        )
+
+    def close(self, id: bytes, timeout: float | None, name: Principal | None) -> Deferred[bool]:
+        """Close a session of the caller."""
+        if (caller := self._writer(name, "CloseSessions")) is not None:
+            caller.require_own("CloseSessions", [id])
+        closed = self._retried(
+            timeout, partial(self.once.sessions.close, [id], caller=caller, anywhere=True)
+        )
+        return closed.addCallback(lambda found: found[0])
+
+
+def _only(outcomes: list[Outcome] | RaftError) -> bytes:
+    """Return the encoded result of a batch of one, or raise its error."""
+    if isinstance(outcomes, RaftError):
+        raise outcomes
+    ((code, content),) = outcomes
+    if code:
+        raise error_of(outcomes[0])
+    return content

@@ -1,0 +1,318 @@
+"""Calls from within this process: one Deferred each, one batch a turn."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from attrs import define
+from twisted.internet.defer import Deferred, fail
+from twisted.python.failure import Failure
+
+from raft.codec import WIDE_BYTES, Codec
+from raft.errors import (
+    BadCommand,
+    NodeStopped,
+    NotAppended,
+    OutcomeUnknown,
+    RaftError,
+    ResultDropped,
+)
+from raft.formats.records import HEADER_BYTES, Kind, session_payloads
+from raft.interfaces import PLAIN_TERMS, Indexed, ReadTerms, Stated, StatedAnswer, Value
+from raft.node.context import NodeContext
+from raft.node.frontend.forwarding import Forwarder
+from raft.node.frontend.joined_boxes import JoinedWrites
+from raft.node.requests.answers import NOTHING, Outcome, error_of, nobody
+from raft.node.requests.batches import BATCH_BYTES, Batch, Place
+from raft.node.requests.pending import PendingRequests
+from raft.node.requests.reads import ReadBatch
+from raft.numbering import SessionCall
+from raft.transport.arguments import pack_array, pack_result, unpack_results
+
+_ONE_RESULT: Final = pack_array([pack_result(b"")])
+"""The bytes before the value in the answer to a single command that succeeded."""
+
+_decode_outcomes = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
+
+
+def decoded(
+    context: NodeContext, content: bytes, unreadable: type[RaftError] = ResultDropped
+) -> Value | RaftError:
+    """Return an encoded result as a value, or the error `unreadable` if it cannot be decoded."""
+    decode = context.replica.codec.decode_result
+    try:
+        if len(content) > WIDE_BYTES:
+            # Millions of values take long enough to need keepalives.
+            return context.calls.run("decode", decode, content)
+        return decode(content)
+    except Exception as error:
+        # The application's result type or decode hook may raise anything.
+        said = error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
+        failure = unreadable(said)
+        failure.__cause__ = error
+        return failure
+
+
+def tell(
+    context: NodeContext,
+    deferred: Deferred[Any],
+    outcome: Outcome,
+    index: int | None = None,
+    age_seconds: float = 0.0,
+    unreadable: type[RaftError] = ResultDropped,
+) -> None:
+    """Fire `deferred` with what `outcome` says; with `unreadable` if it cannot be decoded.
+
+    With `index` it fires with an `Indexed`.
+    """
+    value = error_of(outcome) if outcome[0] else decoded(context, outcome[1], unreadable)
+    if isinstance(value, RaftError):
+        deferred.errback(value)
+    elif index is None:
+        deferred.callback(value)
+    else:
+        deferred.callback(Indexed(value, index, age_seconds))
+
+
+class LocalWrites:
+    """Gathers the writes of one turn into batches: of one time-out, session and kind of answer."""
+
+    def __init__(self, context: NodeContext, pending: PendingRequests, codec: Codec) -> None:
+        """Let `pending` have what is written."""
+        self.context = context
+        self.pending = pending
+        self.codec = codec
+        self._plain = JoinedWrites(context, pending, partial(_tell_each, context))
+        self._indexed = JoinedWrites(context, pending, partial(_tell_each_index, context))
+        self._open: Batch | None = None
+        """The last batch of a session."""
+        self._open_for = (0.0, False, b"")
+        """Its time-out, whether indexes are told, and the session."""
+        self._open_bytes = 0
+        self._waiting: list[Deferred[Any]] = []
+
+    def write(
+        self,
+        command: object,
+        timeout_seconds: float,
+        indexed: bool = False,
+        session: SessionCall | None = None,
+    ) -> Deferred[Any]:
+        """Queue `command`; fires with its result, `indexed` with an `Indexed`."""
+        try:
+            payload = self.codec.encode(command)
+            if session is not None:
+                return self._write_in_session(payload, timeout_seconds, indexed, session)
+            joined = self._indexed if indexed else self._plain
+            batch = joined.write(payload, timeout_seconds)
+        except RaftError as error:
+            return fail(error)
+        # What a session writes next comes after this command, not into the batch before it.
+        self._open = None
+        if batch.cancel is None:
+            batch.cancel = partial(self._cancel, batch, batch.waiting)
+        deferred: Deferred[Any] = Deferred(batch.cancel)
+        batch.waiting.append(deferred)
+        return deferred
+
+    def _write_in_session(
+        self, payload: bytes, timeout_seconds: float, indexed: bool, session: SessionCall
+    ) -> Deferred[Any]:
+        """Queue a command with a number; consecutive numbers of a turn are one batch."""
+        if not self.context.turns.is_open:
+            raise NodeStopped()
+        (payload,) = session_payloads(session.id, session.sequence, session.low_mark, [payload])
+        size_bytes = len(payload) + HEADER_BYTES
+        batch, open_for = self._open, (timeout_seconds, indexed, session.id)
+        begins = (
+            batch is None
+            or self._open_for != open_for
+            or not _goes_on(batch, session)
+            or self._open_bytes + size_bytes > BATCH_BYTES
+        )
+        if begins and (overloaded := self.pending.backlog.refusal(timeout_seconds)) is not None:
+            raise overloaded
+        if batch is None or begins:
+            batch = self._begin(open_for)
+            batch.place = Place(session.id, session.sequence, session.sequence, session.low_mark)
+        else:
+            self.pending.take_room(size_bytes)
+        waiting = self._waiting
+        deferred: Deferred[Any] = Deferred(partial(self._cancel, batch, waiting))
+        batch.payloads.append(payload)
+        waiting.append(deferred)
+        self._open_bytes += size_bytes
+        if batch.place is not None:
+            batch.place.lengthen()
+        if begins:
+            self.pending.write(batch)
+        return deferred
+
+    def write_numbered(
+        self, forwarder: Forwarder, commands: list[bytes], session: SessionCall, seconds: float
+    ) -> Deferred[list[Outcome]]:
+        """Write encoded commands with consecutive numbers, here or through the leader."""
+        written: Deferred[list[Outcome]] = Deferred()
+
+        def answer(result: list[Outcome] | bytes | Stated | RaftError) -> None:
+            result = result.results if isinstance(result, Stated) else result
+            if isinstance(result, bytes):
+                result = [(code, bytes(content)) for code, content in _decode_outcomes(result)]
+            if not written.called:
+                written.callback(Failure(result) if isinstance(result, RaftError) else result)
+
+        if forwarder.follows:
+            forwarder.write_batch(commands, seconds, answer, False, session)
+        elif (overloaded := self.pending.backlog.refusal(seconds, len(commands))) is not None:
+            answer(overloaded)
+        else:
+            id, first, low_mark = session.id, session.sequence, session.low_mark
+            place = Place(id, first, first + len(commands), low_mark)
+            payloads = session_payloads(id, first, low_mark, commands)
+            deadline = self.context.clock() + seconds
+            self.pending.write(Batch(payloads, deadline, answer, Kind.SESSION_COMMAND, place))
+        return written
+
+    def _begin(self, open_for: tuple[float, bool, bytes]) -> Batch:
+        timeout_seconds, indexed, _ = open_for
+        waiting: list[Deferred[Any]] = []
+        tell = _tell_each_index if indexed else _tell_each
+        batch = Batch([], self.context.clock() + timeout_seconds, nobody, Kind.SESSION_COMMAND)
+        batch.answer = lambda result: tell(self.context, waiting, batch.start, result)
+        self._open, self._open_for, self._open_bytes = batch, open_for, 0
+        self._waiting = waiting
+        return batch
+
+    def _cancel(self, batch: Batch, waiting: list[Deferred[Any]], deferred: Deferred[Any]) -> None:
+        """Before the batch is taken nothing is appended; later the outcome is unknown."""
+        place = batch.place
+        if batch.taken or batch.answered:
+            deferred.errback(OutcomeUnknown("cancelled after it was handed to the log"))
+            return
+        if place is not None and (place.is_copy or place.copies):
+            deferred.errback(OutcomeUnknown("cancelled while a copy is on its way"))
+            return
+        at = waiting.index(deferred)
+        if place is not None and place.is_early:
+            # It is alone in its batch, and counts as queued nowhere.
+            batch.finish(NotAppended("cancelled"))
+            return
+        self.pending.writes.queued_bytes -= len(batch.payloads[at]) + HEADER_BYTES
+        del waiting[at], batch.payloads[at]
+        if place is not None:
+            # The number counts as answered: those behind it keep their turn.
+            place.whole = False
+        deferred.errback(NotAppended("cancelled"))
+
+    def forward(
+        self, command: object, write_batch: Callable[[bytes, StatedAnswer], None], indexed: bool
+    ) -> Deferred[Any]:
+        """Let `write_batch` write `command` elsewhere; fires as `write` does."""
+        try:
+            payload = self.codec.encode(command)
+        except RaftError as error:
+            return fail(error)
+        unknown = OutcomeUnknown("cancelled after it was passed on")
+        deferred: Deferred[Any] = Deferred(lambda waiting: waiting.errback(unknown))
+
+        def answer(packed: bytes | Stated | RaftError) -> None:
+            if deferred.called:
+                return
+            index: int | None = None
+            if isinstance(packed, Stated):
+                index = packed.index
+                packed = packed.results
+            result: Any = packed
+            if isinstance(packed, bytes):
+                is_result = packed.startswith(_ONE_RESULT)
+                result = packed[len(_ONE_RESULT) :] if is_result else unpack_results(packed)[0]
+            if indexed and index is None and not isinstance(result, RaftError):
+                result = OutcomeUnknown("written, but the leader's older release tells no index")
+            if isinstance(result, RaftError):
+                deferred.errback(result)
+            else:
+                tell(self.context, deferred, ("", result), index)
+
+        write_batch(payload, answer)
+        return deferred
+
+
+def _goes_on(batch: Batch, session: SessionCall) -> bool:
+    """Tell whether the next number of `batch`, which is queued, is that of `session`."""
+    place = batch.place
+    return (
+        place is not None
+        and not (batch.taken or batch.answered or place.is_early or place.is_copy)
+        and place.end == session.sequence
+    )
+
+
+def _tell_each(
+    context: NodeContext,
+    waiting: Sequence[Deferred[Any]],
+    _: int,
+    result: list[Outcome] | RaftError,
+) -> None:
+    if isinstance(result, RaftError):
+        for deferred in waiting:
+            if not deferred.called:
+                deferred.errback(result)
+        return
+    is_plain = not context.replica.codec.has_result_type
+    for deferred, outcome in zip(waiting, result, strict=True):
+        if deferred.called:
+            continue
+        if outcome is NOTHING and is_plain:
+            deferred.callback(None)
+        else:
+            tell(context, deferred, outcome)
+
+
+def _tell_each_index(
+    context: NodeContext,
+    waiting: Sequence[Deferred[Any]],
+    start: int,
+    result: list[Outcome] | RaftError,
+) -> None:
+    if isinstance(result, RaftError):
+        _tell_each(context, waiting, start, result)
+        return
+    for index, (deferred, outcome) in enumerate(zip(waiting, result, strict=True), start):
+        if not deferred.called:
+            tell(context, deferred, outcome, index)
+
+
+@define(eq=False)
+class LocalReads:
+    """Reads of this process: each a batch of one; the core joins those of a turn anyway."""
+
+    context: NodeContext
+
+    def read(
+        self,
+        query: object,
+        deadline: float,
+        read_batch: Callable[[ReadBatch], None],
+        terms: ReadTerms = PLAIN_TERMS,
+        indexed: bool = False,
+    ) -> Deferred[Any]:
+        """Ask `query`; fires with its answer (an `Indexed`). Cancelling forgets it."""
+        try:
+            payload = self.context.replica.codec.encode(query)
+        except RaftError as error:
+            return fail(error)
+        deferred: Deferred[Any] = Deferred(lambda _: batch.finish(NotAppended("cancelled")))
+
+        def answer(result: list[Outcome] | RaftError) -> None:
+            if isinstance(result, RaftError):
+                deferred.errback(result)
+            else:
+                index = batch.index if indexed else None
+                tell(self.context, deferred, result[0], index, batch.age_seconds, BadCommand)
+
+        batch = ReadBatch([payload], deadline, answer, terms)
+        read_batch(batch)
+        return deferred

@@ -1,0 +1,93 @@
+"""Results of a session's commands for which an answer has no room.
+
+A client cannot know how large its results will be, and a session keeps too few bytes to repeat
+them. So the node keeps them, and answers these commands with `OutcomeUnknown`. Clients of every
+release send such a command again with the same number, and that request gets the result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import takewhile
+from operator import itemgetter
+from typing import Final
+
+from attrs import Factory, define
+
+from raft.errors import OutcomeUnknown, RaftError
+from raft.node.requests import answers
+from raft.node.requests.answers import DROPPED, Answered, Outcome
+from raft.node.requests.outcome_collector import outcome_of
+from raft.numbering import SessionCall
+
+PART_BYTES: Final = 8 << 20
+"""The results in one of several answers. Copying larger answers would delay heartbeats."""
+
+KEEP_SECONDS: Final = 30.0
+MOST_BYTES: Final = 1 << 30
+"""The limit for all sessions together. Further results are dropped."""
+
+ASK_AGAIN: Final = outcome_of(OutcomeUnknown("the answer has no room for its result"))
+
+_FRAME_BYTES: Final = answers.FRAME_BYTES + len(ASK_AGAIN[1])
+_content: Final = itemgetter(1)
+
+
+@define(eq=False)
+class WithheldResults:
+    """The results that wait for their clients' retries.
+
+    Attributes:
+        kept: by session and number, with the time until which each is kept; the oldest first.
+    """
+
+    clock: Callable[[], float]
+    kept: dict[tuple[bytes, int], tuple[float, Outcome]] = Factory(dict)
+    _size_bytes: int = 0
+
+    def answer(
+        self, session: SessionCall, answer: Answered, result: list[Outcome] | RaftError
+    ) -> None:
+        """Give `answer` the outcomes that fit, and keep the others."""
+        if isinstance(result, RaftError):
+            answer(result)
+            return
+        room = answers.LARGEST_BYTES - _FRAME_BYTES * len(result)
+        fits = sum(map(len, map(_content, result))) <= room
+        answer(result if fits else self._fitting(session, result, room))
+
+    def retried(self, session: SessionCall, count: int) -> list[Outcome] | None:
+        """Return the outcomes for a request that repeats a kept command; None for any other."""
+        now = self.clock()
+        for key in list(takewhile(lambda key: self.kept[key][0] < now, self.kept)):
+            self._take(key)
+        keys = [(session.id, session.sequence + offset) for offset in range(count)]
+        if self.kept.keys().isdisjoint(keys):
+            return None
+        # The others of the request go the usual way when they come again.
+        outcomes = [self._take(key) if key in self.kept else ASK_AGAIN for key in keys]
+        return self._fitting(session, outcomes, answers.LARGEST_BYTES - _FRAME_BYTES * count)
+
+    def _fitting(self, session: SessionCall, outcomes: list[Outcome], room: int) -> list[Outcome]:
+        found, left, is_first = [], min(room, PART_BYTES), True
+        for number, outcome in enumerate(outcomes, session.sequence):
+            size_bytes = len(outcome[1])
+            if outcome is ASK_AGAIN:
+                found.append(outcome)
+            elif size_bytes <= (room if is_first else left):
+                left, is_first = left - size_bytes, False
+                found.append(outcome)
+            elif size_bytes > room or self._size_bytes + size_bytes > MOST_BYTES:
+                found.append((outcome[0], answers.NO_FACTS) if outcome[0] else DROPPED)
+            else:
+                if (key := (session.id, number)) in self.kept:
+                    self._take(key)
+                self.kept[key] = self.clock() + KEEP_SECONDS, outcome
+                self._size_bytes += size_bytes
+                found.append(ASK_AGAIN)
+        return found
+
+    def _take(self, key: tuple[bytes, int]) -> Outcome:
+        _, outcome = self.kept.pop(key)
+        self._size_bytes -= len(outcome[1])
+        return outcome

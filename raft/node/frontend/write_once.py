@@ -1,0 +1,258 @@
+"""Exactly-once writes of an application that embeds a node.
+
+They pass through a `SessionWriteQueue`, as those of a `RaftClient` do. Instead of a connection, the
+queue has a link that appends to this node's log, or forwards to the leader. The first write opens
+the node's session, and the next one after its expiry opens another.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import count
+from typing import Any, Final, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred
+from twisted.python.failure import Failure
+
+from raft.batching.batches import BatchDeadlines, RequestBatch
+from raft.batching.iterators import BulkWrite, Wait
+from raft.batching.pipeline import Pipeline
+from raft.batching.request_queues import Hooks, RequestQueue
+from raft.batching.session_writes import Account, SessionWriteQueue
+from raft.batching.slots import Slots
+from raft.codec import Codec
+from raft.core.outputs import Refusal
+from raft.errors import NotLeader, OutcomeUnknown, RaftError
+from raft.formats.records import NONCE_BYTES
+from raft.interfaces import PLAIN_TERMS, ReadTerms
+from raft.node.context import NodeContext, Serving
+from raft.node.frontend.forwarding import Forwarder
+from raft.node.frontend.local_calls import decoded
+from raft.node.frontend.retries import Retries
+from raft.node.frontend.session_entries import SessionEntries
+from raft.node.requests.answers import Outcome, error_of
+from raft.node.requests.refusals import refusal
+from raft.numbering import Numbering, OpenedSession, SessionCall
+from raft.transport.client.boxes import Results
+from raft.transport.client.retry_rules import Meaning, meaning
+from raft.transport.overload import Admission
+
+OPEN_SECONDS: Final = 3.0
+"""The timeout of one attempt to open a session."""
+
+T = TypeVar("T")
+
+WriteBatch = Callable[[list[bytes], SessionCall, float], Deferred[list[Outcome]]]
+"""Writes encoded commands within some seconds, here or through the leader."""
+
+
+class WriteOnce:
+    """The session queue of one node's own writes."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        serving: Serving,
+        forwarder: Forwarder,
+        sessions: SessionEntries,
+        codec: Codec,
+        write_batch: WriteBatch,
+    ) -> None:
+        """Start without a session."""
+        self.context, self.serving, self.forwarder = context, serving, forwarder
+        self.sessions, self.codec, self.write_batch = sessions, codec, write_batch
+        self.retries = Retries(context, serving)
+        hooks = Hooks(
+            begin=self._begin,
+            refused=self._back_off,
+            delivered=_ignore,
+            wake=self._wake,
+            filled=_ignore,
+            seconds=context.clock,
+            trouble=self._why_unsent,
+            seen=_ignore,
+            split=self._split,
+        )
+        self._queue = SessionWriteQueue(sys.maxsize, hooks, self._open_session)
+        self._queue.admission = _AdmitAll()
+        self._link = _LeaderLink(lambda *arguments: self.attempt(write_batch, *arguments))
+        self._numbers = count()
+        self._deadlines = BatchDeadlines(context.reactor, context.clock, self._queue.expire)
+        self._next_flush: Any = None
+        self._backoff: Deferred[None] | None = None
+        self._last_error: RaftError | None = None
+        self._is_opening = False
+        self._forwarded: dict[Deferred[Any], str | None] = {}
+        """The attempts that were forwarded, each with the leader that it went to."""
+
+    def write(self, command: object, seconds: float) -> Deferred[Any]:
+        """See `RaftService.write_once`."""
+        try:
+            payload = self.codec.encode(command)
+        except RaftError as error:
+            return fail(error)
+        return self._queue.add(payload, seconds).addCallback(self._decode)
+
+    def write_encoded(self, payload: bytes, seconds: float) -> Deferred[bytes]:
+        """Write a command that is encoded and checked; fires with its encoded result."""
+        return self._queue.add(payload, seconds)
+
+    def write_many(self, commands: Iterable[object], seconds: float) -> BulkWrite:
+        """See `RaftService.write_many`."""
+        pipeline = Pipeline(commands, self.codec.encode, self.context.clock, seconds)
+        return BulkWrite(pipeline, partial(self.write_chunk, seconds=seconds))
+
+    def write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
+        """Begin to write encoded commands; return the function that waits for their outcomes."""
+        self.serving.check_thread()
+        slots = Slots(self.context.reactor, len(payloads))
+        self._queue.add_many(payloads, slots.each, seconds, None)
+        return lambda: slots.wait().addCallback(self._decode_all)
+
+    def _decode(self, content: bytes) -> Any:
+        value = decoded(self.context, content)
+        return Failure(value) if isinstance(value, RaftError) else value
+
+    def _decode_all(self, outcomes: list[bytes | RaftError]) -> list[Any]:
+        context = self.context
+        return [it if isinstance(it, RaftError) else decoded(context, it) for it in outcomes]
+
+    def flush(self) -> None:
+        """Send what the queue can send now, or fail its writes if no retry can succeed."""
+        if self._next_flush is not None and self._next_flush.active():
+            self._next_flush.cancel()
+        self._next_flush = self._queue.open = None
+        if not self.serving.is_on:
+            self._queue.fail_unsent(self.serving.refusal())
+        elif self.forwarder.follows and not self.forwarder.leader_address:
+            self._queue.fail_unsent(NotLeader(self.context.server.leader_id))
+        elif self._backoff is None:
+            self._queue.send(self._link)
+
+    def close(self) -> None:
+        """Fail all writes that have no answer, and leave no timer."""
+        self._queue.close(self.serving.refusal())
+        self.flush()
+        self._deadlines.stop()
+        if self._backoff is not None:
+            self._backoff.cancel()
+
+    # The hooks of the queue.
+
+    def _begin(self, queue: RequestQueue, seconds: float) -> RequestBatch:
+        batch = RequestBatch(queue, next(self._numbers), seconds, self.context.clock() + seconds)
+        self._deadlines.add(batch)
+        self._wake()
+        return batch
+
+    def _split(self, batch: RequestBatch, kept_count: int) -> RequestBatch:
+        rest = batch.split(kept_count, next(self._numbers))
+        self._deadlines.add(rest)
+        return rest
+
+    def _why_unsent(self) -> RaftError | None:
+        server = self.context.server
+        return self._last_error if server.leader_id else refusal(server, Refusal.NOT_LEADER)
+
+    def _wake(self) -> None:
+        if self._next_flush is None and self._queue.closed is None:
+            self._next_flush = self.context.reactor.callLater(0, self.flush)
+
+    def _back_off(self, error: RaftError, _link: object) -> None:
+        def resume(_: object) -> None:
+            self._backoff = self._last_error = None
+            self._wake()
+
+        self._last_error = error
+        if self._backoff is None and self._queue.closed is None:
+            self._backoff = self.retries.pause(math.inf)
+            self._backoff.addBoth(resume)
+
+    def _open_session(self, _link: object) -> None:
+        def opened(session: OpenedSession) -> None:
+            self._is_opening = False
+            self._queue.begin(Account(Numbering(session)))
+
+        def failed(failure: Failure) -> None:
+            self._is_opening, error = False, failure.value
+            if isinstance(error, RaftError) and meaning(error) is not Meaning.FINAL:
+                self._back_off(error, self._link)
+            else:
+                self._queue.refuse_all(error or CancelledError())
+
+        if not self._is_opening:
+            self._is_opening, nonce = True, secrets.token_bytes(NONCE_BYTES)
+            send = partial(self.sessions.open, OPEN_SECONDS, nonce, anywhere=True)
+            maybeDeferred(self.attempt, send).addCallbacks(opened, failed)
+
+    # Attempts.
+
+    def attempt(self, send: Callable[..., Deferred[T]], *arguments: object) -> Deferred[T]:
+        """Try once. A forwarded attempt ends as soon as this node knows of another leader."""
+        leader = self.context.server.leader_id
+        if not self.forwarder.follows:
+            return send(*arguments)
+        if self.serving.is_on and not self.forwarder.leader_address:
+            return fail(NotLeader(leader))
+
+        def ended(result: Any) -> Any:
+            is_replaced = self._forwarded.pop(sent, None) is None
+            if is_replaced and isinstance(result, Failure) and result.check(CancelledError):
+                raise OutcomeUnknown("the leader has changed")
+            return result
+
+        sent = send(*arguments)
+        self._forwarded[sent] = leader
+        return sent.addBoth(ended)
+
+    def leader_changed(self, leader: str | None) -> None:
+        """End the attempts at a former leader, which would never answer if it hangs."""
+        for sent, asked in list(self._forwarded.items()):
+            if leader is not None and leader != asked and sent in self._forwarded:
+                del self._forwarded[sent]
+                sent.cancel()
+
+
+def _ignore(*_: object) -> None:
+    pass
+
+
+class _AdmitAll(Admission):
+    """Refuses nothing, because the leader has its own admission control."""
+
+    def learn(self, size_bytes: int, begun: float, now: float) -> None:
+        """Learn no rate."""
+
+
+class _LeaderLink:
+    """The `BatchLink` of a node, which is its own `BatchConnection`. Its results stay encoded."""
+
+    usable = True
+    asked = answered = failed = expired = staticmethod(_ignore)
+
+    def __init__(self, write: WriteBatch) -> None:
+        self.connection, self._write = self, write
+
+    def write_batch(
+        self,
+        commands: Sequence[bytes],
+        timeout_ms: int,
+        with_index: bool = False,
+        session: SessionCall | None = None,
+    ) -> Deferred[Results]:
+        if session is None or with_index:
+            raise NotImplementedError
+        return self._write(list(commands), session, timeout_ms / 1000).addCallback(_results)
+
+    def read_batch(
+        self, queries: Sequence[bytes], timeout_ms: int, terms: ReadTerms = PLAIN_TERMS
+    ) -> Deferred[Results]:
+        raise NotImplementedError
+
+
+def _results(outcomes: list[Outcome]) -> Results:
+    return Results([error_of(each) if each[0] else each[1] for each in outcomes])

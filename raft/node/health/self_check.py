@@ -1,0 +1,226 @@
+"""Once a second a node takes its figures, tells the other members, and judges itself.
+
+The check runs at the end of a turn, and has no timer. An idle node that is well skips most of it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from raft.core.outputs import Role, RoleChanged
+from raft.node.health.measurements import Figures, usual
+from raft.node.health.memory import Memory
+from raft.node.health.outages import Outages
+from raft.node.health.reports import Condition, NodeReport, Reports
+from raft.node.health.row_checks import RowChecks
+from raft.node.health.slow_calls import SlowCalls
+from raft.node.health.slow_leader import SlowLeader
+from raft.node.turn.alarm import LATE_SECONDS
+from raft.node.turn.turn import Turn
+from raft.transport.peer.network import PeerNetwork
+
+CHECK_SECONDS: Final = 1.0
+IDLE_CHECKS: Final = 30
+"""An idle node still reports at one of this number of checks."""
+CURRENT_TIMEOUTS: Final = 5
+"""A state is current if it was so within this number of election timeouts."""
+ERROR_CHARACTERS: Final = 300
+
+
+class SelfCheck:
+    """Checks one node.
+
+    Attributes:
+        election_count: how often the node has stood for election.
+        due: the time of the next `run`.
+        has_news: called when the status may have changed.
+        rows: compares the rows of a SQLite database; None for other state machines.
+        outages: tells whether writes and reads work; it is set before the start.
+    """
+
+    outages: Outages
+
+    def __init__(
+        self,
+        turn: Turn,
+        network: PeerNetwork,
+        slow_calls: SlowCalls,
+        hand_over: Callable[[str, float], Deferred[str]],
+    ) -> None:
+        """Start nothing."""
+        self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
+        self._context = context = turn.context
+        # An application's own storage may measure nothing.
+        syncs: Callable[[], Any] = partial(getattr, context.storage, "sync_seconds", deque())
+        self.figures = Figures(turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes)
+        self.reports = Reports(context, network)
+        self.memory = Memory(context, turn.pending, self.reports.quotas)
+        slow_calls.own_report = lambda: self.reports.newest.get(context.id)
+        self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
+        self.rows: RowChecks | None = None
+        self.election_count = 0
+        self.due = math.inf
+        self.has_news: Callable[[], object] = bool
+        self._seen: object = None
+        self._reports_at = 0
+        self._leader: str | None = None
+        self._lost_at = self._found_at = context.clock()
+        self._started_at = self._checked_at = context.clock()
+
+    def start(self) -> None:
+        """Let the first check come in a second, unless the settings turn checks off."""
+        if self._context.settings.reports:
+            self._plan(self._context.clock())
+
+    def stop(self) -> None:
+        """End the checks that are in progress."""
+        self.outages.client_port.stop()
+        if self.rows is not None:
+            self.rows.stop()
+
+    def _plan(self, now: float) -> None:
+        self._checked_at, self.due = now, now + CHECK_SECONDS
+        # As a rule a heartbeat brings a turn before that.
+        self._context.turns.wake_at = self.due + CHECK_SECONDS / 4
+
+    def report_received(self, sender: str, content: bytes) -> None:
+        """Take a member's report. A slow leader cannot wait for its next check to act on it."""
+        self.reports.heard(sender, content)
+        if self._context.turns.is_open:
+            self.slow_leader.judge()
+
+    def role_changed(self, change: RoleChanged) -> None:
+        """Take note of a new role."""
+        self.election_count += change.role is Role.CANDIDATE
+        self.slow_leader.role_changed(change)
+        before, self._leader = self._leader, change.leader
+        if before != change.leader:
+            now = self._found_at = self._context.clock()
+            if before is not None:
+                # The leader was gone before this node gave up waiting for it.
+                most = 2 * self._context.server.options.election_timeout_seconds
+                self._lost_at = now if before == self._context.id else now - min(self._age(), most)
+
+    @property
+    def leaderless_seconds(self) -> float:
+        """The length of the present time without a leader, or of the last one."""
+        return round((self._found_at if self._leader else self._context.clock()) - self._lost_at, 3)
+
+    def _age(self) -> float:
+        context = self._context
+        return self._turn.staleness.age_seconds(context.server, context.replica, context.clock())
+
+    def unready(self) -> str:
+        """Return why the node does not serve clients as promised, or nothing."""
+        if own := self._own_unreadiness():
+            return own
+        outage = self.outages.current()
+        return "" if outage is None else f"writes fail: {outage.cause}"
+
+    def _own_unreadiness(self) -> str:
+        context, server = self._context, self._context.server
+        if context.settings.hold:
+            return "it holds its machine"
+        if context.storage.full:
+            return f"there is no room in {context.settings.data_directory}"
+        if self.outages.has_expired():
+            return "its certificate has expired"
+        if server.configuration.member(context.id) is None:
+            return "it is no member of a cluster"
+        if server.leader_id is None:
+            return "it knows no leader"
+        is_old = self._age() > CURRENT_TIMEOUTS * server.options.election_timeout_seconds
+        is_busy = self._turn.snapshots.installing.is_active or server.is_repairing
+        return "it catches up with the cluster" if is_old or is_busy else ""
+
+    def run(self, now: float) -> None:
+        """Take the figures of the last second; report them if there is anything new."""
+        context, reports, alarm = self._context, self.reports, self._turn.alarm
+        server, seconds = context.server, now - self._checked_at
+        stalled = max(alarm.most_late, self._slowness.recent_stall)
+        # The alarm reports a longer delay as a stall, which may be that of a slow call.
+        lag = max(min(alarm.most_late, LATE_SECONDS), self._slowness.recent_lag)
+        alarm.most_late = self._slowness.recent_stall = self._slowness.recent_lag = 0.0
+        self._plan(now)
+        reports.tick()
+        outages = self.outages
+        outages.client_port.check(now)
+        unsaved = self._slowness.save_seconds(now)
+        seen = (
+            *(server.current_term, server.leader_id, server.commit_index, server.snapshot_index),
+            *(context.storage.full, self._turn.snapshots.last_error, reports.asked_count),
+            *(reports.network.counters.connected, reports.away()),
+            self.slow_calls.last and self.slow_calls.recent,
+            self.rows and self.rows.report(),
+            *(outages.current(), outages.has_expired(), outages.client_port.failure),
+        )
+        is_new = seen != self._seen or unsaved > 0 or stalled > LATE_SECONDS
+        if is_new or reports.ticks >= self._reports_at:
+            is_settled = self._report(now, seconds, stalled, lag, unsaved) and not is_new
+            self._seen, self._reports_at = seen, reports.ticks + (IDLE_CHECKS if is_settled else 1)
+        else:
+            self.figures.rest(stalled)
+        if self.rows is not None:
+            self.rows.check(now)
+        if reports.is_news:
+            reports.is_news = False
+            self.has_news()
+
+    def _report(
+        self, now: float, seconds: float, stalled: float, lag: float, unsaved: float
+    ) -> bool:
+        """Send a report; return whether it stays true while nothing happens."""
+        server = self._context.server
+        uncommitted_bytes = server.log.size_bytes(
+            server.commit_index + 1, server.log.last_index + 1
+        )
+        load = self.figures.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
+        self.memory.check()
+        self.outages.check(now, load.write_p50_seconds)
+        is_fit = not self.slow_leader.slowness(times=2) and not self._own_unreadiness()
+        report = NodeReport(
+            server.role.value,
+            is_fit,
+            self._condition(now),
+            asks=not server.leader_id,
+            rows=None if self.rows is None else self.rows.report(),
+            fault=self.outages.own_fault(),
+            leader_unreachable=self.outages.client_port.failure,
+            is_conclusive=self.outages.client_port.is_conclusive,
+            last_applied=self._context.replica.last_applied,
+        )
+        if server.role is Role.LEADER:
+            report = self.reports.as_leader(
+                replace(report, load=load, outage=self.outages.current())
+            )
+            self.slow_leader.judge()
+        self.reports.send(report)
+        lacking = [id for id, (entries, _) in report.behind.items() if entries]
+        return is_fit and not report.outage and set(lacking) <= set(report.away)
+
+    def _condition(self, now: float) -> Condition:
+        context, snapshots, log = self._context, self._turn.snapshots, self._context.server.log
+        return Condition(
+            sync_seconds=usual(self.figures.disk),
+            stall_seconds=usual(self.figures.reactor),
+            slow=self.slow_leader.slowness(),
+            log_bytes=log.size_bytes(log.first_index, log.last_index + 1),
+            snapshot_index=context.server.snapshot_index,
+            snapshot_bytes=snapshots.policy.size_bytes,
+            uptime_seconds=int(now - self._started_at),
+            storage_full=context.storage.full,
+            machine_held=context.settings.hold,
+            snapshot_error=snapshots.last_error[:ERROR_CHARACTERS]
+            .encode(errors="replace")
+            .decode(),
+            slow_call=self.slow_calls.recent,
+            low_memory=self.memory.is_low,
+            quota_bytes=self.memory.own_quota,
+        )

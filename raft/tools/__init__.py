@@ -1,0 +1,1 @@
+"""The programs behind `raft bench`, `raft chaos` and `raft replay`."""

@@ -1,0 +1,287 @@
+"""Clusters under test: one that the benchmark starts, or one that runs already.
+
+async with LocalCluster(task) as target:
+    await target.start_load(1000, 64)
+    run = await target.measured(3.0)
+"""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from attrs import Factory, define, field
+from twisted.internet.defer import Deferred, DeferredList
+
+from raft.client import RaftClient
+from raft.errors import BadConfiguration, CommandError, CommandFailed, RaftError
+from raft.security.credentials import Credentials
+from raft.security.keys import KEY_BYTES
+from raft.security.private_files import write_private
+from raft.testing.processes import ProcessCluster
+from raft.tools.bench.generators import keys
+from raft.tools.bench.inside import tac_of
+from raft.tools.bench.loaded import TIMEOUT_SECONDS, Loaded, Statuses
+from raft.tools.bench.plan import START_SECONDS, Running, Task
+from raft.transport.endpoints import require_private
+
+FIND_SECONDS = 5.0
+"""How long the cluster may take to name its leader."""
+REMOVAL_ROUNDS = 3
+"""The number of rounds that may fail in part; rounds that succeed have no limit."""
+LEFT_SHOWN = 1000
+
+NOT_KV = (
+    "the cluster's machine is not the key-value store, and no other understands what is written "
+    'and read here: name a cluster with machine = "kv", or leave --endpoint and --config out'
+)
+
+
+@define(eq=False)
+class ExistingCluster(Loaded):
+    """The cluster of `task.plan.running`; `async with` finds it, and removes what was written.
+
+    Nothing of it is started, stopped or configured. All keys begin with the plan's prefix, so no
+    other key is touched, and they are removed however the run ends. The nodes' use of resources is
+    known only from their status.
+    """
+
+    _client: RaftClient | None = field(init=False, default=None)
+    _members: dict[str, str] = field(init=False, factory=dict)
+    """The client address of each, by id."""
+    _written: set[str] = field(init=False, factory=set)
+
+    @property
+    def directory(self) -> Path:
+        """Where files of the load go."""
+        return self.task.directory
+
+    @property
+    def addresses(self) -> Sequence[str]:
+        """The client addresses of the nodes."""
+        return [each for each in self._members.values() if each]
+
+    @property
+    def leader_address(self) -> str:
+        """The client address of the leader."""
+        return self._members[self.leader]
+
+    @property
+    def _running(self) -> Running:
+        running = self.task.plan.running
+        if running is None:
+            raise BadConfiguration("no cluster is named that runs already")
+        return running
+
+    async def prepare(self) -> None:
+        """Find the leader and the members; write nothing yet.
+
+        Raises:
+            BadConfiguration: the machine is not the key-value store, or the leader may not be
+                talked to without encryption.
+            RaftError: nobody answers, or nobody leads.
+        """
+        self.directory.mkdir(parents=True, exist_ok=True)
+        running = self._running
+        self._client = client = RaftClient(
+            running.addresses,
+            reactor=self.task.reactor,
+            timeout_seconds=TIMEOUT_SECONDS,
+            allow_plaintext=running.allow_plaintext,
+            tls=running.tls,
+            token=running.token,
+        )
+        await self._find_leader(client)
+        await self._require_kv(client)
+        status = await client.status(self.leader)
+        listed: Any = status["members"]
+        self._members |= {each["id"]: each["client_address"] for each in listed}
+        self.nodes = sum(1 for each in listed if each["voter"])
+
+    async def _find_leader(self, client: RaftClient) -> None:
+        """Find the leader, which may change: not every workload can follow."""
+        self.leader, address = await client.leader(FIND_SECONDS)
+        require_private(address, self._running.allow_plaintext or self._running.tls is not None)
+        self._members[self.leader] = address
+
+    async def _require_kv(self, client: RaftClient) -> None:
+        # Its name is nowhere on the wire; another machine refuses these, or answers otherwise.
+        try:
+            count: Any = await client.read(["count"])
+            found: Any = await client.read(["scan", self._running.prefix, 1])
+        except (CommandError, CommandFailed) as error:
+            raise BadConfiguration(NOT_KV) from error
+        if type(count) is not int or type(found) is not list:
+            raise BadConfiguration(NOT_KV)
+        if found:
+            raise BadConfiguration(f"there are keys already that begin with {found[0][0]!r}")
+
+    async def start_load(self, outstanding: int, value_bytes: int, **special: object) -> None:
+        """Keep operations outstanding on the present leader."""
+        if self._client is not None:
+            await self._find_leader(self._client)
+        self._written |= set(keys(value_bytes, self._running.prefix))
+        await super().start_load(outstanding, value_bytes, **special)
+
+    async def statuses(self) -> Statuses:
+        """Return what each member says of itself; None of one that does not answer."""
+        client = self._client
+        if client is None:
+            return {}
+        # A list that is cancelled takes that for its members' failures, and goes on.
+        told: Deferred[Any] = Deferred()
+        DeferredList(
+            [client.status(id, TIMEOUT_SECONDS) for id in self._members], consumeErrors=True
+        ).chainDeferred(told)
+        answers = await told
+        found: dict[str, Mapping[str, object] | None] = {}
+        for id, (succeeded, answer) in zip(self._members, answers, strict=True):
+            found[id] = answer if succeeded else None
+        return found
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        """End the load and remove every key that it wrote.
+
+        Raises:
+            RaftError: some are left, and nothing else was wrong before.
+        """
+        try:
+            await super().close()
+            if kind is None:
+                await self._remove()
+            else:
+                # What went wrong before is what is to be told.
+                with suppress(RaftError):
+                    await self._remove()
+        finally:
+            await self.close()
+
+    async def close(self) -> None:
+        """End the load and the connections."""
+        await super().close()
+        if self._client is not None:
+            client, self._client = self._client, None
+            await client.close()
+
+    async def _remove(self) -> None:
+        client, prefix = self._client, self._running.prefix
+        if client is None or not self._written:
+            return
+        self.task.note("removing what was written")
+        # Once a write of ours is answered, whatever came before it can be read.
+        left: list[str] = [min(self._written)]
+        failed = 0
+        while failed < REMOVAL_ROUNDS:
+            ends: Any = await DeferredList(
+                [client.write(["delete", key]) for key in left], consumeErrors=True
+            )
+            found: Any = await client.read(["scan", prefix, LEFT_SHOWN])
+            if not all(succeeded for succeeded, _ in ends):
+                failed += 1
+            elif not found:
+                self._written.clear()
+                return
+            left = [key for key, _ in found] or left
+        raise RaftError(
+            f"keys are left that begin with {prefix!r}, {left[0]!r} for one: see which with "
+            f"raft kv scan {prefix}, and remove them with raft kv delete"
+        )
+
+
+@define(eq=False)
+class LocalCluster(Loaded):
+    """Node processes on this host, and their load; `async with` starts and ends them all.
+
+    Attributes:
+        settings: what differs from the defaults in all nodes' files.
+        name: of the directory that the nodes' files are in.
+    """
+
+    settings: Mapping[str, object] = Factory(dict)
+    name: str = "cluster"
+    cluster: ProcessCluster = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.cluster = ProcessCluster(
+            self.directory,
+            self.nodes,
+            settings=self.settings,
+            reactor=self.task.reactor,
+            tls=self.task.plan.tls,
+        )
+        if self.task.plan.encrypt:
+            write_private(self.directory / "data.keys", secrets.token_hex(KEY_BYTES).encode())
+            for node in self.cluster.nodes.values():
+                with node.config_path.open("a", encoding="utf-8") as file:
+                    file.write('\n[encryption]\nkey_file = "data.keys"\n')
+        if self.task.workload.target == "inside":
+            for node in self.cluster.nodes.values():
+                tac = self.directory / f"{node.id}.tac"
+                tac.write_text(tac_of(str(node.config_path), str(self.socket(node.id))), "utf-8")
+                node.arguments = ["-y", str(tac)]
+
+    @property
+    def directory(self) -> Path:
+        """Where the nodes' files are."""
+        return self.task.directory / self.name
+
+    @property
+    def addresses(self) -> Sequence[str]:
+        """The client addresses of the nodes."""
+        return self.cluster.addresses
+
+    @property
+    def leader_address(self) -> str:
+        """The client address of the leader."""
+        return self.cluster.node(self.leader).address
+
+    @property
+    def credentials(self) -> Credentials | None:
+        """The files of a writer, with TLS."""
+        return self.cluster.credentials("writer") if self.task.plan.tls else None
+
+    @property
+    def pids(self) -> dict[str, int]:
+        """The processes of the nodes."""
+        nodes = self.cluster.nodes.values()
+        return {node.id: node.process.pid for node in nodes if node.process is not None}
+
+    async def __aenter__(self) -> LocalCluster:
+        """Start every node.
+
+        Raises:
+            Timeout: no leader was elected; what was started has been ended.
+        """
+        # Said again for the type: a workload does more to its own cluster than load it.
+        await super().__aenter__()
+        return self
+
+    async def prepare(self) -> None:
+        """Start every node."""
+        self.leader = await self.cluster.start(START_SECONDS)
+        await self.cluster.wait_until_equal(1)
+
+    async def close(self) -> None:
+        """End the load and every node, and remove what they wrote."""
+        await super().close()
+        await self.cluster.stop()
+        # The next cluster may need the space.
+        shutil.rmtree(self.directory, ignore_errors=True)
+
+    async def statuses(self) -> Statuses:
+        """Return what each node says of itself; None of one that does not answer."""
+        return await self.cluster.statuses()
+
+    async def number(self, id: str, key: str) -> int:
+        """Return a number of a node's status; -1 if it does not answer."""
+        status = await self.cluster.status(id)
+        return -1 if status is None else int(str(status.get(key, -1)))
+
+
+def cluster_for(task: Task) -> Loaded:
+    """Return the cluster that the plan names, to be entered with `async with`."""
+    return LocalCluster(task) if task.plan.running is None else ExistingCluster(task)

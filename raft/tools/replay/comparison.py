@@ -1,0 +1,206 @@
+"""Comparison of a replay with a recording, and with the node's own snapshots."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Literal
+
+from attrs import define, field, frozen
+
+from raft.errors import BadConfiguration
+from raft.formats.checkpoint import Checkpoint
+from raft.replica import Result
+from raft.replica.digest import Digest
+from raft.storage.repair.survey import first_id
+from raft.tools.replay.recording import Entry, Recording, State
+from raft.tools.replay.report import Difference, Report
+from raft.tools.replay.source import Source
+from raft.tools.replay.states import BYTES, CONTENT, ORDER, StateHash
+
+
+@define(eq=False)
+class StateComparison:
+    """Compares the states of a replay with those of one source, in the order of the log."""
+
+    report: Report
+    source: Literal["recording", "snapshot"]
+    equal_index: int | None = None
+
+    def compare(self, index: int, theirs: StateHash, ours: StateHash) -> None:
+        """Compare the states after entry `index`."""
+        if theirs.method != ours.method:
+            self.report.note(
+                "States are not compared: the recording is of another kind of machine."
+            )
+            return
+        self.report.compared_states += 1
+        parts = ours.differing(theirs)
+        if ours.method == BYTES and parts == [ORDER]:
+            self.report.note(
+                f"snapshot() gives the same bytes in another order than for the {self.source}. "
+                "That is not counted as a difference."
+            )
+        elif parts:
+            named = () if ours.method == BYTES else tuple(parts)
+            self.report.add(Difference("state", self.source, index, self.equal_index, parts=named))
+            return
+        self.equal_index = index
+
+
+@frozen
+class StoredState:
+    """What the installed code makes of one of the node's snapshots."""
+
+    digest: Digest
+    state: StateHash | None
+
+
+@define(eq=False)
+class SnapshotComparison:
+    """Compares a replay with the snapshots that it passes: they hold what the node computed."""
+
+    report: Report
+    stored: dict[int, StoredState]
+    _equal_index: int
+    _states: StateComparison = field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        """Begin at the state from which the replay starts."""
+        self._states = StateComparison(self.report, "snapshot", self._equal_index)
+
+    def compare(self, digest: Digest, state: StateHash | None) -> None:
+        """Compare the replay with the snapshot at the digest's index."""
+        index = digest.index
+        theirs = self.stored[index].digest
+        stored_state = self.stored[index].state
+        is_comparable = theirs.origin == digest.origin
+        if not is_comparable:
+            # The snapshot is of a release without digests. Go on as a node that starts from it.
+            digest.resume(index, theirs.records_crc, theirs.value, theirs.origin)
+        elif theirs.value != digest.value:
+            self.report.add(Difference("digest", "snapshot", index, self._equal_index))
+        else:
+            self._equal_index = index
+        if state is not None and stored_state is not None:
+            self._states.compare(index, stored_state, state)
+        elif not is_comparable:
+            return
+        self.report.compared_snapshots.append(index)
+
+    def compare_checkpoint(self, own: Checkpoint | None, stored: Checkpoint) -> None:
+        """Compare the replay with the node's checkpoint, as a start of the node does."""
+        if own is None or (own.term, own.skipped_count) != (stored.term, stored.skipped_count):
+            return
+        if own.contradicts(stored):
+            self.report.add(Difference("digest", "checkpoint", own.last_index, self._equal_index))
+
+
+class RecordingComparison:
+    """Compares a replay with a recording, where both have the same entries.
+
+    Attributes:
+        state_indexes: the entries after which the recording has a state that can be compared.
+    """
+
+    def __init__(self, recording: Recording, source: Source, report: Report) -> None:
+        """Raise `BadConfiguration` if the recording has nothing in common with `source`."""
+        self._recording, self._source, self._report = recording, source, report
+        theirs, ours = recording.header.cluster_id, source.log.survey.identity.cluster_id
+        if first_id(theirs) != first_id(ours):
+            raise self._foreign(f"it is of the cluster {theirs}, and this node of {ours}")
+        self._first = max(recording.first_index, source.first_index)
+        self._last = min(recording.last_index, source.last_index)
+        self.state_indexes = {
+            index for index in recording.state_indexes if self._first - 1 <= index <= self._last
+        }
+        if self._first > self._last and not self.state_indexes:
+            raise BadConfiguration(
+                f"{recording.path} ends with entry {recording.last_index} and begins with "
+                f"{recording.first_index}, and this replay covers {source.first_index} to "
+                f"{source.last_index}: they have none in common; record on this node, or from a "
+                "copy of its data directory"
+            )
+        self._items: Iterator[Entry | State] = recording.items()
+        self._next = next(self._items, None)
+        self._states = StateComparison(report, "recording")
+
+    def _foreign(self, reason: str) -> BadConfiguration:
+        return BadConfiguration(
+            f"{self._recording.path} is a recording of another log: {reason}; name one that was "
+            "made on a node of this cluster"
+        )
+
+    def _take(self, kind: type, index: int) -> Entry | State | None:
+        while (item := self._next) is not None and item.index <= index:
+            self._next = next(self._items, None)
+            if item.index == index and type(item) is kind:
+                return item
+        return None
+
+    def compare_entry(
+        self,
+        head: tuple[int, int, int],
+        outcome: Result | None,
+        raised: BaseException | None,
+    ) -> None:
+        """Compare the outcome of the entry with this index, term and checksum.
+
+        Raises:
+            BadConfiguration: the recording is of another log.
+        """
+        index, term, checksum = head
+        if not self._first <= index <= self._last:
+            return
+        recorded, report = self._take(Entry, index), self._report
+        if not isinstance(recorded, Entry):
+            raise BadConfiguration(f"{self._recording.path} was replaced while it was read")
+        if (recorded.term, recorded.checksum) != (term, checksum):
+            self._end_at_other_entry(index, recorded.term != term)
+            return
+        report.compared = self._first, index
+        if outcome is not None and not recorded.repeated and recorded.outcome != outcome:
+            report.differing_results += 1
+            if report.differing_results == 1:
+                found = Difference(
+                    "result", "recording", index, index - 1, recorded.outcome, outcome, raised
+                )
+                report.add(found)
+
+    def _end_at_other_entry(self, index: int, has_other_term: bool) -> None:
+        """Two logs of a cluster differ only in entries of other terms, and one is not committed."""
+        header, identity = self._recording.header, self._source.log.survey.identity
+        is_committed = index <= min(header.committed_index, self._source.committed_index)
+        was_recovered = header.cluster_id != identity.cluster_id
+        if index == self._first or not (was_recovered or (has_other_term and not is_committed)):
+            raise self._foreign(f"its entry {index} is not that of this node")
+        self._last = index - 1
+        self.state_indexes = {each for each in self.state_indexes if each < index}
+        self._report.note(
+            f"From entry {index} on the recording has other entries than this log, because a new "
+            "leader or a recovery replaced them. They are not compared."
+        )
+
+    def compare_state(self, index: int, state: StateHash) -> None:
+        """Compare the state after entry `index`, which is one of `state_indexes`."""
+        recorded = self._take(State, index)
+        if not isinstance(recorded, State):
+            return
+        if self._has_other_form(recorded, state):
+            self.state_indexes = set()
+            self._report.note(
+                "States are not compared: snapshot() gives other bytes than in the recording "
+                "before any entry is replayed."
+            )
+            return
+        self._states.compare(index, recorded.state, state)
+        self._report.equal_state_index = self._states.equal_index
+
+    def _has_other_form(self, recorded: State, state: StateHash) -> bool:
+        """Tell whether a state that both replays must share is written differently by this code."""
+        source, server_id = self._source, self._recording.header.server_id
+        return (
+            recorded.index == source.snapshot_index
+            and (not recorded.index or server_id == source.log.survey.identity.server_id)
+            and state.method == recorded.state.method == BYTES
+            and CONTENT in state.differing(recorded.state)
+        )

@@ -1,0 +1,331 @@
+"""One replay: restores a snapshot, applies the entries, and records and compares on the way."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import time
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
+
+from attrs import frozen
+
+from raft.codec import Codec
+from raft.errors import BadConfiguration, StorageFailed
+from raft.formats.records import HEADER, HEADER_BYTES, SESSION_HEADER, Kind, session_id
+from raft.objects.schema import Schema
+from raft.replica import Result
+from raft.runtime.scratch import make_scratch, remove_scratch
+from raft.tools.replay.comparison import RecordingComparison, SnapshotComparison, StoredState
+from raft.tools.replay.recording import Entry, Recording, RecordingWriter, State
+from raft.tools.replay.replica import ReplayingReplica
+from raft.tools.replay.report import Report
+from raft.tools.replay.source import Source
+from raft.tools.replay.states import NoHash, StateHash, hash_state
+
+READ_BYTES: Final = 256 << 10
+LEAST_FREE_BYTES: Final = 1 << 20
+SMALL_STATE_BYTES: Final = 16 << 10
+"""A state up to this size is hashed as often as `STATES_IN_RANGE` allows."""
+STATE_BYTES_PER_ENTRY: Final = 32
+"""Hashing this many bytes of a larger state takes about as long as replaying a small command."""
+STATES_IN_RANGE: Final = 100
+"""Two hashes are at least this fraction of the entries so far apart."""
+
+MachineFactory = Callable[[str], tuple[object, Codec]]
+"""Returns a new machine and its codec; one on disk must keep its files in the given directory."""
+
+
+@frozen
+class Options:
+    """What a replay does besides applying entries.
+
+    Attributes:
+        writer: takes the results.
+        recording: to compare the results with.
+        query: to answer after the last entry, encoded.
+        state_every: the entries between two recorded states; None lets their size decide, and 0
+            turns off all hashing of states.
+        migrates: whether to switch to the code's own schema after the last entry.
+    """
+
+    writer: RecordingWriter | None = None
+    recording: Recording | None = None
+    query: bytes | None = None
+    state_every: int | None = None
+    migrates: bool = False
+
+
+class _NodeWouldStop(Exception):
+    """The code cannot replay the data; the cause is the error with which a node would stop."""
+
+
+def replay(
+    source: Source, factory: MachineFactory, options: Options, progress: Callable[[int], object]
+) -> Report:
+    """Replay `source`; `progress` gets the number of entries applied, and may raise to stop.
+
+    Raises:
+        BadConfiguration: the machine cannot be made, the recording is of another log, or a file
+            cannot be written.
+        StorageFailed: the data cannot be read.
+    """
+    run = _Run(source, factory, options, progress)
+    try:
+        run.run()
+    except _NodeWouldStop as stop:
+        run.report.failure = stop.args[0]
+    return run.report
+
+
+@contextmanager
+def _as_a_node() -> Iterator[None]:
+    """Tell the errors of the machine's code from those of the data."""
+    try:
+        yield
+    except StorageFailed:
+        raise
+    except Exception as error:
+        raise _NodeWouldStop(error) from error
+
+
+@contextmanager
+def _machine_directory() -> Iterator[str]:
+    """Yield a path for a machine on disk, and remove it. Lack of room there is no verdict."""
+    try:
+        scratch = make_scratch("raft-replay-")
+    except OSError as error:
+        raise BadConfiguration(
+            f"no temporary directory can be made ({error}); set TMPDIR"
+        ) from error
+    directory = os.path.join(scratch, "machine")
+    try:
+        yield directory
+    except _NodeWouldStop as stop:
+        if os.path.exists(directory) and shutil.disk_usage(scratch).free < LEAST_FREE_BYTES:
+            raise BadConfiguration(
+                f"{os.path.dirname(scratch)} has no room for the machine's files; set TMPDIR to a "
+                "directory that has"
+            ) from stop
+        raise
+    finally:
+        remove_scratch(scratch)
+
+
+class _Run:
+    """The state of one call of `replay`."""
+
+    def __init__(
+        self,
+        source: Source,
+        factory: MachineFactory,
+        options: Options,
+        progress: Callable[[int], object],
+    ) -> None:
+        self.report = Report(last_index=source.snapshot_index, notes=list(source.notes))
+        self._source, self._factory, self._progress = source, factory, progress
+        self._options, self._log = options, source.log
+        self._comparison = options.recording and RecordingComparison(
+            options.recording, source, self.report
+        )
+        self._snapshots = SnapshotComparison(self.report, {}, source.snapshot_index)
+        self._hashes_states = options.state_every != 0
+        self._record_state_at = source.first_index - 1
+        self._kept: dict[bytes, frozenset[int]] = {}
+        """By session, the numbers whose results came with the snapshot, in the node's encoding."""
+
+    def run(self) -> None:
+        source = self._source
+        # One machine at a time: a state may take most of the memory.
+        for index in source.later_snapshots:
+            self._snapshots.stored[index] = self._stored_state(index)
+            self._progress(0)
+        with self._replica(source.snapshot_index) as replica:
+            self._prepare(replica)
+            stops = self._stops()
+            self._check(replica)
+            while replica.last_applied < source.last_index:
+                stop = stops[bisect_right(stops, replica.last_applied)]
+                if self._options.writer and self._hashes_states:
+                    stop = min(stop, self._record_state_at)
+                self._apply(replica, stop)
+                self._check(replica)
+            self._migrate(replica)
+            if self._options.query is not None:
+                self.report.answer = replica.ask(self._options.query)
+                self.report.query_exception = replica.raised.get(replica.last_applied)
+
+    def _migrate(self, replica: ReplayingReplica) -> None:
+        """Try the switch that a leader would append next, or say that there is one."""
+        machine, report = replica.class_machine, self.report
+        if machine is None or machine.active_schema in (b"", machine.schema):
+            if self._options.migrates:
+                report.note("No switch is waiting, so no migration was run.")
+        elif not self._options.migrates:
+            active = Schema.decode(machine.active_schema)
+            # A newer format of the same class runs no migration, so there is nothing to try.
+            if Schema.decode(machine.schema).in_format(active.format) != active:
+                report.note("This code has a new schema. Use --migrate to try the switch to it.")
+        else:
+            began = time.monotonic()
+            with _as_a_node():
+                replica.switch_to_own_schema()
+            report.note(
+                f"The switch to this code succeeds; it took {time.monotonic() - began:.1f} s."
+            )
+
+    @contextmanager
+    def _replica(self, snapshot_index: int) -> Iterator[ReplayingReplica]:
+        """Yield a new machine with the state of a snapshot, or with its initial state for 0."""
+        with ExitStack() as stack:
+            directory = stack.enter_context(_machine_directory())
+            replica = ReplayingReplica(*self._factory(directory))
+            stack.callback(_close, replica)
+            with _as_a_node():
+                replica.open()
+            if replica.last_applied:
+                raise BadConfiguration(
+                    "the machine has opened a state that exists already; it must keep its files "
+                    "in the directory that its constructor is given"
+                )
+            if snapshot_index:
+                meta, chunks = self._log.snapshots.open(snapshot_index)
+                with _as_a_node():
+                    replica.restore(meta, chunks)
+            yield replica
+
+    def _stored_state(self, index: int) -> StoredState:
+        with self._replica(index) as replica:
+            return StoredState(replica.rolling, self._hash(replica)[0])
+
+    def _prepare(self, replica: ReplayingReplica) -> None:
+        """Do what a node does between its snapshot and its first entry."""
+        log = self._log
+        self.report.digest = replica.digest
+        replica.restorations.read = log.read
+        for named in log.skips.values():
+            if named > replica.last_applied:
+                replica.skips.expect(named)
+        self._kept = {each.id: frozenset(each.results) for each in replica.sessions}
+        if replica.schemas is not None:
+            records = log.records(replica.last_applied + 1, self._source.last_index + 1)
+            with _as_a_node():
+                replica.check_log(records, log.skips.values())
+
+    def _stops(self) -> list[int]:
+        """Return the entries after which there is something to compare, in order."""
+        stops = {self._source.last_index, *self._source.later_snapshots}
+        if self._comparison and self._hashes_states:
+            stops |= self._comparison.state_indexes
+        if (divergence := self._log.survey.divergence) is not None:
+            stops.add(divergence.compared_index)
+        if (checkpoint := self._log.checkpoint) is not None:
+            stops.add(checkpoint.last_index)
+        return sorted(stops)
+
+    def _apply(self, replica: ReplayingReplica, last_index: int) -> None:
+        while replica.last_applied < last_index:
+            _, records = self._log.read(replica.last_applied + 1, last_index + 1, READ_BYTES)
+            offset = 0
+            while offset < len(records):
+                begun = offset
+                try:
+                    with _as_a_node():
+                        offset = replica.step(records, offset)
+                except _NodeWouldStop:
+                    self._take_results(replica, records, begun)
+                    self.report.failed_index = min(self.report.last_index + 1, last_index)
+                    raise
+                self._progress(replica.last_applied - self._source.snapshot_index)
+                self._take_results(replica, records, begun)
+
+    def _take_results(self, replica: ReplayingReplica, records: bytes, offset: int) -> None:
+        """Count, record and compare the results of the entries from `offset` on."""
+        report, comparison, writer = self.report, self._comparison, self._options.writer
+        entries: list[Entry] = []
+        outcome: Result | None
+        for outcome in replica.results:
+            checksum, length, index, term, _, kind = HEADER.unpack_from(records, offset)
+            if kind in (Kind.COMMAND, Kind.SESSION_COMMAND):
+                report.commands += 1
+                report.refused += bool(outcome[0])
+            if kind == Kind.SESSION_COMMAND and self._is_repeated(records, offset, length):
+                outcome = None
+            offset += HEADER_BYTES + length
+            if comparison:
+                comparison.compare_entry(
+                    (index, term, checksum), outcome, replica.raised.get(index)
+                )
+            if writer and index >= self._source.first_index:
+                entries.append(Entry.of(index, term, checksum, outcome))
+        if writer:
+            writer.write(entries)
+        report.last_index += len(replica.results)
+        report.digest = replica.digest
+        report.exceptions += len(replica.raised)
+        report.first_exception = report.first_exception or next(iter(replica.raised.items()), None)
+
+    def _is_repeated(self, records: bytes, offset: int, length: int) -> bool:
+        if not self._kept or length < SESSION_HEADER.size:
+            return False
+        index, nonce, sequence, _ = SESSION_HEADER.unpack_from(records, offset + HEADER_BYTES)
+        return sequence in self._kept.get(session_id(index, nonce), ())
+
+    def _check(self, replica: ReplayingReplica) -> None:
+        """Record and compare what is due after the last entry applied."""
+        index, writer, comparison = replica.last_applied, self._options.writer, self._comparison
+        is_recorded = writer and index in (self._record_state_at, self._source.last_index)
+        is_compared = comparison and index in comparison.state_indexes
+        is_stored = index in self._snapshots.stored
+        self._check_divergence(replica)
+        if (stored := self._log.checkpoint) is not None and stored.last_index == index:
+            self._snapshots.compare_checkpoint(replica.checkpoint(), stored)
+        if not (is_recorded or is_compared or is_stored):
+            return
+        state, size_bytes = self._hash(replica)
+        if is_stored:
+            self._snapshots.compare(replica.rolling, state)
+            self.report.digest = replica.digest
+        if comparison and is_compared and state is not None:
+            comparison.compare_state(index, state)
+        if writer and is_recorded:
+            if state is not None:
+                writer.write([State(index, state)])
+            self._record_state_at = index + self._entries_between_states(index, size_bytes)
+
+    def _entries_between_states(self, index: int, size_bytes: int) -> int:
+        return self._options.state_every or max(
+            1,
+            (index - self._source.first_index) // STATES_IN_RANGE,
+            (size_bytes - SMALL_STATE_BYTES) // STATE_BYTES_PER_ENTRY,
+        )
+
+    def _hash(self, replica: ReplayingReplica) -> tuple[StateHash | None, int]:
+        if self._hashes_states:
+            try:
+                return hash_state(replica) or (None, 0)
+            except NoHash as reason:
+                self._hashes_states = False
+                self.report.note(f"The state is not compared or recorded: {reason}.")
+        return None, 0
+
+    def _check_divergence(self, replica: ReplayingReplica) -> None:
+        """Say on which side of the node's divergence this replay is."""
+        found = self._log.survey.divergence
+        if found is None or found.compared_index != replica.last_applied:
+            return
+        sides = {
+            found.majority_digest: "the majority's digest: the fault does not repeat here",
+            found.digest: "the node's own digest: the cause is in this code, host or snapshot",
+        }
+        other = "a third digest: the code is another one, or it is not deterministic"
+        side = sides.get(f"{replica.rolling.value:016x}", other)
+        self.report.note(f"At entry {found.compared_index} the replay has {side}.")
+
+
+def _close(replica: ReplayingReplica) -> None:
+    # The files are thrown away, and an error here would hide the one that ended the replay.
+    with suppress(Exception):
+        replica.close()

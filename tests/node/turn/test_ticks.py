@@ -1,0 +1,91 @@
+"""Ticks wait for the clients that a slow call has held up, so that it costs no lease."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from zope.interface import implementer
+
+import raft
+from raft.core import keepalives
+from raft.machines.echo import Echo
+from raft.node.turn.ticks import LONGEST_DELAY_SECONDS, PATIENCE_SECONDS
+from raft.testing import InProcessCluster
+
+
+@implementer(raft.ITimedStateMachine)
+class Metronome(Echo):
+    """Wants a tick every 0.2 s. A command that is a number takes so many simulated seconds."""
+
+    cluster: InProcessCluster
+    tick_seconds = 0.0
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.ticks = [0.0]
+
+    def apply(self, command: Any, context: Any) -> None:
+        if command == "tick":
+            self.ticks.append(context.time)
+        else:
+            self.cluster._room.now += command
+
+    def wants_tick(self, time: float, date: float) -> bool:
+        return time > self.ticks[-1] + 0.2
+
+    def tick(self, date: float) -> str:
+        if self.tick_seconds:
+            self.cluster._room.now += self.tick_seconds
+        return "tick"
+
+
+def ticking(cluster: InProcessCluster) -> Metronome:
+    machine = cluster.nodes[cluster.leader].replica.machine
+    machine.cluster = cluster
+    cluster.until(lambda: len(machine.ticks) > 2)
+    return machine
+
+
+@pytest.fixture
+def alone() -> Iterator[InProcessCluster]:
+    with InProcessCluster(Metronome, nodes=1) as cluster:
+        yield cluster
+
+
+def test_no_tick_is_appended_while_the_followers_are_busy_nor_just_after() -> None:
+    with InProcessCluster(Metronome) as cluster:
+        machine, leader = ticking(cluster), cluster.nodes[cluster.leader]
+        followers = [node for node in cluster.nodes.values() if node is not leader]
+        for node in followers:
+            cluster.pause(node.id)
+        began = leader.turn.log.encoding.now_us() / 1e6
+        for _ in range(100):
+            for node in followers:
+                for send in keepalives.due(node.context.server, 0.0):
+                    leader.turn.receive(node.id, send.message, b"", None)
+            cluster.advance(0.05)
+        cluster.heal()
+        cluster.advance(2 * PATIENCE_SECONDS)
+        assert cluster.leader == leader.id
+        first = min(time for time in machine.ticks if time > began + 0.4)
+        assert first >= began + 5 + 0.9 * PATIENCE_SECONDS
+
+
+@pytest.mark.parametrize("seconds", [0.2, 2.0])
+def test_slow_calls_without_a_break_delay_ticks_but_not_for_ever(alone, seconds: float) -> None:
+    machine, node = ticking(alone), alone.nodes["n1"]
+    for _ in range(2):
+        alone.run(node.write(seconds))
+    count, end = len(machine.ticks), alone.seconds + 2.5 * LONGEST_DELAY_SECONDS
+    while alone.seconds < end:
+        alone.run(node.write(seconds))
+    assert len(machine.ticks) == count + 2
+
+
+def test_a_tick_that_is_slow_to_make_is_appended_after_the_clients_had_their_time(alone) -> None:
+    machine = ticking(alone)
+    machine.tick_seconds, count = 2.0, len(machine.ticks)
+    alone.until(lambda: len(machine.ticks) == count + 2, 20)
+    assert machine.ticks[-1] - machine.ticks[-2] >= 2.0 + PATIENCE_SECONDS
