@@ -18,7 +18,7 @@ from raft.transport import commands
 from raft.transport.arguments import pack_plain, unpack_sessions
 from raft.transport.client.protocol import Results
 from raft.transport.endpoints import parse_dial
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 
 decode = msgspec.msgpack.decode
 
@@ -99,7 +99,7 @@ class Connection:
     def __init__(self, node: Node) -> None:
         self.node = node
         self.connected = 1
-        self.greeting = Greeting(1, "", node.name, "", "client")
+        self.handshake = Handshake(1, "", node.name, "", "client")
         self.lost: Deferred[str] = Deferred()
         self.open: list[Asked] = []
         self.flushed = 0

@@ -65,8 +65,8 @@ class NodeLink:
     @property
     def server(self) -> str:
         """The id of the node at the other end, or empty if it has not said."""
-        greeting = self.connection.greeting
-        return greeting.server_id if greeting else ""
+        handshake = self.connection.handshake
+        return handshake.server_id if handshake else ""
 
     def asked(self, now: float) -> None:
         """Count a question."""
@@ -212,8 +212,8 @@ class NodeLinks:
     def leave_others(self, cluster_id: str) -> None:
         """Give up the connections with nodes of another cluster than `cluster_id`."""
         for link in list(self._open):
-            greeting = link.connection.greeting
-            if greeting is not None and greeting.cluster_id not in ("", cluster_id):
+            handshake = link.connection.handshake
+            if handshake is not None and handshake.cluster_id not in ("", cluster_id):
                 link.give_up("its cluster was recovered without it")
 
     def close(self) -> Deferred[None]:

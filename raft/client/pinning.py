@@ -51,12 +51,12 @@ class OneCluster:
         return dialled.addCallback(self._checked)
 
     def _checked(self, connection: ClientConnection) -> ClientConnection:
-        greeting = connection.greeting
+        handshake = connection.handshake
         try:
-            if greeting is not None and self._found.meet(
-                greeting.cluster_id, greeting.recovered_at
+            if handshake is not None and self._found.meet(
+                handshake.cluster_id, handshake.recovered_at
             ):
-                self.moved(greeting.cluster_id)
+                self.moved(handshake.cluster_id)
         except PeerRefused:
             connection.close()
             raise

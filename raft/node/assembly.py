@@ -57,7 +57,7 @@ from raft.replica.checksums import IChecksummedStateMachine
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import PeerLives
 from raft.storage.repair.plan import recover
-from raft.transport.handshake import Greeting, Identity
+from raft.transport.handshake import Handshake, Identity
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.server.listener import ClientListener
@@ -339,17 +339,17 @@ class HandshakePolicy:
             withheld=tuple(sorted(self.node.upgrades.own_withheld(), reverse=True)[:16]),
         )
 
-    def rejection(self, greeting: Greeting) -> str | None:
+    def rejection(self, handshake: Handshake) -> str | None:
         """See `IHandshakePolicy`."""
-        return self.node.members.judge(greeting)
+        return self.node.members.judge(handshake)
 
-    def excluded_index(self, greeting: Greeting) -> int:
+    def excluded_index(self, handshake: Handshake) -> int:
         """See `IHandshakePolicy`."""
-        return self.node.members.exclusion(greeting)
+        return self.node.members.exclusion(handshake)
 
-    def is_outlived(self, greeting: Greeting) -> bool:
+    def is_outlived(self, handshake: Handshake) -> bool:
         """See `IHandshakePolicy`."""
-        return self.node.members.is_wrong_directory(greeting)
+        return self.node.members.is_wrong_directory(handshake)
 
     def is_member(self, id: str) -> bool:
         """See `IHandshakePolicy`."""
@@ -374,15 +374,15 @@ class PeerEvents:
     def connected(self, peer: str) -> None:
         """See `IPeerEvents`."""
         self._node.founding.answered(peer)
-        own, greeting = self._node.network.identity.engine, self._node.network.greeting_of(peer)
-        if greeting is not None:
-            self._node.versions.engines[peer] = greeting.engine
-        if own and greeting is not None and greeting.engine not in ("", own):
+        own, handshake = self._node.network.identity.engine, self._node.network.handshake_of(peer)
+        if handshake is not None:
+            self._node.versions.engines[peer] = handshake.engine
+        if own and handshake is not None and handshake.engine not in ("", own):
             _log.warn(
                 "{peer} runs {other}, and this node runs {own}; the same statement may store "
                 "different values on them",
                 peer=peer,
-                other=greeting.engine,
+                other=handshake.engine,
                 own=own,
             )
 

@@ -78,7 +78,7 @@ class BoxConnection(Protocol):
 
     Attributes:
         is_open: from the connect until the connection is lost or given up.
-        is_greeted: whether the handshake is done.
+        has_handshake: whether the handshake is done.
         is_paused: whether the transport takes no more for the moment.
         queued_bytes: the bytes that wait to be written.
         written_bytes: the bytes that were handed to the transport from the queue, in all.
@@ -104,7 +104,7 @@ class BoxConnection(Protocol):
         self.parser = parser
         self.counters = counters
         self.is_open = False
-        self.is_greeted = False
+        self.has_handshake = False
         self.is_paused = False
         self.queued_bytes = 0
         self.written_bytes = 0
@@ -327,13 +327,13 @@ class BoxConnection(Protocol):
     @property
     def needs_ticks(self) -> bool:
         """Whether one of the limits of `tick` runs."""
-        return not self.is_greeted or self.is_paused or self.parser.unfinished
+        return not self.has_handshake or self.is_paused or self.parser.unfinished
 
-    def tick(self, greet_ticks: int, box_ticks: int, stall_ticks: int) -> None:
+    def tick(self, handshake_ticks: int, box_ticks: int, stall_ticks: int) -> None:
         """Count one tick of the sweep; give up if one of the three limits is passed.
 
         Args:
-            greet_ticks: the most ticks of a connection without its handshake.
+            handshake_ticks: the most ticks of a connection without its handshake.
             box_ticks: the most ticks of an unfinished box.
             stall_ticks: the most ticks in which the other side reads nothing while bytes wait.
         """
@@ -345,7 +345,7 @@ class BoxConnection(Protocol):
         self._finished_at_tick = parser.finished
         self._ticks_unfinished = self._ticks_unfinished + 1 if unfinished else 0
         self._ticks_paused = self._ticks_paused + 1 if self.is_paused else 0
-        if not self.is_greeted and self._ticks_silent > greet_ticks:
+        if not self.has_handshake and self._ticks_silent > handshake_ticks:
             self._stalled("the handshake took too long")
         elif self._ticks_unfinished > box_ticks:
             self._stalled("a message took too long to arrive")

@@ -70,7 +70,7 @@ class Identity:
 
 
 @frozen
-class Greeting:
+class Handshake:
     """The other side's greeting in the handshake, before anything of it is checked.
 
     `role` is `peer` or `client`. `target` is the server that it wants to reach, or empty.
@@ -104,7 +104,7 @@ class Greeting:
     withheld: tuple[str, ...] = ()
 
 
-def encode_greeting(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
+def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
     """Return the box of `Hello`, asked under the tag `ask`."""
     return encode_box(
         [
@@ -202,7 +202,7 @@ def _committed(identity: Identity) -> list[tuple[bytes, bytes]]:
     return pairs
 
 
-def read_greeting(box: Box) -> Greeting:
+def read_handshake(box: Box) -> Handshake:
     """Return the greeting in a `Hello` or in the answer to one.
 
     Raises:
@@ -213,7 +213,7 @@ def read_greeting(box: Box) -> Greeting:
         versions = _number(box, b"oldest_machine"), _number(box, b"newest_machine")
         if not 1 <= versions[0] <= versions[1]:
             raise BadMessage(f"Hello: a machine of versions {versions[0]} to {versions[1]}")
-    return Greeting(
+    return Handshake(
         _number(box, b"version"),
         _text(box, b"cluster_id"),
         _text(box, b"server_id"),
@@ -284,14 +284,14 @@ def _left_behind(ours: str, theirs: str) -> str:
     return f"cluster {ours.partition('+')[0]} was recovered as {ours} and as {theirs}: {remedy}"
 
 
-def _differing_files(identity: Identity, greeting: Greeting) -> str:
+def _differing_files(identity: Identity, handshake: Handshake) -> str:
     """Name the line that differs between the files of two first members that found two clusters."""
-    id, here = greeting.server_id, identity.founders.get(greeting.server_id, "")
+    id, here = handshake.server_id, identity.founders.get(handshake.server_id, "")
     if not here:
         return ""
-    if greeting.address and greeting.address != here:
+    if handshake.address and handshake.address != here:
         return (
-            f"{id} has peers = {greeting.address!r} in its own file and {here!r} in [[members]] of "
+            f"{id} has peers = {handshake.address!r} in its own file and {here!r} in [[members]] of "
             f"{identity.server_id}'s; write it alike in all files and start those nodes again"
         )
     return (
@@ -300,34 +300,34 @@ def _differing_files(identity: Identity, greeting: Greeting) -> str:
     )
 
 
-def objection(identity: Identity, greeting: Greeting, role: str, expected: str = "") -> str | None:
-    """Return why `greeting` does not fit this server, or None.
+def objection(identity: Identity, handshake: Handshake, role: str, expected: str = "") -> str | None:
+    """Return why `handshake` does not fit this server, or None.
 
     `role` is the one that this address serves. `expected` is the id of the server that was
     dialled, on the dialler's side.
     """
-    if greeting.version > PROTOCOL_VERSION:
+    if handshake.version > PROTOCOL_VERSION:
         return (
-            f"it speaks version {greeting.version} of the protocol and this server only up to "
+            f"it speaks version {handshake.version} of the protocol and this server only up to "
             f"{PROTOCOL_VERSION}: upgrade this server"
         )
-    if greeting.role != role:
-        return f"this address is for {role}s, not for {greeting.role}s"
-    ours, theirs = identity.cluster_id, greeting.cluster_id
+    if handshake.role != role:
+        return f"this address is for {role}s, not for {handshake.role}s"
+    ours, theirs = identity.cluster_id, handshake.cluster_id
     if ours and theirs and ours != theirs:
         if ours.partition("+")[0] == theirs.partition("+")[0]:
             return _left_behind(ours, theirs)
-        remedy = _differing_files(identity, greeting) or "check the addresses"
+        remedy = _differing_files(identity, handshake) or "check the addresses"
         return f"it belongs to cluster {theirs}, this server to {ours}: {remedy}"
-    if greeting.target and greeting.target != identity.server_id:
+    if handshake.target and handshake.target != identity.server_id:
         return (
-            f"it means to reach server {greeting.target}, this is {identity.server_id}: "
+            f"it means to reach server {handshake.target}, this is {identity.server_id}: "
             "check the addresses"
         )
-    if expected and greeting.server_id != expected:
-        return f"it is server {greeting.server_id}, not {expected}: check the addresses"
-    if role == "peer" and not greeting.server_id:
+    if expected and handshake.server_id != expected:
+        return f"it is server {handshake.server_id}, not {expected}: check the addresses"
+    if role == "peer" and not handshake.server_id:
         return "it names no server id"
-    if role == "peer" and greeting.server_id == identity.server_id:
-        return f"it calls itself {greeting.server_id}, as this server does"
+    if role == "peer" and handshake.server_id == identity.server_id:
+        return f"it calls itself {handshake.server_id}, as this server does"
     return None

@@ -28,7 +28,7 @@ def surplus_stranger(hosts: Mapping[Connection, str], most: int) -> Connection |
 
     `hosts` has the oldest connection first. The oldest stranger of the host with the most goes.
     """
-    strangers = [each for each in hosts if each.is_open and not (each.is_greeted or each.is_proven)]
+    strangers = [each for each in hosts if each.is_open and not (each.has_handshake or each.is_proven)]
     if len(strangers) < most:
         return None
     ((busiest, _),) = Counter(map(hosts.__getitem__, strangers)).most_common(1)

@@ -69,16 +69,16 @@ class Stand:
         self.doors = self.mesh.add("b", self.node.port, self.node.port)
         self.dialled: list[End] = []
 
-    async def dial(self, address: str, greeting: bytes = b"") -> End:
+    async def dial(self, address: str, handshake: bytes = b"") -> End:
         port = int(address.rpartition(":")[2])
         endpoint = TCP4ClientEndpoint(self.reactor, "127.0.0.1", port)
         end: End = await connectProtocol(endpoint, End())
         self.dialled.append(end)
-        if greeting:
-            end.transport.write(greeting)
+        if handshake:
+            end.transport.write(handshake)
         return end
 
-    async def greeted(self) -> tuple[End, End]:
+    async def handshake_received(self) -> tuple[End, End]:
         """Return both ends of a connection that the server `a` has dialled."""
         count = len(self.node.ends)
         near = await self.dial(self.doors.peers, HELLO)
@@ -129,7 +129,7 @@ def stands(test: Callable[[Stand], Awaitable[None]]) -> Callable[[], Any]:
 
 @stands
 async def test_an_open_link_passes_everything_both_ways(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     near.transport.write(b"x" * 2_000_000)
     far.transport.write(b"y" * 1_000_000)
     await stand.until(lambda: len(far.received) == 2_000_000 and len(near.received) == 1_000_000)
@@ -142,7 +142,7 @@ async def test_an_open_link_passes_everything_both_ways(stand: Stand) -> None:
 
 @stands
 async def test_greetings_tell_who_dials(stand: Stand) -> None:
-    await stand.greeted()
+    await stand.handshake_received()
     assert ("a", "b") in stand.mesh.links
     await stand.dial(stand.doors.peers, b"\xff" * 300)
     await stand.dial(stand.doors.clients, b"whatever")
@@ -153,7 +153,7 @@ async def test_greetings_tell_who_dials(stand: Stand) -> None:
 
 @stands
 async def test_a_cut_is_of_one_direction_and_healing_breaks_what_lost_bytes(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     stand.mesh.link("a", "b").become(Mode.CUT)
     near.transport.write(b"lost")
     far.transport.write(b"heard")
@@ -162,14 +162,14 @@ async def test_a_cut_is_of_one_direction_and_healing_breaks_what_lost_bytes(stan
     stand.mesh.heal()
     await stand.until(lambda: near.is_lost and far.is_lost)
     assert not far.received
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     near.transport.write(b"again")
     await stand.until(lambda: far.received == b"again")
 
 
 @stands
 async def test_what_lost_nothing_survives_a_cut(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     stand.mesh.link("a", "b").become(Mode.CUT)
     stand.mesh.heal()
     near.transport.write(b"still there")
@@ -178,7 +178,7 @@ async def test_what_lost_nothing_survives_a_cut(stand: Stand) -> None:
 
 @stands
 async def test_nobody_hears_of_an_end_through_a_cut(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     stand.mesh.link("b", "a").become(Mode.CUT)
     far.transport.loseConnection()
     await stand.until(lambda: far.is_lost)
@@ -203,7 +203,7 @@ async def test_a_black_hole_accepts_and_delivers_late(stand: Stand) -> None:
 
 @stands
 async def test_a_trickle_is_one_byte_a_second(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     link = stand.mesh.link("a", "b")
     link.become(Mode.TRICKLE)
     near.transport.write(b"abc")
@@ -215,7 +215,7 @@ async def test_a_trickle_is_one_byte_a_second(stand: Stand) -> None:
 
 @stands
 async def test_delayed_bytes_stay_in_their_order(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     link = stand.mesh.link("a", "b")
     link.become(Mode.OPEN, 0.2)
     near.transport.write(b"first ")
@@ -227,7 +227,7 @@ async def test_delayed_bytes_stay_in_their_order(stand: Stand) -> None:
 
 @stands
 async def test_a_link_that_refuses_resets_old_and_new_connections(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     stand.mesh.link("a", "b").become(Mode.REFUSE)
     await stand.until(lambda: near.is_lost and far.is_lost)
     again = await stand.dial(stand.doors.peers, HELLO)
@@ -237,15 +237,15 @@ async def test_a_link_that_refuses_resets_old_and_new_connections(stand: Stand) 
 
 @stands
 async def test_a_reset_breaks_what_stands_and_nothing_else(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     assert stand.mesh.link("a", "b").reset() == 1
     await stand.until(lambda: near.is_lost and far.is_lost)
-    await stand.greeted()
+    await stand.handshake_received()
 
 
 @stands
 async def test_garbage_is_never_ascii(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     assert stand.mesh.link("a", "b").garble(random.Random(1)) == 1
     await stand.until(lambda: len(far.received) == 4096)
     assert min(far.received) >= 0x80
@@ -254,7 +254,7 @@ async def test_garbage_is_never_ascii(stand: Stand) -> None:
 
 @stands
 async def test_a_duplicate_says_the_same_on_another_connection(stand: Stand) -> None:
-    near, far = await stand.greeted()
+    near, far = await stand.handshake_received()
     near.transport.write(b"more")
     await stand.until(lambda: far.received == b"more")
     assert stand.mesh.link("a", "b").duplicate() == 1

@@ -10,7 +10,7 @@ from twisted.internet.defer import succeed
 
 from raft.client import pinning
 from raft.errors import PeerRefused
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 
 
 @pytest.fixture
@@ -20,8 +20,8 @@ def meet(monkeypatch: pytest.MonkeyPatch) -> Any:
     dial = pinning.OneCluster(None, "", moved.append)
 
     def met(cluster_id: str, recovered_at: int = 0) -> bool:
-        greeting = Greeting(1, cluster_id, "n", "i", recovered_at=recovered_at)
-        connection = SimpleNamespace(greeting=greeting, close=lambda: None)
+        handshake = Handshake(1, cluster_id, "n", "i", recovered_at=recovered_at)
+        connection = SimpleNamespace(handshake=handshake, close=lambda: None)
         monkeypatch.setattr(pinning, "dial", lambda *_: succeed(connection))
         told: list[Any] = []
         dial("tcp:127.0.0.1:1", 1.0).addBoth(told.append)

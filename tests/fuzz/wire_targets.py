@@ -22,7 +22,7 @@ from raft.transport.arguments import describe_error, pack_commands, pack_results
 from raft.transport.boxes import BadBox, Box, BoxParser, encode_box
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.connection import Counters
-from raft.transport.handshake import Identity, encode_answer, encode_greeting
+from raft.transport.handshake import Identity, encode_answer, encode_handshake
 from raft.transport.peer.incoming import Incoming, IncomingHooks
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import ReadingTurns
@@ -154,7 +154,7 @@ def message_seeds() -> list[bytes]:
 
 BETWEEN = b"\xfd\n"
 """Between the boxes of an input."""
-HELLO = encode_greeting(Identity("cluster", "b", "i-b"), "peer", "a", b"1")
+HELLO = encode_handshake(Identity("cluster", "b", "i-b"), "peer", "a", b"1")
 
 
 def peers(octets: bytes) -> object:
@@ -165,9 +165,9 @@ def peers(octets: bytes) -> object:
     incoming = Incoming(
         IncomingHooks(
             identity=lambda: IDENTITY,
-            greeted=lambda incoming: None,
+            handshake_received=lambda incoming: None,
             handshakes=policy(
-                rejection=lambda greeting: "not now" if greeting.incarnation == "refused" else None
+                rejection=lambda handshake: "not now" if handshake.incarnation == "refused" else None
             ),
             events=events(
                 lambda *parts: received.append(parts),
@@ -189,7 +189,7 @@ def peers(octets: bytes) -> object:
     for at in range(0, len(stream), step):
         if not transport.disconnecting and not transport.disconnected:
             incoming.dataReceived(stream[at : at + step])
-        check(incoming.is_greeted or not received, "something was believed before the greeting")
+        check(incoming.has_handshake or not received, "something was believed before the greeting")
         kept = incoming._assembly.size_bytes
         check(kept <= 4096, f"{kept} bytes of fragments are kept")
     for sender, *_ in received:
@@ -201,7 +201,7 @@ def peers(octets: bytes) -> object:
 
 def peer_seeds() -> list[bytes]:
     (hello,) = boxes_of(HELLO)
-    greeted = [b"\xfd" + as_input(box) for box in _message_boxes()]
+    handshake_received = [b"\xfd" + as_input(box) for box in _message_boxes()]
     fragments = [
         {b"_command": b"AppendFragment", b"term": b"3", b"sequence": b"1",
          b"offset_bytes": at, b"piece": b"two"}
@@ -213,7 +213,7 @@ def peer_seeds() -> list[bytes]:
         b"fragment_bytes": b"6",
     }  # fmt: skip
     return [
-        *greeted,
+        *handshake_received,
         b"\xfc" + as_input(hello),
         b"\xfc" + BETWEEN.join([as_input(hello), as_input(_message_boxes()[0])]),
         b"\xfd" + BETWEEN.join(map(as_input, [*fragments, rest])),
@@ -366,7 +366,7 @@ def question_seeds() -> list[bytes]:
         _asked(commands.RestorePiece, id=id, offset=0, piece=b"p"),
         _asked(commands.EndRestore, id=id, size_bytes=4, digest=bytes(32)),
         _asked(commands.Skip, index=4, timeout_ms=5),
-        *boxes_of(encode_greeting(Identity("cluster", "", ""), "client", "", b"1")),
+        *boxes_of(encode_handshake(Identity("cluster", "", ""), "client", "", b"1")),
     ]
     return [b"\0" + as_input(box) for box in asked] + [b"\1" + encode_box(asked[0].items())]
 

@@ -870,7 +870,7 @@ SENTINELS = (
         "I20",
         "raft.node.health.divergence",
         (
-            "        if known is None or known.incarnation != greeting.incarnation:\n"
+            "        if known is None or known.incarnation != handshake.incarnation:\n"
             "            return None\n"
             "        if self"
         ),
@@ -1145,8 +1145,8 @@ SENTINELS = (
         "whoever names a configuration that is known already is another member's heir",
         "M7",
         "raft.node.members.known_members",
-        "greeting.member_index > server.log.configuration_index",
-        "greeting.member_index >= 0",
+        "handshake.member_index > server.log.configuration_index",
+        "handshake.member_index >= 0",
         "tests/node/members/test_cloned_directories.py::test_who_names_an_older_configuration_than_is_known_here_is_another",
     ),
 )

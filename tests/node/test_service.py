@@ -489,10 +489,10 @@ async def test_a_member_that_cannot_be_dialled_stops_nobody(nodes: Nodes) -> Non
 async def test_who_dials_cannot_fill_a_nodes_memory_with_names(nodes: Nodes) -> None:
     await nodes.found("a")
     node = nodes.all["a"]
-    from raft.transport.handshake import Greeting
+    from raft.transport.handshake import Handshake
 
     for number in range(3000):
-        node.members.judge(Greeting(1, "", f"s{number}", "1", "peer", "", "tcp:127.0.0.1:1"))
+        node.members.judge(Handshake(1, "", f"s{number}", "1", "peer", "", "tcp:127.0.0.1:1"))
     assert len(node.members.heard) <= 1025
 
 

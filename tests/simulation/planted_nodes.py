@@ -214,7 +214,7 @@ def answers_are_taken_in_the_order_of_the_questions(patch: pytest.MonkeyPatch) -
     received = ClientConnection.box_received
 
     def oldest(connection: ClientConnection, box: Box) -> None:
-        if b"_answer" in box and connection._asked and connection.is_greeted:
+        if b"_answer" in box and connection._asked and connection.has_handshake:
             box = {**box, b"_answer": next(iter(connection._asked))}
         received(connection, box)
 

@@ -186,7 +186,7 @@ async def test_a_batch_is_one_call_and_one_answer_in_order(place: Any) -> None:
     assert results == values
     assert here.service.batches == [([encode(value) for value in values], 1.5)]
     assert client.outstanding == 0
-    assert client.greeting.server_id == "a"
+    assert client.handshake.server_id == "a"
 
 
 @pytest_twisted.ensureDeferred
@@ -511,7 +511,7 @@ async def test_a_node_of_another_cluster_refuses(place: Any) -> None:
     with pytest.raises(errors.PeerRefused, match="cluster"):
         await here.dial("other")
     here.listener.identity = evolve(here.listener.identity, cluster_id="")
-    assert (await here.dial("other")).greeting.cluster_id == ""
+    assert (await here.dial("other")).handshake.cluster_id == ""
 
 
 @pytest_twisted.ensureDeferred

@@ -16,7 +16,7 @@ from raft.formats.start_history import Lives
 from raft.numbering import SessionCall
 from raft.transport import boxes, commands, wire
 from raft.transport.client.protocol import ClientConnection
-from raft.transport.handshake import Identity, encode_answer, encode_greeting
+from raft.transport.handshake import Identity, encode_answer, encode_handshake
 from raft.transport.peer import incoming, outgoing
 from raft.transport.peer.network import PeerLimits
 
@@ -49,11 +49,11 @@ BOXES = {
     "KeepSessions": asked(lambda client: client.keep_sessions([SESSION, SESSION], 1500)),
     "CloseSessions": asked(lambda client: client.close_sessions([SESSION], 1500)),
     "Skip": asked(lambda client: client.call(commands.Skip, 9.0, index=57, timeout_ms=1500)),
-    "Hello": encode_greeting(IDENTITY, "peer", "b", b"1"),
+    "Hello": encode_handshake(IDENTITY, "peer", "b", b"1"),
     "HelloAnswer": encode_answer(IDENTITY, b"1"),
-    "HelloOfVersions": encode_greeting(VERSIONED, "peer", "b", b"1"),
+    "HelloOfVersions": encode_handshake(VERSIONED, "peer", "b", b"1"),
     "HelloAnswerOfVersions": encode_answer(VERSIONED, b"1"),
-    "HelloOfLives": encode_greeting(STARTED, "peer", "b", b"1"),
+    "HelloOfLives": encode_handshake(STARTED, "peer", "b", b"1"),
     "HelloAnswerToRemoved": encode_answer(STARTED, b"1", 23),
     "HelloAnswerOfDigests": encode_answer(evolve(IDENTITY, digests=1), b"1"),
     "PreVote": wire.encode(m.PreVote(4, 10, 3)),

@@ -16,12 +16,12 @@ from raft.runtime.rate_limited_log import BURST_LINES
 from raft.transport import wire
 from raft.transport.boxes import Box, BoxParser, encode_box
 from raft.transport.connection import Counters
-from raft.transport.handshake import Identity, encode_greeting
+from raft.transport.handshake import Identity, encode_handshake
 from raft.transport.peer.incoming import Incoming, IncomingHooks
 from tests.transport.collaborators import events, policy
 
 IDENTITY = Identity("cluster", "a", "i-a")
-HELLO = encode_greeting(Identity("cluster", "b", "i-b"), "peer", "a", b"1")
+HELLO = encode_handshake(Identity("cluster", "b", "i-b"), "peer", "a", b"1")
 VALID = [
     wire.encode(m.AppendEntries(3, 7, 2, m.Entries(8), 5, 1), b"records"),
     wire.encode(m.AppendEntriesResult(3, False, 7, 1, 9, 5, 2, 0.3)),
@@ -41,7 +41,7 @@ def connection(
 ) -> tuple[Incoming, StringTransport]:
     callbacks = IncomingHooks(
         identity=lambda: IDENTITY,
-        greeted=lambda incoming: None,
+        handshake_received=lambda incoming: None,
         handshakes=policy(),
         events=events(lambda *parts: received.append(parts)),
         message_bytes=1 << 20,
@@ -132,7 +132,7 @@ def test_connections_that_are_malformed_at_any_rate_fill_no_log(logged_texts: li
         stranger, _ = connection([], counters)
         stranger.dataReceived(b"GET / HTTP/1.1\r\n\r\n")
     for _ in range(200):
-        other = encode_greeting(Identity("other", "c", "i-c"), "peer", "a", b"1")
+        other = encode_handshake(Identity("other", "c", "i-c"), "peer", "a", b"1")
         stranger, _ = connection([], counters)
         stranger.dataReceived(other)
     member, _ = connection([], counters)
@@ -151,7 +151,7 @@ def test_a_name_that_would_forge_log_lines_is_refused(name: str, logged_texts: l
         incoming, transport = connection([], counters)
         box = boxes_of(HELLO)
         incoming.dataReceived(encode_box([*{**box, key: name.encode()}.items()]))
-        assert not incoming.is_greeted
+        assert not incoming.has_handshake
         assert transport.disconnected
         assert counters.malformed == 1
     assert all(text.isprintable() for text in logged_texts)

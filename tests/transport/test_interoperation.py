@@ -275,8 +275,8 @@ async def test_a_client_of_ours_writes_to_a_stock_server() -> None:
 
     port, made = await stock_server()
     client = await dial(reactor, f"127.0.0.1:{port.getHost().port}", 5.0, "cluster")
-    assert client.greeting is not None
-    assert client.greeting.server_id == "b"
+    assert client.handshake is not None
+    assert client.handshake.server_id == "b"
     assert await client.write_batch([encode(1), encode("x" * 200_000)], 1000) == [1, "x" * 200_000]
     made[0].error = NotLeading('{"leader": "c", "address": "10.0.0.3:7001"}')
     with pytest.raises(errors.NotLeader) as caught:
@@ -341,9 +341,9 @@ async def test_a_stock_server_takes_messages_of_ours(until: Any) -> None:
     network.send("b", m.AppendEntries(3, 8, 2, m.Entries(9), 6, 5), bytes(2 << 20))
     await until(lambda: made and "InstallSnapshot" in [kind for kind, _ in made[0].seen])
     # The snapshot's chunk is bulk, and comes after the records that were sent after it.
-    (_, greeting), (_, first), *fragments, (_, last), (_, second) = made[0].seen
+    (_, handshake), (_, first), *fragments, (_, last), (_, second) = made[0].seen
     assert {kind for kind, _ in fragments} == {"AppendFragment"}
-    assert (greeting["server_id"], greeting["target"], greeting["role"]) == ("a", "b", "peer")
+    assert (handshake["server_id"], handshake["target"], handshake["role"]) == ("a", "b", "peer")
     assert first["records"] == b"r" * 100_000
     assert (first["term"], first["sequence"], first["fragment_bytes"]) == (3, 4, None)
     assert (second["chunk"], second["meta"], second["done"]) == (b"s" * 70_000, b"meta", True)

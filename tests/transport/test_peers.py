@@ -20,18 +20,18 @@ from raft.transport import wire
 from raft.transport.boxes import Box, BoxParser, encode_box
 from raft.transport.connection import Counters
 from raft.transport.handshake import (
-    Greeting,
+    Handshake,
     Identity,
     encode_answer,
-    encode_greeting,
+    encode_handshake,
     objection,
-    read_greeting,
+    read_handshake,
 )
 from raft.transport.peer.network import PeerLimits
 from raft.transport.peer.outgoing import FRAGMENT_BYTES, Outgoing, RedialBackoff
 
 IDENTITY = Identity("cluster", "a", "i-a")
-GREETING = Greeting(1, "cluster", "b", "i-b")
+HANDSHAKE = Handshake(1, "cluster", "b", "i-b")
 
 
 def append(sequence: int, prev_log_index: int = 7, term: int = 3) -> m.AppendEntries:
@@ -217,26 +217,26 @@ async def test_a_new_connection_of_a_server_ends_its_old_one(nodes: Any, until: 
 
 
 @pytest.mark.parametrize(
-    ("greeting", "expected", "why"),
+    ("handshake", "expected", "why"),
     [
-        (GREETING, "", None),
-        (evolve(GREETING, cluster_id=""), "", None),
-        (evolve(GREETING, target="a"), "", None),
-        (GREETING, "b", None),
-        (evolve(GREETING, version=2), "", "upgrade this server"),
-        (evolve(GREETING, cluster_id="other"), "", "belongs to cluster other, this server to cl"),
-        (evolve(GREETING, target="z"), "", "means to reach server z, this is a"),
-        (evolve(GREETING, role="client"), "", "for peers, not for clients"),
-        (evolve(GREETING, server_id=""), "", "no server id"),
-        (evolve(GREETING, server_id="a"), "", "as this server does"),
-        (GREETING, "c", "it is server b, not c"),
+        (HANDSHAKE, "", None),
+        (evolve(HANDSHAKE, cluster_id=""), "", None),
+        (evolve(HANDSHAKE, target="a"), "", None),
+        (HANDSHAKE, "b", None),
+        (evolve(HANDSHAKE, version=2), "", "upgrade this server"),
+        (evolve(HANDSHAKE, cluster_id="other"), "", "belongs to cluster other, this server to cl"),
+        (evolve(HANDSHAKE, target="z"), "", "means to reach server z, this is a"),
+        (evolve(HANDSHAKE, role="client"), "", "for peers, not for clients"),
+        (evolve(HANDSHAKE, server_id=""), "", "no server id"),
+        (evolve(HANDSHAKE, server_id="a"), "", "as this server does"),
+        (HANDSHAKE, "c", "it is server b, not c"),
     ],
 )
 def test_a_greeting_is_judged_by_what_it_says(
-    greeting: Greeting, expected: str, why: str | None
+    handshake: Handshake, expected: str, why: str | None
 ) -> None:
     """sc-N14, sc-N15: cluster, server, role and version, before anything else."""
-    reason = objection(IDENTITY, greeting, "peer", expected)
+    reason = objection(IDENTITY, handshake, "peer", expected)
     assert (reason is None) == (why is None)
     assert why is None or why in str(reason)
 
@@ -253,12 +253,12 @@ def test_first_members_of_two_clusters_are_told_how_their_files_differ(
     founders: dict[str, str], why: str
 ) -> None:
     """M8: one address that is spelt differently makes another cluster."""
-    greeting = evolve(GREETING, cluster_id="other", address="tcp:localhost:1")
-    assert why in str(objection(evolve(IDENTITY, founders=founders), greeting, "peer"))
+    handshake = evolve(HANDSHAKE, cluster_id="other", address="tcp:localhost:1")
+    assert why in str(objection(evolve(IDENTITY, founders=founders), handshake, "peer"))
 
 
 def test_a_server_without_a_cluster_may_be_greeted() -> None:
-    assert objection(evolve(IDENTITY, cluster_id=""), GREETING, "peer") is None
+    assert objection(evolve(IDENTITY, cluster_id=""), HANDSHAKE, "peer") is None
 
 
 @pytest.mark.parametrize(
@@ -305,7 +305,7 @@ async def test_what_stands_is_closed_once_it_would_not_be_let_in_any_more(
     await a.reach(b)
     await b.reach(a)
     a.network.review(lambda _: None)
-    b.network.review(lambda greeting: "not you" if greeting.server_id == "c" else None)
+    b.network.review(lambda handshake: "not you" if handshake.server_id == "c" else None)
     assert a.network.is_connected("b")
     assert not a.network.counters.refused + b.network.counters.refused
     a.network.identity = evolve(a.network.identity, cluster_id="another")
@@ -339,7 +339,7 @@ async def connect_raw(node: Any) -> Raw:
 
 
 def hello(server_id: str = "x") -> bytes:
-    return encode_greeting(evolve(IDENTITY, server_id=server_id), "peer", "b", b"1")
+    return encode_handshake(evolve(IDENTITY, server_id=server_id), "peer", "b", b"1")
 
 
 @pytest.mark.parametrize(
@@ -351,18 +351,18 @@ def hello(server_id: str = "x") -> bytes:
         encode_box([(b"_command", b"Hello"), (b"_ask", b"1")]),
         encode_box([(b"%d" % number, b"") for number in range(65)]),
         encode_box([(b"_command", b"Hello"), (b"filler", b"x" * 5000)]),
-        encode_greeting(Identity("cluster", "x\nforged", "i"), "peer", "b", b"1"),
-        encode_greeting(Identity("cluster", "x" * 256, "i"), "peer", "b", b"1"),
-        encode_greeting(IDENTITY, "peer", "b", b"1").replace(
+        encode_handshake(Identity("cluster", "x\nforged", "i"), "peer", "b", b"1"),
+        encode_handshake(Identity("cluster", "x" * 256, "i"), "peer", "b", b"1"),
+        encode_handshake(IDENTITY, "peer", "b", b"1").replace(
             b"cluster\0", b"\xff\xff\xff\xff\xff\xff\xff\0"
         ),
-        encode_greeting(evolve(IDENTITY, versions=(3, 2)), "peer", "b", b"1"),
-        encode_greeting(evolve(IDENTITY, versions=(0, 2)), "peer", "b", b"1"),
-        encode_greeting(evolve(IDENTITY, versions=(-1, 2)), "peer", "b", b"1"),
-        encode_greeting(evolve(IDENTITY, lives=Lives(1, ("a", "b"))), "peer", "b", b"1"),
-        encode_greeting(evolve(IDENTITY, lives=Lives(99, ("a",) * 17)), "peer", "b", b"1"),
-        encode_greeting(evolve(IDENTITY, lives=Lives(-1, ("a",))), "peer", "b", b"1"),
-        encode_greeting(evolve(IDENTITY, lives=Lives(2, ("a\nb",))), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, versions=(3, 2)), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, versions=(0, 2)), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, versions=(-1, 2)), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, lives=Lives(1, ("a", "b"))), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, lives=Lives(99, ("a",) * 17)), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, lives=Lives(-1, ("a",))), "peer", "b", b"1"),
+        encode_handshake(evolve(IDENTITY, lives=Lives(2, ("a\nb",))), "peer", "b", b"1"),
         b"\0\0",
         hello() + b"\xff\xff",
         hello() + encode_box([(b"_command", b"Nonsense")]),
@@ -443,7 +443,7 @@ async def test_silent_strangers_do_not_keep_a_member_out(nodes: Any, until: Any)
     await a.reach(b)
     await until(lambda: sum(each.lost for each in strangers) >= 2)
     assert strangers[0].lost
-    assert sum(not each.is_greeted for each in b.network._incoming) <= 3
+    assert sum(not each.has_handshake for each in b.network._incoming) <= 3
     for each in strangers:
         each.transport.abortConnection()
 
@@ -464,7 +464,7 @@ async def test_who_fills_the_places_loses_them_first(nodes: Any) -> None:
     assert member.is_open
     assert [each.is_open for each in crowd] == [False] * 48 + [True] * 2
     member.dataReceived(hello("a"))
-    assert member.is_greeted
+    assert member.has_handshake
     for each in (member, *crowd):
         each.connectionLost()
 
@@ -546,7 +546,7 @@ def outgoing(transport: StringTransport, queue_bytes: int = 1 << 30) -> Outgoing
     connection = Outgoing(
         "b",
         lambda: IDENTITY,
-        lambda greeting: None,
+        lambda handshake: None,
         lambda: None,
         lambda: None,
         Counters(),
@@ -668,8 +668,8 @@ def test_members_from_before_a_recovery_are_refused_in_both_directions(
     ours: str, theirs: str, said: str | None
 ) -> None:
     """M7, M9: they had votes and entries that the recovered cluster knows nothing of."""
-    greeting = Greeting(1, theirs, "b", "i-b")
-    found = objection(evolve(IDENTITY, cluster_id=ours), greeting, "peer")
+    handshake = Handshake(1, theirs, "b", "i-b")
+    found = objection(evolve(IDENTITY, cluster_id=ours), handshake, "peer")
     assert found is None if said is None else str(found).startswith(said)
 
 
@@ -679,7 +679,7 @@ def test_an_answer_may_name_any_index_that_a_log_can_have() -> None:
     boxes: list[Box] = []
     BoxParser().feed(encode_answer(IDENTITY, b"1", index), boxes.append)
     (box,) = boxes
-    assert read_greeting(box).excluded_index == index
+    assert read_handshake(box).excluded_index == index
 
 
 def test_a_long_turn_of_the_reactor_sends_more_than_a_transport_does_by_itself() -> None:

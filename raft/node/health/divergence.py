@@ -30,7 +30,7 @@ from twisted.logger import Logger
 
 from raft.core.outputs import Role
 from raft.node.context import NodeContext
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.wire import StateDigest
 
 PERIOD_SECONDS: Final = 1.0
@@ -380,10 +380,10 @@ class DivergenceWatch:
             if self._member(server) == known.incarnation
         }
 
-    def objection(self, greeting: Greeting) -> str | None:
+    def objection(self, handshake: Handshake) -> str | None:
         """Return why a server is not let in, or None: its state has diverged."""
-        known = self.accused.get(greeting.server_id)
-        if known is None or known.incarnation != greeting.incarnation:
+        known = self.accused.get(handshake.server_id)
+        if known is None or known.incarnation != handshake.incarnation:
             return None
         if self.context.clock() < known.since + FAREWELL_SECONDS:
             return None

@@ -101,8 +101,8 @@ class Outages:
     @property
     def _has_old_leader(self) -> bool:
         """Whether the leader runs txraft 0.1, whose reports have no verdict."""
-        greeting = self.reports.network.greeting_of(self.context.server.leader_id or "")
-        return greeting is not None and not greeting.release
+        handshake = self.reports.network.handshake_of(self.context.server.leader_id or "")
+        return handshake is not None and not handshake.release
 
     def _as_leader(self, leader: Leader) -> Outage | None:
         context, server, id = self.context, self.context.server, self.context.id

@@ -462,7 +462,7 @@ def _members(parts: Parts) -> list[dict[str, object]]:
     context, server = parts.context, parts.context.server
     leader = server.state if isinstance(server.state, Leader) else None
     rows: list[dict[str, object]] = []
-    greetings = parts.versions.upgrades.greetings()
+    handshakes = parts.versions.upgrades.handshakes()
     for member in server.configuration.members:
         row: dict[str, object] = {
             "id": member.id,
@@ -475,7 +475,7 @@ def _members(parts: Parts) -> list[dict[str, object]]:
         }
         span = parts.versions.span_of(member.id)
         row["machine_versions"] = list(span) if span else None
-        code = context.identity if member.id == context.id else greetings.get(member.id)
+        code = context.identity if member.id == context.id else handshakes.get(member.id)
         row["version"] = (code.release or "0.1.0") if code else None
         row["refusal"] = parts.network.refusal_of(member.id)
         row["engine"] = (code.engine or None) if code else None

@@ -25,7 +25,7 @@ from raft.core.events import Founding as Event
 from raft.core.events import Standing
 from raft.core.server import Server
 from raft.node.context import NodeContext
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 
 _log = Logger()
 
@@ -118,31 +118,31 @@ class FoundingWatch:
         self.standing = Standing.FREE
         self._tell()
 
-    def greeted(self, greeting: Greeting) -> None:
+    def handshake_received(self, handshake: Handshake) -> None:
         """Take what another server says of the cluster, whether it is let in or not."""
-        ours, theirs = self.context.identity.cluster_id, greeting.cluster_id
+        ours, theirs = self.context.identity.cluster_id, handshake.cluster_id
         if not self.is_open or (ours and theirs != ours):
             return
-        if greeting.is_new:
+        if handshake.is_new:
             # It has nothing that this node could have lost, whether it is let in or not.
-            self.answered(greeting.server_id)
+            self.answered(handshake.server_id)
         if not ours:
-            self._note_founder(greeting)
-        elif greeting.excluded_index:
-            self.outlived(greeting.server_id)
-        elif greeting.committed and self.standing is Standing.FREE:
+            self._note_founder(handshake)
+        elif handshake.excluded_index:
+            self.outlived(handshake.server_id)
+        elif handshake.committed and self.standing is Standing.FREE:
             self.standing = Standing.LATE
             self._tell()
 
-    def met_stranger(self, greeting: Greeting) -> None:
+    def met_stranger(self, handshake: Handshake) -> None:
         """Wait for no first member with another file, if it has no data that could be lost."""
-        if greeting.is_new:
-            self.answered(greeting.server_id)
+        if handshake.is_new:
+            self.answered(handshake.server_id)
 
-    def _note_founder(self, greeting: Greeting) -> None:
-        id, known = greeting.server_id, len(self._founders)
+    def _note_founder(self, handshake: Handshake) -> None:
+        id, known = handshake.server_id, len(self._founders)
         self._founders.discard(id)
-        if is_ordered(greeting.cluster_id) and len(self._founders) < MOST_FOUNDERS:
+        if is_ordered(handshake.cluster_id) and len(self._founders) < MOST_FOUNDERS:
             self._founders.add(id)
         if len(self._founders) != known:
             self._tell()

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
 from raft.transport.endpoints import parse_dial
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
@@ -41,14 +41,14 @@ class Connections:
     _looks_at: float = -math.inf
     """When the members are looked at again that do not answer."""
 
-    def heard(self, greeting: Greeting, is_member: bool) -> None:
+    def heard(self, handshake: Handshake, is_member: bool) -> None:
         """Remember where a server says that it is dialled."""
-        if greeting.address:
-            self.said[greeting.server_id] = greeting.address
+        if handshake.address:
+            self.said[handshake.server_id] = handshake.address
             if not is_member:
                 # A server that founds or grows a cluster speaks first; the answer needs a way
                 # back. It may have joined after the configuration that this node has come to.
-                self.strangers[greeting.server_id] = greeting.address
+                self.strangers[handshake.server_id] = handshake.address
 
     def follow(self, members: Mapping[str, str], beside: frozenset[str]) -> None:
         """Dial `members` at their addresses, and others that are needed if they are known."""

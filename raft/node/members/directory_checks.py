@@ -21,7 +21,7 @@ from raft.errors import StorageFailed, StorageFull
 from raft.formats.start_history import Lives
 from raft.node.context import NodeContext
 from raft.storage.directory.starts import PeerLives
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 REDIAL_SECONDS: Final = 60.0
@@ -43,7 +43,7 @@ class ClonedDirectories:
     network: PeerNetwork
     _shown: dict[str, tuple[str, int]] = Factory(dict)
     """Server id -> its incarnation, and the highest term that it has shown: durable before."""
-    _looked_for: dict[str, tuple[Greeting, float, str]] = Factory(dict)
+    _looked_for: dict[str, tuple[Handshake, float, str]] = Factory(dict)
     """Server id -> what answered when a second process came, when it was dialled anew, and the
     start of the directory that the second one named."""
 
@@ -53,24 +53,24 @@ class ClonedDirectories:
         if message.term > term and incarnation and not isinstance(message, PreVote | PreVoteResult):
             self._shown[sender] = incarnation, message.term
 
-    def let_in(self, greeting: Greeting) -> None:
+    def let_in(self, handshake: Handshake) -> None:
         """Remember a server that is let in."""
-        incarnation, term = self._shown.get(greeting.server_id, ("", 0))
-        if incarnation != greeting.incarnation:
+        incarnation, term = self._shown.get(handshake.server_id, ("", 0))
+        if incarnation != handshake.incarnation:
             term = 0
-        self._shown[greeting.server_id] = greeting.incarnation, max(term, greeting.term)
+        self._shown[handshake.server_id] = handshake.incarnation, max(term, handshake.term)
 
-    def objection(self, greeting: Greeting, remedy: str) -> str | None:
+    def objection(self, handshake: Handshake, remedy: str) -> str | None:
         """Return why a server is not let in, or None [RULES M9]; `remedy` ends the text."""
-        id = greeting.server_id
+        id = handshake.server_id
         incarnation, term = self._shown.get(id, ("", 0))
-        if incarnation == greeting.incarnation and 0 < greeting.term < term:
+        if incarnation == handshake.incarnation and 0 < handshake.term < term:
             return (
-                f"server {id!r} had made term {term} durable, and is at term {greeting.term}: an "
+                f"server {id!r} had made term {term} durable, and is at term {handshake.term}: an "
                 f"old copy of its data directory was put back; {remedy}"
             )
-        if self._answers_elsewhere(greeting):
-            self._look_again(greeting)
+        if self._answers_elsewhere(handshake):
+            self._look_again(handshake)
             return (
                 f"another process with the data directory of server {id!r} answers at its address:"
                 " unless it was started again just now, its directory was copied; stop one of the "
@@ -78,36 +78,36 @@ class ClonedDirectories:
             )
         return None
 
-    def _answers_elsewhere(self, greeting: Greeting) -> bool:
+    def _answers_elsewhere(self, handshake: Handshake) -> bool:
         """Tell whether another process than the one that greets answers at the server's address.
 
         Two with one data directory would vote twice. The process that answers at the address is
         the server. While the address is dialled anew, only that process is let in.
         """
-        if not greeting.target:
+        if not handshake.target:
             # A server that dials names its target: this is an answer, of the one that was dialled.
             return False
-        answering = self.network.greeting_of(greeting.server_id)
+        answering = self.network.handshake_of(handshake.server_id)
         if answering is None:
-            answering, since, _ = self._looked_for.get(greeting.server_id, (None, -math.inf, ""))
+            answering, since, _ = self._looked_for.get(handshake.server_id, (None, -math.inf, ""))
             if self.clock() - since >= LOOK_SECONDS:
                 return False
         return (
             answering is not None
-            and answering.incarnation == greeting.incarnation
-            and bool(answering.lives.names and greeting.lives.names)
-            and answering.lives.names[0] != greeting.lives.names[0]
+            and answering.incarnation == handshake.incarnation
+            and bool(answering.lives.names and handshake.lives.names)
+            and answering.lives.names[0] != handshake.lives.names[0]
         )
 
-    def _look_again(self, greeting: Greeting) -> None:
+    def _look_again(self, handshake: Handshake) -> None:
         """Dial a server anew: the process that answered may have died without a word.
 
         The other one's next attempt is judged by what answers then. Not with each of its attempts:
         it would cut the connections of the first one for ever. But once for each of its starts: a
         machine may lose power twice in a minute.
         """
-        id, start = greeting.server_id, greeting.lives.names[0]
-        now, answering = self.clock(), self.network.greeting_of(id)
+        id, start = handshake.server_id, handshake.lives.names[0]
+        now, answering = self.clock(), self.network.handshake_of(id)
         _, since, looked = self._looked_for.get(id, (None, -math.inf, ""))
         if answering is not None and (start != looked or now - since >= REDIAL_SECONDS):
             self._looked_for[id] = answering, now, start
@@ -133,22 +133,22 @@ class KnownStarts:
     seen: dict[str, tuple[str, Lives]]
     _write: Callable[[PeerLives], None]
 
-    def objection(self, greeting: Greeting) -> str | None:
+    def objection(self, handshake: Handshake) -> str | None:
         """Return why this cannot be the directory that was seen last, or None."""
-        incarnation, known = self.seen.get(greeting.server_id, ("", Lives()))
-        if incarnation != greeting.incarnation or greeting.lives.go_on_from(known):
+        incarnation, known = self.seen.get(handshake.server_id, ("", Lives()))
+        if incarnation != handshake.incarnation or handshake.lives.go_on_from(known):
             return None
         return (
-            f"server {greeting.server_id!r} was last seen at start {known.count} of its data "
-            f"directory ({known.names[0]}), and this is start {greeting.lives.count} of one that "
+            f"server {handshake.server_id!r} was last seen at start {known.count} of its data "
+            f"directory ({known.names[0]}), and this is start {handshake.lives.count} of one that "
             f"does not know of it: an old copy was put back, or a copy runs twice; {REJOIN}"
         )
 
-    def see(self, greeting: Greeting) -> bool:
+    def see(self, handshake: Handshake) -> bool:
         """Remember a start, and note it before its server is answered; False if that fails."""
-        if not greeting.lives.count:
+        if not handshake.lives.count:
             return True
-        self.seen[greeting.server_id] = greeting.incarnation, greeting.lives
+        self.seen[handshake.server_id] = handshake.incarnation, handshake.lives
         return self.note()
 
     def note(self) -> bool:

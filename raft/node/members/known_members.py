@@ -18,7 +18,7 @@ from raft.node.members.bootstrap import FoundingWatch, new_cluster_id
 from raft.node.members.checks import check_founders
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import REJOIN, ClonedDirectories, KnownStarts
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
@@ -30,7 +30,7 @@ MOST_HEARD = 1024
 
 REMEDY = f"its data directory was wiped, swapped or copied: {REJOIN}"
 
-Objection = Callable[[Greeting], str | None]
+Objection = Callable[[Handshake], str | None]
 """Returns why a server is not let in, or None."""
 
 
@@ -68,45 +68,45 @@ class KnownMembers:
     _asked: tuple[int, Configuration | None, dict[str, str]] = (0, None, {})
     """In which term, of which configuration, and which members the core was last asked to pin."""
 
-    def judge(self, greeting: Greeting) -> str | None:
+    def judge(self, handshake: Handshake) -> str | None:
         """Return why a server is not let in, or None [RULES M7, M9].
 
         A server with a diverged state is refused here too, as long as this process runs: it may
         have lost its own mark.
         """
-        context, id = self.context, greeting.server_id
+        context, id = self.context, handshake.server_id
         member = context.server.configuration.member(id)
-        self.founding.greeted(greeting)
+        self.founding.handshake_received(handshake)
         for objection in (
             self.is_another,
             self.starts.objection,
             lambda each: self.clones.objection(each, REJOIN),
             *self.objections,
         ):
-            if (reason := objection(greeting)) is not None:
+            if (reason := objection(handshake)) is not None:
                 return reason
         if member is None and len(self.heard) >= MOST_HEARD:
             # Otherwise anything that can dial could fill this node's memory with names.
             return None
-        self.heard[id] = greeting.incarnation
-        self.clones.let_in(greeting)
-        if not self.starts.see(greeting):
+        self.heard[id] = handshake.incarnation
+        self.clones.let_in(handshake)
+        if not self.starts.see(handshake):
             return "the disk of the server that was dialled has failed"
-        self.clusters[id] = greeting.cluster_id
+        self.clusters[id] = handshake.cluster_id
         self._unpinned = self._has_unpinned()
-        self.connections.heard(greeting, is_member=member is not None)
-        if greeting.address and member is None:
+        self.connections.heard(handshake, is_member=member is not None)
+        if handshake.address and member is None:
             self._followed = None
-        if greeting.excluded_index:
-            context.turns.post(ev.Excluded(greeting.excluded_index))
+        if handshake.excluded_index:
+            context.turns.post(ev.Excluded(handshake.excluded_index))
         context.turns.review()
         return None
 
-    def is_wrong_directory(self, greeting: Greeting) -> bool:
+    def is_wrong_directory(self, handshake: Handshake) -> bool:
         """Tell whether a server is refused because another directory of it lives, or has lived."""
-        return self.is_another(greeting) is not None or self.starts.objection(greeting) is not None
+        return self.is_another(handshake) is not None or self.starts.objection(handshake) is not None
 
-    def is_another(self, greeting: Greeting) -> str | None:
+    def is_another(self, handshake: Handshake) -> str | None:
         """Return why this is not the member of its name, if so [RULES M7].
 
         A non-voter may have come to a part of the log where the leader that sends it was
@@ -118,14 +118,14 @@ class KnownMembers:
         entry. A removed server that tells of its past names no such entry.
         """
         server = self.context.server
-        member = server.configuration.member(greeting.server_id)
-        if member is None or member.incarnation in ("", greeting.incarnation):
+        member = server.configuration.member(handshake.server_id)
+        if member is None or member.incarnation in ("", handshake.incarnation):
             return None
-        if not server.is_voter or greeting.member_index > server.log.configuration_index:
+        if not server.is_voter or handshake.member_index > server.log.configuration_index:
             return None
         return (
-            f"server {greeting.server_id!r} is known as incarnation {member.incarnation}, "
-            f"not {greeting.incarnation}; {REMEDY}"
+            f"server {handshake.server_id!r} is known as incarnation {member.incarnation}, "
+            f"not {handshake.incarnation}; {REMEDY}"
         )
 
     @property
@@ -136,15 +136,15 @@ class KnownMembers:
         me = committed.member(self.context.id)
         return index if me and me.incarnation == self.context.identity.incarnation else 0
 
-    def exclusion(self, greeting: Greeting) -> int:
+    def exclusion(self, handshake: Handshake) -> int:
         """Return the index of the committed configuration without that server, or 0 [RULES M6].
 
         Only a server in touch with a leader says so: others may not know of it yet.
         """
         server = self.context.server
         index, committed = server.log.configuration_at(server.commit_index)
-        is_outsider = self._is_outsider(greeting.server_id)
-        knows = is_outsider and elections.heard_leader(server, greeting.server_id)
+        is_outsider = self._is_outsider(handshake.server_id)
+        knows = is_outsider and elections.heard_leader(server, handshake.server_id)
         return index if knows and committed.members else 0
 
     def _is_outsider(self, id: str) -> bool:

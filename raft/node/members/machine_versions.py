@@ -34,7 +34,7 @@ from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.replica.backups import machine_chunks
 from raft.replica.schemas import fingerprint, switch_payload
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
@@ -80,8 +80,8 @@ class MachineVersions:
         if member == self.context.id:
             versions = self.context.replica.versions
             return versions.oldest, versions.newest
-        greeting = self.network.greeting_of(member)
-        return greeting.versions if greeting else None
+        handshake = self.network.handshake_of(member)
+        return handshake.versions if handshake else None
 
     @property
     def waits_for(self) -> list[str]:
@@ -99,14 +99,14 @@ class MachineVersions:
         """The members that are not known to run code with this node's schema."""
         own = self.network.identity.schema
         others = sorted(self.context.server.configuration.ids - {self.context.id})
-        return [id for id in others if getattr(self.network.greeting_of(id), "schema", "") != own]
+        return [id for id in others if getattr(self.network.handshake_of(id), "schema", "") != own]
 
     def first_schema(self) -> bytes:
         """Return the first schema of the cluster; raise `NotAppended` if a member has another."""
         replica, own = self.context.replica, self.network.identity.schema
         compatible = replica.class_machine.compatible_schema if replica.class_machine else b""
         found = {
-            id: each.schema for id, each in self.upgrades.greetings().items() if each.schema != own
+            id: each.schema for id, each in self.upgrades.handshakes().items() if each.schema != own
         }
         if others := [id for id in found if not compatible or found[id] != fingerprint(compatible)]:
             raise NotAppended(
@@ -115,16 +115,16 @@ class MachineVersions:
             )
         return compatible if found or self.upgrades.is_manual else b""
 
-    def objection(self, greeting: Greeting) -> str | None:
+    def objection(self, handshake: Handshake) -> str | None:
         """Return why a server is not let in because of its machine, or None.
 
         A voter is let in: it stores entries, whatever they mean, and stops by itself.
         """
         configuration = self.context.server.configuration
-        if greeting.versions[1] >= self.required or configuration.is_voter(greeting.server_id):
+        if handshake.versions[1] >= self.required or configuration.is_voter(handshake.server_id):
             return None
-        reason = self._mismatch(greeting.versions)
-        self._give_up(greeting.server_id, reason)
+        reason = self._mismatch(handshake.versions)
+        self._give_up(handshake.server_id, reason)
         return reason
 
     def _mismatch(self, span: Span) -> str:
@@ -172,7 +172,7 @@ class MachineVersions:
             fitting.add(fingerprint(schema))
         elif replica.schemas is None:
             return
-        found = self.upgrades.greetings()
+        found = self.upgrades.handshakes()
         doubtful = [id for id, each in found.items() if each.schema not in fitting]
         if machine is not None and machine.active_schema:
             doubtful += self.context.server.configuration.ids - {self.context.id, *found}

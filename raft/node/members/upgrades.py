@@ -16,7 +16,7 @@ from raft.node.context import NodeContext
 from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 from raft.replica.skips import SWITCH
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 MANUAL: Final = "upgrade"
@@ -33,10 +33,10 @@ class Upgrades:
     _finalizing: int = 0
     """How many calls of `finalize` are waiting."""
 
-    def greetings(self) -> dict[str, Greeting]:
+    def handshakes(self) -> dict[str, Handshake]:
         """Return the handshakes of the other members that are connected, by id."""
         others = sorted(self.context.server.configuration.ids - {self.context.id})
-        return {id: found for id in others if (found := self.network.greeting_of(id)) is not None}
+        return {id: found for id in others if (found := self.network.handshake_of(id)) is not None}
 
     def own_withheld(self) -> set[str]:
         """Return what this node asks leaders not to append."""
@@ -45,7 +45,7 @@ class Upgrades:
 
     def withheld(self) -> set[str]:
         """Return what this node or another member asks leaders not to append."""
-        return self.own_withheld().union(*(each.withheld for each in self.greetings().values()))
+        return self.own_withheld().union(*(each.withheld for each in self.handshakes().values()))
 
     @property
     def is_manual(self) -> bool:
@@ -57,7 +57,7 @@ class Upgrades:
         """Whether the running processes have bootstrapped the cluster: no release came before."""
         context = self.context
         first_ids = {each.id for each in context.settings.first_members}
-        counts = {context.identity.lives.count, *(e.lives.count for e in self.greetings().values())}
+        counts = {context.identity.lives.count, *(e.lives.count for e in self.handshakes().values())}
         # A restored backup may be from a former release.
         is_own_state = not context.replica.revived_index
         return is_own_state and counts == {1} and first_ids == context.server.configuration.ids
@@ -83,7 +83,7 @@ class Upgrades:
         versions = self.context.replica.versions
         return versions.newest > versions.active or self.has_new_schema
 
-    def _with_other_code(self, found: dict[str, Greeting]) -> list[str]:
+    def _with_other_code(self, found: dict[str, Handshake]) -> list[str]:
         own = self.context.identity
         return [
             id
@@ -94,7 +94,7 @@ class Upgrades:
     @property
     def state(self) -> str:
         """`rolling` while members lack the new code, `ready` once all have it, or else empty."""
-        found = self.greetings()
+        found = self.handshakes()
         if self._with_other_code(found):
             return "rolling"
         if not self.has_switch:
@@ -134,7 +134,7 @@ class Upgrades:
         return True
 
     def _obstacle(self) -> str:
-        found, id = self.greetings(), self.context.id
+        found, id = self.handshakes(), self.context.id
         if others := self._with_other_code(found):
             return f"{', '.join(others)} and {id} run different code; upgrade all members first"
         missing = sorted(self.context.server.configuration.ids - {id, *found})

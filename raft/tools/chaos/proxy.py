@@ -237,11 +237,11 @@ class Pair(Protocol):
             return
         self._early += data
         try:
-            self._parser.feed(data, self._greeted)
+            self._parser.feed(data, self._handshake_received)
         except BadBox:
             self._begin(STRANGER)
 
-    def _greeted(self, box: Box) -> None:
+    def _handshake_received(self, box: Box) -> None:
         self._parser.stop()
         self._begin(box.get(b"server_id", STRANGER.encode()).decode("utf-8", "replace"))
 

@@ -22,7 +22,7 @@ from raft.transport.client.failures import (
 )
 from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import client_endpoint, parse_dial
-from raft.transport.handshake import Greeting, read_greeting
+from raft.transport.handshake import Handshake, read_handshake
 from raft.transport.tls.client_side import TlsDialler
 from raft.transport.tls.session import TlsSession
 
@@ -76,7 +76,7 @@ async def _dial(
     if parsed.kind in ("tcp", "tcp6"):
         session = tls.session_to(parsed.host)
         try:
-            return await connect(session, tls.greeting_pairs)
+            return await connect(session, tls.handshake_pairs)
         except NotAppended:
             if session.refusal:
                 raise PeerRefused(f"{plain_address(address)}: {session.refusal}") from None
@@ -84,7 +84,7 @@ async def _dial(
                 raise
     elif parsed.kind != "unix":
         raise BadConfiguration(f"{address!r} would not use the credentials; write HOST:PORT")
-    return await connect(None, tls.greeting_pairs)
+    return await connect(None, tls.handshake_pairs)
 
 
 async def _connect(
@@ -110,13 +110,13 @@ async def _connect(
     except Exception as error:
         raise cannot_connect(address, error) from error
     try:
-        connection.greeting = await greet(connection, cluster_id, timeout_seconds, pairs, early)
+        connection.handshake = await perform_handshake(connection, cluster_id, timeout_seconds, pairs, early)
     except BaseException as error:
         connection.close()
         if isinstance(error, NotAppended | PeerRefused):
             raise handshake_failed(address, error, session is not None) from None
         raise
-    connection.is_greeted = True
+    connection.has_handshake = True
     return connection
 
 
@@ -137,18 +137,18 @@ def _cancellable(attempt: Deferred[Any]) -> Deferred[Any]:
     return result
 
 
-async def greet(
+async def perform_handshake(
     connection: ClientConnection,
     cluster_id: str,
     seconds: float,
     pairs: Sequence[tuple[bytes, bytes]] = (),
     early: Early = None,
-) -> Greeting:
+) -> Handshake:
     """Greet the other end; raise `PeerRefused` if it is not the right node."""
-    answered = connection.ask([hello_box(cluster_id, pairs)], read_greeting, False, seconds)
+    answered = connection.ask([hello_box(cluster_id, pairs)], read_handshake, False, seconds)
     if early is not None:
         early(connection)
     connection.flush()
-    greeting: Greeting = await answered
-    check_hello(greeting.version, greeting.cluster_id, cluster_id)
-    return greeting
+    handshake: Handshake = await answered
+    check_hello(handshake.version, handshake.cluster_id, cluster_id)
+    return handshake

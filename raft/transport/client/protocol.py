@@ -52,7 +52,7 @@ from raft.transport.client.boxes import Results as Results
 from raft.transport.client.failures import connection_lost
 from raft.transport.commands import Question
 from raft.transport.connection import BoxConnection, Counters
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.overload import is_too_much
 from raft.transport.wire import BadMessage
 
@@ -122,7 +122,7 @@ class ClientConnection(BoxConnection):
         """Wait for a transport; `dial` makes and connects it."""
         keys = 64 + ANSWER_BYTES // PIECE_BYTES
         super().__init__(BoxParser(ANSWER_BYTES, keys), Counters())
-        self.greeting: Greeting | None = None
+        self.handshake: Handshake | None = None
         self.lost: Deferred[str] = Deferred()
         self._reactor = reactor
         self._asked: dict[bytes, _Asked] = {}
@@ -280,7 +280,7 @@ class ClientConnection(BoxConnection):
         packed = pack_commands(items)
         if len(packed) > QUESTION_BYTES + 16:
             # A node that does not tell its limit is of an older release.
-            told = self.greeting.command_bytes if self.greeting is not None else 0
+            told = self.handshake.command_bytes if self.handshake is not None else 0
             if len(packed) > max(told, QUESTION_BYTES) + 16:
                 return defer.fail(CommandTooLarge(len(packed), told or QUESTION_BYTES))
         count = len(items)

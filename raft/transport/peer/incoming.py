@@ -19,12 +19,12 @@ from raft.transport.boxes import (
 )
 from raft.transport.connection import BoxConnection, Counters
 from raft.transport.handshake import (
-    Greeting,
+    Handshake,
     Identity,
     encode_answer,
     encode_refusal,
     objection,
-    read_greeting,
+    read_handshake,
 )
 from raft.transport.peer.fast_path import lone_message
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
@@ -86,7 +86,7 @@ class IncomingHooks:
     """The network's part in an incoming connection."""
 
     identity: Callable[[], Identity]
-    greeted: Callable[[Incoming], object]
+    handshake_received: Callable[[Incoming], object]
     handshakes: IHandshakePolicy
     events: IPeerEvents
     message_bytes: int
@@ -106,7 +106,7 @@ class Incoming(BoxConnection):
     ) -> None:
         """Wait for the greeting."""
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
-        self.greeting: Greeting | None = None
+        self.handshake: Handshake | None = None
         self.keepalive_received: Callable[[str], object] = lambda _sender: None
         self._hooks = hooks
         self._receive = hooks.events.receive
@@ -118,7 +118,7 @@ class Incoming(BoxConnection):
 
     def dataReceived(self, data: bytes) -> None:
         """Hand a lone ordinary message on at once; parse everything else."""
-        is_plain = self.is_greeted and self.parser.is_between_boxes and not self._reads_much
+        is_plain = self.has_handshake and self.parser.is_between_boxes and not self._reads_much
         if is_plain and (lone := lone_message(data)):
             self._receive_alone(self.speaker, *lone, None)
         else:
@@ -126,8 +126,8 @@ class Incoming(BoxConnection):
 
     def box_received(self, box: Box) -> None:
         """Hand a message on, with its sender; a fragment counts as contact."""
-        if not self.is_greeted:
-            self._greet(box)
+        if not self.has_handshake:
+            self._handle_handshake(box)
             return
         if b"_ask" in box:
             raise wire.BadMessage("a question where only messages are taken")
@@ -149,48 +149,48 @@ class Incoming(BoxConnection):
             self.keepalive_received(self.speaker)
         self._receive(self.speaker, message, records, chunk)
 
-    def _greet(self, box: Box) -> None:
+    def _handle_handshake(self, box: Box) -> None:
         ask = box.get(b"_ask", b"")
         if box.get(b"_command") != b"Hello" or not ask:
             raise wire.BadMessage("something else than a greeting came first")
-        greeting = read_greeting(box)
+        handshake = read_handshake(box)
         # First of all: the hooks act on what a greeting says, even if they refuse it.
-        if (unproven := self._unproven(greeting)) is not None:
-            self._refuse(ask, greeting, unproven, False)
+        if (unproven := self._unproven(handshake)) is not None:
+            self._refuse(ask, handshake, unproven, False)
             return
-        objected = objection(self._hooks.identity(), greeting, "peer")
+        objected = objection(self._hooks.identity(), handshake, "peer")
         if objected is not None:
-            self._hooks.events.foreign_node_refused(greeting)
-        reason = objected or self._hooks.handshakes.rejection(greeting)
+            self._hooks.events.foreign_node_refused(handshake)
+        reason = objected or self._hooks.handshakes.rejection(handshake)
         if reason is not None:
             # Tell it also if another cluster's id came from a line that was edited in its file.
-            self._refuse(ask, greeting, reason, self._hooks.handshakes.is_outlived(greeting))
+            self._refuse(ask, handshake, reason, self._hooks.handshakes.is_outlived(handshake))
             return
-        self.is_greeted = True
-        self.speaker, self.greeting = greeting.server_id, greeting
+        self.has_handshake = True
+        self.speaker, self.handshake = handshake.server_id, handshake
         self.parser.limit_bytes = BOX_BYTES
         self.parser.limit_keys = BOX_KEYS
-        excluded_index = self._hooks.handshakes.excluded_index(greeting)
+        excluded_index = self._hooks.handshakes.excluded_index(handshake)
         self.post(encode_answer(self._hooks.identity(), ask, excluded_index))
         self.flush()
-        self._hooks.greeted(self)
+        self._hooks.handshake_received(self)
 
-    def _unproven(self, greeting: Greeting) -> str | None:
+    def _unproven(self, handshake: Handshake) -> str | None:
         """Return why the speaker may be another than it says, or None [SECURITY 5]."""
         node_tls = self._node_tls
         if node_tls is None:
             return None
         if self.tls is not None:
-            return node_tls.peer_objection(self.tls.certificate, greeting.server_id)
+            return node_tls.peer_objection(self.tls.certificate, handshake.server_id)
         return PLAINTEXT if self.is_plaintext and not node_tls.allow_plaintext else None
 
-    def _refuse(self, ask: bytes, greeting: Greeting, reason: str, is_outlived: bool) -> None:
+    def _refuse(self, ask: bytes, handshake: Handshake, reason: str, is_outlived: bool) -> None:
         self.counters.refused += 1
         self.post(encode_refusal(reason, ask, is_outlived))
         self.counters.log.warn(
             "Refused {peer}, which calls itself {server}: {reason}",
             peer=self.peer_text(),
-            server=greeting.server_id,
+            server=handshake.server_id,
             reason=reason,
         )
         self.finish(f"refused: {reason}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from zope.interface import Interface
 
 from raft.core.messages import Message
-from raft.transport.handshake import Greeting, Identity
+from raft.transport.handshake import Handshake, Identity
 from raft.transport.wire import SnapshotChunk, StateDigest
 
 
@@ -15,13 +15,13 @@ class IHandshakePolicy(Interface):
     def describe(identity: Identity) -> Identity:
         """Return `identity` with the node's present term and standing."""
 
-    def rejection(greeting: Greeting) -> str | None:
+    def rejection(handshake: Handshake) -> str | None:
         """Return why a peer whose cluster and version fit is refused; None accepts it."""
 
-    def excluded_index(greeting: Greeting) -> int:
+    def excluded_index(handshake: Handshake) -> int:
         """Return the index of the committed configuration without that peer, or 0."""
 
-    def is_outlived(greeting: Greeting) -> bool:
+    def is_outlived(handshake: Handshake) -> bool:
         """Tell whether a refused peer is to learn that its cluster lives without it."""
 
     def is_member(id: str) -> bool:
@@ -57,7 +57,7 @@ class IPeerEvents(Interface):
     def down(peer: str) -> None:
         """Learn that a peer has no connection left, and that its host refuses a new one."""
 
-    def foreign_node_refused(greeting: Greeting) -> None:
+    def foreign_node_refused(handshake: Handshake) -> None:
         """Learn that a node of another cluster was refused."""
 
     def outlived(peer: str) -> None:

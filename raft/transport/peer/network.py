@@ -22,7 +22,7 @@ from raft.core.messages import Message
 from raft.errors import BadConfiguration
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import parse_dial, server_endpoint
-from raft.transport.handshake import Greeting, Identity, objection
+from raft.transport.handshake import Handshake, Identity, objection
 from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
@@ -123,7 +123,7 @@ class PeerNetwork:
         """Take the collaborators, which may need the network to exist; call it before all else."""
         self._handshakes, self._events = handshakes, events
         size_bytes = self.limits.message_bytes
-        self._hooks = IncomingHooks(self._speaking, self._greeted, handshakes, events, size_bytes)
+        self._hooks = IncomingHooks(self._speaking, self._handshake_received, handshakes, events, size_bytes)
 
     def _speaking(self) -> Identity:
         return self._handshakes.describe(self.identity)
@@ -209,7 +209,7 @@ class PeerNetwork:
         """Send a `Report` as `send` would; return False if `peer` takes and sends none."""
         return self._post(peer, lambda to, said: said.reports and to.send_report(content))
 
-    def _post(self, peer: str, post: Callable[[Outgoing, Greeting], bool]) -> bool:
+    def _post(self, peer: str, post: Callable[[Outgoing, Handshake], bool]) -> bool:
         connection = self._links[peer].ready if peer in self._links else None
         if not (connection and connection.answer and post(connection, connection.answer)):
             return False
@@ -243,7 +243,7 @@ class PeerNetwork:
         link = self._links.get(peer)
         return link is not None and link.ready is not None
 
-    def greeting_of(self, peer: str) -> Greeting | None:
+    def handshake_of(self, peer: str) -> Handshake | None:
         """Return the greeting of `peer` on the present connection; None without one."""
         link = self._links.get(peer)
         connection = link.ready if link is not None else None
@@ -266,7 +266,7 @@ class PeerNetwork:
             self._speaking,
             self._handshakes.rejection,
             lambda: self._outgoing_opened(connection),
-            lambda: self._outgoing_greeted(link, connection),
+            lambda: self._outgoing_handshake_received(link, connection),
             self.counters,
             self.limits.queue_bytes,
             lambda: self._events.outlived(link.peer),
@@ -279,12 +279,12 @@ class PeerNetwork:
         connection.sweep = self._sweep
         self._sweep.wake()
 
-    def _outgoing_greeted(self, link: PeerLink, connection: Outgoing) -> None:
+    def _outgoing_handshake_received(self, link: PeerLink, connection: Outgoing) -> None:
         if self._links.get(link.peer) is not link:
             return
         connection.give_up_unacknowledged(self.limits.unacknowledged_seconds)
         self.counters.connected += 1
-        link.greeted()
+        link.handshake_received()
         self.counters.log.tell(
             "Connected to server {peer} at {address}",
             link.peer,
@@ -297,7 +297,7 @@ class PeerNetwork:
         self._outgoing.pop(connection, None)
         if self._dirty.get(link.peer) is connection:
             del self._dirty[link.peer]
-        if connection.is_greeted and self._links.get(link.peer) is link:
+        if connection.has_handshake and self._links.get(link.peer) is link:
             self._events.disconnected(link.peer)
         return text
 
@@ -344,7 +344,7 @@ class PeerNetwork:
             self._send_away(oldest, "too many connections without a handshake")
         elif len(self._incoming) >= self.limits.connections:
             for each in self._incoming:
-                if (each.is_greeted or each.is_proven) and not self._handshakes.is_member(
+                if (each.has_handshake or each.is_proven) and not self._handshakes.is_member(
                     each.speaker
                 ):
                     self._send_away(each, "too many connections, and it is no member")
@@ -355,7 +355,7 @@ class PeerNetwork:
         connection.abandon(reason)
         self._incoming.pop(connection, None)
 
-    def _greeted(self, connection: Incoming) -> None:
+    def _handshake_received(self, connection: Incoming) -> None:
         # Bytes of a connection that its sender has given up must not mix with the new one's.
         for other in list(self._incoming):
             if other is not connection and other.speaker == connection.speaker:
@@ -371,7 +371,7 @@ class PeerNetwork:
 
     def _incoming_lost(self, text: str, connection: Incoming) -> str:
         self._incoming.pop(connection, None)
-        if connection.is_greeted:
+        if connection.has_handshake:
             self._check_down(connection.speaker)
         return text
 
@@ -392,18 +392,18 @@ class PeerNetwork:
     def dismiss(self, is_outsider: Callable[[str], bool], reason: str) -> None:
         """Close the connections of outsiders: when they dial again, they are told so."""
         for connection in list(self._incoming):
-            if connection.is_greeted and is_outsider(connection.speaker):
+            if connection.has_handshake and is_outsider(connection.speaker):
                 connection.finish(reason)
 
-    def review(self, judge: Callable[[Greeting], str | None]) -> None:
+    def review(self, judge: Callable[[Handshake], str | None]) -> None:
         """Close connections with servers that would not be let in again.
 
         `judge` returns the rejection reason, or None. The other demands on a greeting are
         checked as well: this server's own identity may have changed.
         """
         for incoming in list(self._incoming):
-            if incoming.greeting is not None and incoming.is_open:
-                self._review(incoming, incoming.greeting, "", judge)
+            if incoming.handshake is not None and incoming.is_open:
+                self._review(incoming, incoming.handshake, "", judge)
         for link in list(self._links.values()):
             if link.ready is not None and link.ready.answer is not None:
                 self._review(link.ready, link.ready.answer, link.peer, judge)
@@ -411,11 +411,11 @@ class PeerNetwork:
     def _review(
         self,
         connection: Incoming | Outgoing,
-        greeting: Greeting,
+        handshake: Handshake,
         expected: str,
-        judge: Callable[[Greeting], str | None],
+        judge: Callable[[Handshake], str | None],
     ) -> None:
-        reason = objection(self.identity, greeting, "peer", expected) or judge(greeting)
+        reason = objection(self.identity, handshake, "peer", expected) or judge(handshake)
         if reason is not None:
             self.counters.refused += 1
             connection.abandon(reason)
@@ -424,12 +424,12 @@ class PeerNetwork:
 
     def _tick(self) -> bool:
         limits = self.limits
-        greet, box, stall = (
+        perform_handshake, box, stall = (
             math.ceil(seconds / self._tick_seconds)
             for seconds in (limits.handshake_seconds, limits.box_seconds, limits.stall_seconds)
         )
         for connection in [*self._incoming, *self._outgoing]:
-            connection.tick(greet, box, stall)
+            connection.tick(perform_handshake, box, stall)
         return any(each.needs_ticks for each in (*self._incoming, *self._outgoing))
 
     def stop(self) -> Deferred[None]:

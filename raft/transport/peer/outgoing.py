@@ -39,11 +39,11 @@ from raft.transport.boxes import (
 from raft.transport.connection import BoxConnection, Counters
 from raft.transport.endpoints import client_endpoint, parse_dial, quoted
 from raft.transport.handshake import (
-    Greeting,
+    Handshake,
     Identity,
-    encode_greeting,
+    encode_handshake,
     objection,
-    read_greeting,
+    read_handshake,
     tells_outlived,
 )
 from raft.transport.tls.node_side import NodeTls
@@ -82,26 +82,26 @@ class Outgoing(BoxConnection):
         self,
         peer: str,
         identity: Callable[[], Identity],
-        judge: Callable[[Greeting], str | None],
+        judge: Callable[[Handshake], str | None],
         opened: Callable[[], object],
-        greeted: Callable[[], object],
+        handshake_received: Callable[[], object],
         counters: Counters,
         queue_bytes: int,
         outlived: Callable[[], object] = lambda: None,
     ) -> None:
         """Greet as `identity()` once connected.
 
-        `opened` is called when the connection stands, `greeted` when `peer` has accepted the
+        `opened` is called when the connection stands, `handshake_received` when `peer` has accepted the
         greeting, `outlived` when it says that its cluster lives without this server.
         """
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
-        self.answer: Greeting | None = None
+        self.answer: Handshake | None = None
         self.is_refused = False
         self.speaker = self._peer = peer
         self._identity = identity
         self._judge = judge
         self._opened = opened
-        self._greeted = greeted
+        self._handshake_received = handshake_received
         self._outlived = outlived
         self._limit_bytes = queue_bytes
         self._ordered: deque[_Ordered] = deque()
@@ -113,12 +113,12 @@ class Outgoing(BoxConnection):
         super().connectionMade()
         self.transport.SEND_LIMIT = SEND_BYTES
         self._opened()
-        self.post(encode_greeting(self._identity(), "peer", self._peer, b"1"))
+        self.post(encode_handshake(self._identity(), "peer", self._peer, b"1"))
         self.flush()
 
     def box_received(self, box: Box) -> None:
         """Take the answer to the greeting; no other box comes this way."""
-        if self.is_greeted:
+        if self.has_handshake:
             raise wire.BadMessage("a box on a connection that only sends")
         if b"_error" in box:
             if tells_outlived(box):
@@ -129,15 +129,15 @@ class Outgoing(BoxConnection):
             return
         if box.get(b"_answer") != b"1":
             raise wire.BadMessage("something else than the answer to the greeting")
-        answer = read_greeting(box)
+        answer = read_handshake(box)
         identity = self._identity()
         reason = objection(identity, answer, "peer", self._peer) or self._judge(answer)
         if reason is not None:
             self._refuse(f"refused: {reason}")
             return
-        self.is_greeted = True
+        self.has_handshake = True
         self.answer = answer
-        self._greeted()
+        self._handshake_received()
 
     def _refuse(self, reason: str) -> None:
         self.counters.refused += 1
@@ -146,7 +146,7 @@ class Outgoing(BoxConnection):
 
     def send(self, message: Message, records: bytes, chunk: wire.SnapshotChunk | None) -> bool:
         """Queue `message`; return False before the greeting, or if the queue is at its bound."""
-        if not (self.is_greeted and self.is_open):
+        if not (self.has_handshake and self.is_open):
             return False
         size_bytes = len(records) + (len(chunk.chunk) if chunk is not None else 0)
         waiting = self.queued_bytes + self._bulk_bytes
@@ -348,7 +348,7 @@ class PeerLink:
     def ready(self) -> Outgoing | None:
         """The connection, if messages can be sent over it."""
         connection = self.connection
-        if connection is not None and connection.is_greeted and connection.is_open:
+        if connection is not None and connection.has_handshake and connection.is_open:
             return connection
         return None
 
@@ -384,7 +384,7 @@ class PeerLink:
             raise BadConfiguration("with [tls], an address is HOST:PORT or unix:PATH")
         connection.tls = tls.session_to(address.host, self.peer)
 
-    def greeted(self) -> None:
+    def handshake_received(self) -> None:
         """Note that the handshake is done: the next failure counts as the first."""
         self._pauses.failures = self._probes_left = 0
         self._told = self.refusal = ""
@@ -423,7 +423,7 @@ class PeerLink:
             is_refused = connection.is_refused or (connection.tls and connection.tls.refusal)
             self.refusal = text if is_refused else ""
             now = self._reactor.seconds()
-            if connection.is_greeted and now - self._probed_at >= PROBE_INTERVAL_SECONDS:
+            if connection.has_handshake and now - self._probed_at >= PROBE_INTERVAL_SECONDS:
                 self._probes_left, self._probed_at = PROBES, now
             elif self._probes_left:
                 self._probes_left = 0 if is_refused else self._probes_left - 1

@@ -66,7 +66,7 @@ class AuthorizingServer(ClientServer):
 
     def review(self) -> None:
         """Close the connection if its certificate, token or name counts no longer."""
-        if self.is_greeted and self.is_open:
+        if self.has_handshake and self.is_open:
             former, reason = self._name, self._objection()
             if reason is not None or self._name != former:
                 self.abandon(reason or "the access file gives it another name")
@@ -81,7 +81,7 @@ class AuthorizingServer(ClientServer):
         ask = box.get(b"_ask")
         if not ask or len(ask) > TAG_BYTES:
             raise BadMessage("a box that is no question")
-        if not self.is_greeted and not self._let_in(ask, box):
+        if not self.has_handshake and not self._let_in(ask, box):
             return False
         if command == b"Hello":
             return True
@@ -109,7 +109,7 @@ class AuthorizingServer(ClientServer):
             self.refuse(ask, reason)
             return False
         self.counters.connected += 1
-        self.is_greeted = True
+        self.has_handshake = True
         self.parser.limit_bytes, self.parser.limit_keys = self._known_limits
         if self.is_plaintext:
             self._node_tls.plaintext.add(self)

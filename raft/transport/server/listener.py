@@ -157,7 +157,7 @@ class ClientListener:
         return connection
 
     def _bound_strangers(self) -> None:
-        for known in [each for each in self._strangers if each.is_greeted]:
+        for known in [each for each in self._strangers if each.has_handshake]:
             del self._strangers[known]
         surplus = surplus_stranger(self._strangers, self.limits.strangers)
         if surplus is not None:
@@ -171,7 +171,7 @@ class ClientListener:
 
     def _make_room(self) -> None:
         # Clients that have not asked anything yet must not keep others out.
-        silent = next((each for each in self._connections if not each.is_greeted), None)
+        silent = next((each for each in self._connections if not each.has_handshake), None)
         if silent is not None:
             silent.abandon("too many connections, and this one has asked nothing yet")
             self._forget(silent)

@@ -43,7 +43,7 @@ from raft.transport.handshake import (
     encode_answer,
     encode_refusal,
     objection,
-    read_greeting,
+    read_handshake,
 )
 from raft.transport.server.turns import PatientConnection, ReadingTurns
 from raft.transport.wire import BadMessage
@@ -132,8 +132,8 @@ class ClientServer(PatientConnection):
         ask = box.get(b"_ask")
         if command is None or not ask or len(ask) > TAG_BYTES:
             raise BadMessage("a box that is no question")
-        self.counters.connected += not self.is_greeted
-        self.is_greeted = True
+        self.counters.connected += not self.has_handshake
+        self.has_handshake = True
         if command == b"Write":
             self._batch(ask, box, b"commands")
         elif command == b"Read":
@@ -144,7 +144,7 @@ class ClientServer(PatientConnection):
         elif command == b"Wait":
             self._wait(ask, box)
         elif command == b"Hello":
-            self._greet(ask, box)
+            self._handle_handshake(ask, box)
         else:
             question = _QUESTIONS.get(command)
             if question is None:
@@ -247,10 +247,10 @@ class ClientServer(PatientConnection):
         self._last_timeout = text, int(text) / 1000
         return self._last_timeout[1]
 
-    def _greet(self, ask: bytes, box: Box) -> None:
-        greeting = read_greeting(box)
+    def _handle_handshake(self, ask: bytes, box: Box) -> None:
+        handshake = read_handshake(box)
         identity = self._identity()
-        reason = objection(identity, greeting, "client")
+        reason = objection(identity, handshake, "client")
         if reason is None:
             self._answer(encode_answer(identity, ask))
         else:
@@ -333,9 +333,9 @@ class ClientServer(PatientConnection):
             return
         self._answered(self)
 
-    def tick(self, greet_ticks: int, box_ticks: int, stall_ticks: int) -> None:
+    def tick(self, handshake_ticks: int, box_ticks: int, stall_ticks: int) -> None:
         """Also close a connection with too many answers, if none was taken for a whole tick."""
-        super().tick(greet_ticks, box_ticks, stall_ticks)
+        super().tick(handshake_ticks, box_ticks, stall_ticks)
         if self.is_open and self._ticks_paused > 1 and self.queued_bytes > self._limits.queue_bytes:
             self._drop_unread()
 

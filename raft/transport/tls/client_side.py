@@ -24,11 +24,11 @@ class TlsDialler(Protocol):
 
     Attributes:
         allow_plaintext: whether a node that speaks no TLS is dialled again without it.
-        greeting_pairs: further pairs of the `Hello`.
+        handshake_pairs: further pairs of the `Hello`.
     """
 
     allow_plaintext: bool
-    greeting_pairs: list[tuple[bytes, bytes]]
+    handshake_pairs: list[tuple[bytes, bytes]]
 
     def session_to(self, host: str) -> TlsSession:
         """Return the session for a new connection to any node at `host`."""
@@ -39,7 +39,7 @@ class ClientTls:
 
     def __init__(self, files: Credentials, token: str = "", allow_plaintext: bool = False) -> None:
         """Read the files; raise BadConfiguration if one of them is wrong."""
-        self.greeting_pairs = [(b"token", checked_token(token).encode())] if token else []
+        self.handshake_pairs = [(b"token", checked_token(token).encode())] if token else []
         # Anybody on the way can make a handshake fail, and would then be sent the token.
         self.allow_plaintext = allow_plaintext and not token
         self._files = files

@@ -103,7 +103,7 @@ class NodeTls:
     ) -> None:
         """Read the files; raise BadConfiguration if one of them is wrong."""
         self.allow_plaintext = allow_plaintext
-        self.greeting_pairs = [(b"forwards", b"True")]
+        self.handshake_pairs = [(b"forwards", b"True")]
         self.turns = HandshakeTurns(reactor)
         self.reviews: list[Callable[[], object]] = []
         self.unauthorized: Counter[str] = Counter()
@@ -227,7 +227,7 @@ class NodeTls:
     def review_peers(self, connections: Iterable[BoxConnection]) -> None:
         """Close the connections with nodes that the access file has shut out since."""
         for each in connections:
-            is_known = each.is_open and each.is_greeted
+            is_known = each.is_open and each.has_handshake
             certificate = each.tls.certificate if each.tls and is_known else None
             if certificate and (reason := self.peer_objection(certificate, each.speaker)):
                 each.abandon(reason)

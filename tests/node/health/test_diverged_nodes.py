@@ -21,7 +21,7 @@ from raft.node.service import RaftService
 from raft.storage.directory.data_directory import DataDirectory
 from raft.transport.client.dialling import dial
 from raft.transport.commands import Status
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.wire import StateDigest
 from tests.node.running import Nodes, outcome, until
 
@@ -157,8 +157,8 @@ async def test_a_follower_that_diverges_is_named_with_the_entry_and_stops(
     # Should it not have understood, others let it in no more.
     healthy.divergence.accused[follower.id].since -= 10.0
     incarnation = follower.identity.incarnation
-    greeting = Greeting(1, healthy.identity.cluster_id, follower.id, incarnation)
-    assert "its state has diverged" in str(healthy.members.judge(greeting))
+    handshake = Handshake(1, healthy.identity.cluster_id, follower.id, incarnation)
+    assert "its state has diverged" in str(healthy.members.judge(handshake))
     # It is no part of any majority any more; the others are one.
     await until(lambda: not leader.network.is_connected(follower.id))
     await leader.write(["set", "after", 1])

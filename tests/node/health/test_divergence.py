@@ -23,7 +23,7 @@ from raft.node.health.divergence import (
     DivergenceWatch,
 )
 from raft.replica.digest import BLOCK_ENTRIES
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.wire import StateDigest
 from tests.node.world import Journal, Node, Wire, World, leader_of, others
 
@@ -425,8 +425,8 @@ def test_what_an_earlier_incarnation_said_does_not_count() -> None:
     assert not guard.accused
 
 
-def greeting(id: str, incarnation: str = "1") -> Greeting:
-    return Greeting(1, "c", id, incarnation)
+def handshake(id: str, incarnation: str = "1") -> Handshake:
+    return Handshake(1, "c", id, incarnation)
 
 
 def test_who_has_diverged_is_not_let_in_but_who_takes_its_place_is() -> None:
@@ -435,11 +435,11 @@ def test_who_has_diverged_is_not_let_in_but_who_takes_its_place_is() -> None:
     wrong = followers[0]
     diverge(world, leader, wrong)
     world.run(3.0, lambda: judged(wrong) and wrong.id in guard_of(leader).diverged)
-    assert guard_of(leader).objection(greeting(wrong.id)) is None
+    assert guard_of(leader).objection(handshake(wrong.id)) is None
     world.run(FAREWELL_SECONDS + 0.1)
-    assert "diverged" in str(guard_of(leader).objection(greeting(wrong.id)))
-    assert guard_of(leader).objection(greeting(wrong.id, "2")) is None
-    assert guard_of(leader).objection(greeting(followers[1].id)) is None
+    assert "diverged" in str(guard_of(leader).objection(handshake(wrong.id)))
+    assert guard_of(leader).objection(handshake(wrong.id, "2")) is None
+    assert guard_of(leader).objection(handshake(followers[1].id)) is None
 
 
 def test_a_majority_of_both_halves_judges_while_the_voters_change() -> None:

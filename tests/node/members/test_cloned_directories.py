@@ -22,7 +22,7 @@ from raft.node.members.directory_checks import durable_term
 from raft.node.service import RaftService
 from raft.storage.directory.starts import PEER_LIVES_NAME, read_peers
 from raft.storage.files import RealFiles
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from raft.transport.ports import address_of
 from tests.node.running import LOOPBACK, Nodes, until
 
@@ -39,15 +39,15 @@ def nodes(tmp_path: Path) -> Any:
     return Nodes(tmp_path)
 
 
-def greeting_of(node: RaftService, **changes: Any) -> Greeting:
+def handshake_of(node: RaftService, **changes: Any) -> Handshake:
     identity = node.identity
-    found = Greeting(1, identity.cluster_id, identity.server_id, identity.incarnation)
+    found = Handshake(1, identity.cluster_id, identity.server_id, identity.incarnation)
     return evolve(found, target="dialled", lives=identity.lives, **changes)
 
 
-def answer_of(node: RaftService) -> Greeting:
+def answer_of(node: RaftService) -> Handshake:
     """Return what a node says that was dialled."""
-    return evolve(greeting_of(node), target="")
+    return evolve(handshake_of(node), target="")
 
 
 async def another_term(nodes: Nodes) -> RaftService:
@@ -88,7 +88,7 @@ async def test_an_old_copy_of_a_directory_that_was_put_back_is_refused(
     assert back.context.server.current_term < term
     for node in others:
         assert not node.network.is_connected(back.id)
-        reason = node.members.judge(greeting_of(back, term=back.context.server.current_term))
+        reason = node.members.judge(handshake_of(back, term=back.context.server.current_term))
         assert reason is not None
         assert "an old copy of its data directory was put back" in reason
         assert "join again with an empty directory" in reason
@@ -138,7 +138,7 @@ async def test_servers_that_were_restarted_themselves_still_know_an_old_copy(
     for id in "ac":
         witness = nodes.start(id, **fixed[id])
         await until(lambda witness=witness: witness.network.counters.refused > 2)
-        reason = witness.members.judge(greeting_of(back))
+        reason = witness.members.judge(handshake_of(back))
         assert reason is not None
         assert "was last seen at start 2 of its data directory" in reason
         assert not witness.network.is_connected("b")
@@ -161,7 +161,7 @@ async def test_of_members_alone_the_starts_are_noted_and_of_newcomers_once_they_
         return sorted(read_peers(RealFiles(), str(directory)))
 
     assert noted() == [other.id]
-    stranger = Greeting(1, leader.identity.cluster_id, "x", "i", lives=Lives(1, ("first",)))
+    stranger = Handshake(1, leader.identity.cluster_id, "x", "i", lives=Lives(1, ("first",)))
     stranger = evolve(stranger, versions=leader.identity.versions)
     before = (directory / PEER_LIVES_NAME).stat().st_ino
     assert leader.members.judge(stranger) is None
@@ -224,11 +224,11 @@ async def test_a_copied_directory_is_refused_while_the_first_one_answers(
     await until(lambda: other.network.counters.refused > refused + 2)
     for node in (leader, other):
         await until(lambda node=node: node.network.is_connected(first.id))
-        answering = node.network.greeting_of(first.id)
+        answering = node.network.handshake_of(first.id)
         assert answering is not None
         assert answering.lives == first.identity.lives
     # It was looked once who answers, and not with every attempt.
-    reason = other.members.judge(greeting_of(copied))
+    reason = other.members.judge(handshake_of(copied))
     assert reason is not None
     assert "its directory was copied" in reason
     assert other.network.is_connected(first.id)
@@ -251,7 +251,7 @@ async def test_who_answers_is_looked_up_again_where_another_life_greets(
     leader = await nodes.leader()
     (other,) = nodes.others(leader)
     await until(lambda: leader.network.is_connected(other.id))
-    again = evolve(greeting_of(other), lives=other.identity.lives.begin("another1"))
+    again = evolve(handshake_of(other), lives=other.identity.lives.begin("another1"))
     assert "started again just now" in str(leader.members.judge(again))
     assert not leader.network.is_connected(other.id)
     # Until it is known who answers, nobody else is let in; for a while.
@@ -308,7 +308,7 @@ async def test_a_greeting_from_before_a_server_was_a_member_is_noted_once_it_is(
     """M9: its connection stands, and it need not greet again."""
     (node,) = await nodes.found("a")
     lives = Lives(3, ("third",))
-    stranger = Greeting(1, node.identity.cluster_id, "x", "i", lives=lives, versions=(1, 2))
+    stranger = Handshake(1, node.identity.cluster_id, "x", "i", lives=lives, versions=(1, 2))
     assert node.members.judge(stranger) is None
     await node.set_configuration([Member("x", "i", "tcp:127.0.0.1:1", voter=False)], 8.0)
     assert read_peers(RealFiles(), str(tmp_path / "a")) == {"x": ("i", lives)}
@@ -325,7 +325,7 @@ async def test_who_names_an_older_configuration_than_is_known_here_is_another(no
     server = leader.context.server
     latest = server.log.configuration_index
     assert leader.members.own_index == latest
-    stranger = evolve(greeting_of(other), incarnation="of another disk")
+    stranger = evolve(handshake_of(other), incarnation="of another disk")
     server.commit_index = 0
     for index in (0, 1, latest):
         objection = leader.members.is_another(evolve(stranger, member_index=index))
@@ -340,7 +340,7 @@ async def test_terms_that_were_shown_are_those_of_one_directory_and_durable(node
     """E1, M7: a server with a new directory begins low, and a pre-vote asks for what is not."""
     (node,) = await nodes.found("a")
     seen = node.clones
-    old = Greeting(1, node.identity.cluster_id, "x", "old", term=7)
+    old = Handshake(1, node.identity.cluster_id, "x", "old", term=7)
     seen.let_in(old)
     assert "term 7" in str(seen.objection(evolve(old, term=6), ""))
     new = evolve(old, incarnation="new", term=1)
@@ -370,7 +370,7 @@ async def test_only_who_is_in_touch_with_a_leader_tells_a_server_that_it_is_out(
     (other,) = nodes.others(leader)
     await leader.write(["set", "k", 1])
     await until(lambda: other.replica.last_applied == leader.replica.last_applied)
-    stranger = Greeting(1, leader.identity.cluster_id, "x", "i")
+    stranger = Handshake(1, leader.identity.cluster_id, "x", "i")
     assert leader.members.exclusion(stranger) > 0
     assert other.members.exclusion(stranger) > 0
     assert leader.members.exclusion(answer_of(other)) == 0

@@ -23,7 +23,7 @@ from raft.node.members import connections
 from raft.node.members.bootstrap import FoundingWatch, has_committed, is_ordered
 from raft.node.service import RaftService
 from raft.transport.boxes import BoxParser
-from raft.transport.handshake import Greeting, Identity, encode_greeting, read_greeting
+from raft.transport.handshake import Handshake, Identity, encode_handshake, read_handshake
 from tests.core.cluster import newcomer
 from tests.node.running import Nodes, until
 from tests.node.world import a_context
@@ -157,7 +157,7 @@ async def test_who_knows_no_members_helps_to_found_only_what_was_ordered(nodes: 
     assert not founding.may_elect(waiting.context.server, "a", founding.FOUNDING_TERM)
     assert founding.may_elect(waiting.context.server, "a", founding.FOUNDING_TERM + 1)
     for cluster_id, may in ((str(uuid.uuid4()), True), (CLUSTER, False)):
-        waiting.members.judge(Greeting(1, cluster_id, "x", "i-x"))
+        waiting.members.judge(Handshake(1, cluster_id, "x", "i-x"))
         server = waiting.context.server
         await until(lambda: founding.may_elect(server, "x", 1) is may)  # noqa: B023
     await nodes.stop()
@@ -273,8 +273,8 @@ def test_a_member_with_data_that_lets_a_founder_in_does_not_end_its_wait() -> No
     watch.begin()
     peer = Identity(CLUSTER, "b", "1", committed=True)
     boxes: list[Any] = []
-    BoxParser().feed(encode_greeting(peer, "peer", "a", b"1"), boxes.append)
-    watch.greeted(read_greeting(boxes[0]))
+    BoxParser().feed(encode_handshake(peer, "peer", "a", b"1"), boxes.append)
+    watch.handshake_received(read_handshake(boxes[0]))
     assert watch.awaited == ["b", "c"]
     watch.answered("b")
     assert watch.awaited == ["c"]

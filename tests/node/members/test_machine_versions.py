@@ -17,7 +17,7 @@ from raft.core.server import Options
 from raft.errors import BadBackup, ConfigurationAbandoned, NotAppended, StateMachineFailed
 from raft.node.bounds import Bounds
 from raft.node.service import RaftService
-from raft.transport.handshake import Greeting
+from raft.transport.handshake import Handshake
 from tests.node.ledgers import Ledger1, Ledger2, Ledger3, PlainLedger
 from tests.node.running import Nodes, outcome, until
 
@@ -257,7 +257,7 @@ async def test_who_joins_while_a_switch_is_not_committed_must_be_able_to_it(node
     leader.versions._append(2)
     await until(lambda: leader.context.server.log.last_index > last)
     assert leader.replica.versions.active == 1
-    old = Greeting(1, leader.identity.cluster_id, "d", "i-d")
+    old = Handshake(1, leader.identity.cluster_id, "d", "i-d")
     assert "can version 1, the cluster needs 2" in str(leader.members.judge(old))
     assert leader.members.judge(evolve(old, versions=(1, 2))) is None
     voter = evolve(old, server_id="b", incarnation=started[1].identity.incarnation)
