@@ -42,7 +42,7 @@ from raft.tools.bench.workloads import WORKLOADS
 from raft.tools.chaos.storm import FAULTS
 from raft.transport import boxes, commands
 from raft.transport.peer import network as peers
-from raft.transport.server import protocol as questions
+from raft.transport.server import protocol as requests
 
 ROOT = Path(__file__).parents[1]
 PAGES = [
@@ -289,7 +289,7 @@ def wire_bounds() -> str:
                 "box",
                 f"{boxes.HANDSHAKE_BOX_BYTES:,} bytes",
                 f"{boxes.BOX_BYTES:,} bytes",
-                f"{questions.ClientLimits().box_bytes:,} bytes",
+                f"{requests.ClientLimits().box_bytes:,} bytes",
             ),
             ("keys in a box", str(boxes.HANDSHAKE_KEYS), *2 * (str(boxes.BOX_KEYS),)),
             ("key", *3 * (f"{boxes.KEY_BYTES} bytes",)),
@@ -297,7 +297,7 @@ def wire_bounds() -> str:
         ),
     )
     limits = (
-        *((questions.ClientLimits, "clients"), (peers.PeerLimits, "peers")),
+        *((requests.ClientLimits, "clients"), (peers.PeerLimits, "peers")),
         (Bounds, "one node"),
     )
     return f"{box}\n\n" + "\n\n".join(

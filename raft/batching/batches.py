@@ -136,7 +136,7 @@ class RequestBatch:
         "options",
         "passage",
         "payloads",
-        "question",
+        "request",
         "queue",
         "requests",
         "rest",
@@ -159,7 +159,7 @@ class RequestBatch:
         self.payloads: list[bytes] = []
         self.size_bytes = 0
         self.done = False
-        self.question: Deferred[Results] | None = None
+        self.request: Deferred[Results] | None = None
         self.link: BatchLink | None = None
         self.passage: Passage = (0, 0, 0.0)
         self.error: RaftError | None = None
@@ -174,7 +174,7 @@ class RequestBatch:
         while batch.rest is not None and request not in batch.requests:
             batch = batch.rest
         unsent = (
-            batch.question is None
+            batch.request is None
             and not batch.sequence
             and not batch.queue.repeats
             and request in batch.requests
@@ -205,7 +205,7 @@ class RequestBatch:
         self.queue.size_bytes -= self.size_bytes
         self.size_bytes = 0
         self.done = True
-        self.question = self.link = None
+        self.request = self.link = None
         return taken
 
     def keep(self, places: list[int]) -> None:

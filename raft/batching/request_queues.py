@@ -237,20 +237,20 @@ class RequestQueue:
         batch.passage = self.window.sent(batch.size_bytes, now)
         link.asked(now)
         batch.link = link
-        question = batch.question = self._ask(link, batch, milliseconds)
-        question.addCallbacks(self._answered, self._failed, (batch, link), {}, (batch, link), {})
+        request = batch.request = self._ask(link, batch, milliseconds)
+        request.addCallbacks(self._answered, self._failed, (batch, link), {}, (batch, link), {})
 
     def expire(self, batch: RequestBatch) -> None:
         """End a batch whose deadline has passed; a sent one gets no second chance."""
-        question, link = batch.question, batch.link
+        request, link = batch.request, batch.link
         if self.sent.pop(batch.number, None) is not None:
             self.window.expired(batch.passage, self._seconds())
         self.returned.pop(batch.number, None)
         if batch is self.open:
             self.open = None
-        self._time_out(batch, sent=question is not None or batch.in_doubt)
-        if question is not None:
-            question.cancel()
+        self._time_out(batch, sent=request is not None or batch.in_doubt)
+        if request is not None:
+            request.cancel()
         if link is not None:
             link.expired(self._seconds())
         while self.waiting and self.waiting[0].done:
@@ -266,11 +266,11 @@ class RequestQueue:
         self.returned.clear()
         self.waiting.clear()
         for batch in batches:
-            question = batch.question
-            sent = question is not None or batch.in_doubt or self.repeats
+            request = batch.request
+            sent = request is not None or batch.in_doubt or self.repeats
             requests = batch.take()
-            if question is not None:
-                question.cancel()
+            if request is not None:
+                request.cancel()
             answer_all(requests, self._cut_off(error) if sent else error)
 
     def cancelled(self, request: Deferred[Any], unsent: bool) -> None:
@@ -364,7 +364,7 @@ class RequestQueue:
         self._released()
 
     def _return(self, batch: RequestBatch, error: RaftError, link: BatchLink) -> None:
-        batch.question = batch.link = None
+        batch.request = batch.link = None
         # All were cancelled after they were sent.
         batch.keep([place for place, each in enumerate(batch.requests) if not each.called])
         if self.closed:

@@ -156,8 +156,8 @@ class SessionWriteQueue(WriteQueue):
     def _recall(self, link: BatchLink) -> None:
         """Give up batches that are under way elsewhere: they go to `link`, before later ones."""
         for batch in list(self.sent.values()):
-            if batch.link is not link and batch.question is not None:
-                batch.question.cancel()
+            if batch.link is not link and batch.request is not None:
+                batch.request.cancel()
 
     def _send_again(self, link: BatchLink, account: Account) -> bool:
         """Send returned batches, in the order of their numbers; tell whether all were sent."""
@@ -302,7 +302,7 @@ class SessionWriteQueue(WriteQueue):
         if batch.done:
             return
         self._arrived(batch, results, now)
-        batch.question = batch.link = None
+        batch.request = batch.link = None
         if len(results) != len(batch.requests):
             batch.in_doubt = True
             count = f"{len(results)} results for {len(batch.requests)} commands"
@@ -374,7 +374,7 @@ class SessionWriteQueue(WriteQueue):
         if batch.done:
             return
         self._came_back(batch, error)
-        batch.question = batch.link = None
+        batch.request = batch.link = None
         what = meaning(error)
         if what is Meaning.ENDED:
             self.end_session()

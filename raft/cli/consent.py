@@ -44,12 +44,12 @@ def check_name(cluster: Cluster, yes: bool, name: str | None) -> str:
     return found
 
 
-def ask(cluster: Cluster, yes: bool, name: str | None, question: str) -> None:
+def ask(cluster: Cluster, yes: bool, name: str | None, request: str) -> None:
     """Check the name, and ask the person at the terminal if there is one."""
     found = check_name(cluster, yes, name)
     if (
         not yes
         and sys.stdin.isatty()
-        and not click.confirm(f"Cluster {found}: {question}", err=True)
+        and not click.confirm(f"Cluster {found}: {request}", err=True)
     ):
         raise click.ClickException("nothing is done")

@@ -32,7 +32,7 @@ from raft.client.cluster_requests import (
 from raft.client.connections import AdaptiveDial, Dial, NodeLink, NodeLinks
 from raft.client.links import Remaining
 from raft.client.member_changes import CHANGE_SECONDS, Edit, MemberLike
-from raft.client.pinning import FirstQuestions, OneCluster
+from raft.client.pinning import FirstRequests, OneCluster
 from raft.client.probes import Probes
 from raft.client.read_balancing import ReadBalancer
 from raft.client.recording import Recording, Target
@@ -197,7 +197,7 @@ class RaftClient:
                 raise BadConfiguration("session: it goes with sessions=True")
             self._life.resume(session)
         if isinstance(dial, OneCluster):
-            self._search.reach_leader = FirstQuestions(self._links, dial, self._life).reach
+            self._search.reach_leader = FirstRequests(self._links, dial, self._life).reach
 
     def _make_spread(self, limit_bytes: int, addresses: list[str]) -> ReadBalancer:
         return ReadBalancer(

@@ -126,8 +126,8 @@ class NodeLink:
             self._count(now())
             return answer
 
-        question = self.connection.call(command, timeout_seconds=timeout, **arguments)
-        return question.addCallbacks(answered, failed)
+        request = self.connection.call(command, timeout_seconds=timeout, **arguments)
+        return request.addCallbacks(answered, failed)
 
 
 class NodeLinks:

@@ -64,7 +64,7 @@ class OneCluster:
 
 
 @define(eq=False)
-class FirstQuestions:
+class FirstRequests:
     """Reaches nodes for the search of the leader."""
 
     links: NodeLinks

@@ -120,12 +120,12 @@ class SessionLife:
     def _ask(self, link: NodeLink) -> None:
         """Ask for a session over `link`, unless one is asked for there: another node may hang."""
         if link not in self._asked:
-            self._await(link, self._question(link.connection))
+            self._await(link, self._send_request(link.connection))
 
     def ask_early(self, connection: ClientConnection) -> None:
         """Ask for a session behind the greeting, if one is needed; `take_early` follows."""
         if self.queue.account is None and self.queue.wanted and not self._asked:
-            connection.early[commands.OpenSession] = self._question(connection)
+            connection.early[commands.OpenSession] = self._send_request(connection)
 
     def take_early(self, link: NodeLink) -> None:
         """Use the answer to `ask_early`: the node has shown that it is of the right cluster."""
@@ -135,7 +135,7 @@ class SessionLife:
         elif asked is not None:
             asked.addErrback(lambda _: None)
 
-    def _question(self, connection: ClientConnection) -> Deferred[OpenedSession]:
+    def _send_request(self, connection: ClientConnection) -> Deferred[OpenedSession]:
         milliseconds = node_timeout_ms(self._timeout_seconds)
         return connection.open_session(secrets.token_bytes(NONCE_BYTES), milliseconds)
 

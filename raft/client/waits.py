@@ -62,33 +62,33 @@ class Lookout:
     _searched_at: float = -math.inf
     _seekers: list[Deferred[NodeLink]] = Factory(list)
 
-    def wait(self, question: WaitingQuery) -> Deferred[Any]:
+    def wait(self, request: WaitingQuery) -> Deferred[Any]:
         """Fire with the answer. Thousands may wait, so none has a coroutine of its own."""
         link = self._link
         if (closed := self.closed()) is not None:
             return fail(closed)
         if link is None or not link.usable:
-            return self._next_link().addCallback(self._ask, question)
-        return self._ask(link, question)
+            return self._next_link().addCallback(self._ask, request)
+        return self._ask(link, request)
 
-    def _ask(self, link: NodeLink, question: WaitingQuery) -> Deferred[Any]:
-        query, deadline, min_index = question
+    def _ask(self, link: NodeLink, request: WaitingQuery) -> Deferred[Any]:
+        query, deadline, min_index = request
         timeout_ms = max(0, int((deadline - self.reactor.seconds()) * 1000))
         asked = link.connection.wait(query, timeout_ms, min_index)
         link.waiting += 1
         self.watch()
         asked.addBoth(_count_down, link)
-        return asked.addCallbacks(_only, self._failed, errbackArgs=(link, question))
+        return asked.addCallbacks(_only, self._failed, errbackArgs=(link, request))
 
-    def _failed(self, failure: Failure, link: NodeLink, question: WaitingQuery) -> Any:
+    def _failed(self, failure: Failure, link: NodeLink, request: WaitingQuery) -> Any:
         if failure.type is Refused and self.closed() is None:
-            return self.run(self._poll(link, *question))
+            return self.run(self._poll(link, *request))
         if failure.check(Overloaded) or not failure.check(NotApplied, NodeFailed, Timeout):
             return failure
         self._leave(link)
-        if self.reactor.seconds() >= question[1]:
+        if self.reactor.seconds() >= request[1]:
             raise Timeout.because(failure.value)
-        return self.wait(question)
+        return self.wait(request)
 
     async def _poll(self, link: NodeLink, query: bytes, deadline: float, min_index: int) -> Any:
         await deferLater(self.reactor, max(0, min(deadline - self.reactor.seconds(), POLL_SECONDS)))

@@ -56,18 +56,18 @@ def ask(server: Server, read: Read) -> None:
         server.pending.rejected.append(Rejected(read.request, Refusal.NO_LEADER))
     else:
         # The number on the wire is never that of an earlier start or question (sc-D3).
-        server.next_question += 1
-        server.asked_leader[server.next_question] = ForwardedRead(read.request, server.now)
-        server.send(server.leader_id, ReadIndex(server.current_term, server.next_question))
+        server.next_request += 1
+        server.asked_leader[server.next_request] = ForwardedRead(read.request, server.now)
+        server.send(server.leader_id, ReadIndex(server.current_term, server.next_request))
 
 
 def ask_again(server: Server) -> None:
     """Repeat the questions that the leader should have answered long ago [RULES R8]."""
     if server.leader_id is None:
         return
-    for number, question in server.asked_leader.items():
-        if server.now - question.asked_at >= server.options.election_timeout_seconds:
-            question.asked_at = server.now
+    for number, request in server.asked_leader.items():
+        if server.now - request.asked_at >= server.options.election_timeout_seconds:
+            request.asked_at = server.now
             server.send(server.leader_id, ReadIndex(server.current_term, number))
 
 
@@ -135,22 +135,22 @@ def answer_read_index(server: Server, sender: str, request: ReadIndex) -> None:
 
 def receive_read_index(server: Server, result: ReadIndexResult) -> None:
     """Pass the leader's answer on; drop it if its caller has given up [RULES R8]."""
-    question = server.asked_leader.pop(result.request, None)
-    if question is None:
+    request = server.asked_leader.pop(result.request, None)
+    if request is None:
         return
     if result.index is None or result.term < server.current_term:
-        server.pending.lost.append(question.request)
+        server.pending.lost.append(request.request)
     else:
-        server.pending.confirmed.append(ReadConfirmed(question.request, result.index))
+        server.pending.confirmed.append(ReadConfirmed(request.request, result.index))
 
 
 def cancel(server: Server, requests: Sequence[int]) -> None:
     """Forget the reads of callers that have given up."""
     gone = set(requests)
     server.asked_leader = {
-        number: question
-        for number, question in server.asked_leader.items()
-        if question.request not in gone
+        number: request
+        for number, request in server.asked_leader.items()
+        if request.request not in gone
     }
     leader = server.state
     if isinstance(leader, Leader):
@@ -165,7 +165,7 @@ def _without(origins: list[ReadOrigin], gone: set[int]) -> list[ReadOrigin]:
 
 def fail_all(server: Server) -> None:
     """Fail all open reads: the role or the leader changes [RULES R6]."""
-    server.pending.lost += [question.request for question in server.asked_leader.values()]
+    server.pending.lost += [request.request for request in server.asked_leader.values()]
     server.asked_leader = {}
     leader = server.state
     if not isinstance(leader, Leader):

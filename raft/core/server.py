@@ -147,7 +147,7 @@ class Server:
     """
     asked_leader: dict[int, ForwardedRead] = Factory(dict)
     """Reads that this follower passed on, by their number on the wire."""
-    next_question: int = 0
+    next_request: int = 0
     pending: PendingOutputs = field(default=Factory(lambda: PendingOutputs(1)), repr=False)
 
     @classmethod
@@ -196,7 +196,7 @@ class Server:
         server._check_recovered(snapshot[1] if snapshot else 0)
         server._resume_after(*applied)
         # A number that no question of an earlier start can have carried (sc-D3).
-        server.next_question = rng.getrandbits(62)
+        server.next_request = rng.getrandbits(62)
         elections.reset_timer(server)
         return server
 

@@ -204,7 +204,7 @@ def _run_elsewhere(
     asked: Run, names: tuple[Name, Name | None, Name | None], number: int, timeout: float
 ) -> Ran:
     """Let a fresh process run it, with hashes and a time zone of its own."""
-    question = msgspec.msgpack.encode(Asked(asked, *names, sys.path))
+    request = msgspec.msgpack.encode(Asked(asked, *names, sys.path))
     environment = {**os.environ, "PYTHONHASHSEED": str(number), "TZ": ZONES[number % 2]}
     environment["PYTHONPATH"] = os.pathsep.join(each for each in sys.path if each)
     with tempfile.TemporaryDirectory() as directory:
@@ -213,7 +213,7 @@ def _run_elsewhere(
         command = [sys.executable, "-m", "raft.testing.runs", str(answer)]
         try:
             done = subprocess.run(  # noqa: S603
-                command, input=question, capture_output=True, env=environment, timeout=timeout
+                command, input=request, capture_output=True, env=environment, timeout=timeout
             )
         except subprocess.TimeoutExpired as error:
             raise BadConfiguration(

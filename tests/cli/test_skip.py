@@ -89,17 +89,17 @@ def test_without_yes_it_asks_and_where_nobody_can_answer_it_refuses(
     assert typed("57") == 1
     assert "--dry-run, then give --yes" in capsys.readouterr().err
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
-    monkeypatch.setattr("click.confirm", lambda question, err: False)
+    monkeypatch.setattr("click.confirm", lambda request, err: False)
     assert typed("57") == 1
     assert capsys.readouterr().out.endswith("Nothing is done.\n")
 
-    def interrupted(question: str, err: bool) -> bool:
+    def interrupted(request: str, err: bool) -> bool:
         raise click.Abort
 
     monkeypatch.setattr("click.confirm", interrupted)
     assert typed("57") == 1
     assert asked.skipped == []
-    monkeypatch.setattr("click.confirm", lambda question, err: True)
+    monkeypatch.setattr("click.confirm", lambda request, err: True)
     assert typed("57") == 0
     assert asked.skipped == [57]
 

@@ -50,7 +50,7 @@ async def test_a_client_that_asks_a_follower_first_opens_one_session(hangs, tmp_
     """A follower that passes the question on, and never hears of it again, holds nothing up."""
     nodes = Nodes(tmp_path)
     leader = await founded(nodes, "abc", forward=hangs)
-    monkeypatch.setattr(Forwarder, "question", lambda *_: Deferred())
+    monkeypatch.setattr(Forwarder, "request", lambda *_: Deferred())
     client = RaftClient(nodes.member(nodes.others(leader)[0]).client_address, timeout_seconds=60.0)
     try:
         await client.write(["set", "k", 1], 10.0)

@@ -75,8 +75,8 @@ def test_the_tables_without_twisted_follow_the_declared_commands() -> None:
     changing = {each.__name__ for each in commands.QUESTIONS if each.changes}
     assert changing | {"Write"} == call_boxes.CHANGING_REQUESTS
     others = {commands.Hello, commands.Write, commands.Read, commands.Wait}
-    for question in set(commands.QUESTIONS) - others:
-        for key, kind in question.response:
+    for request in set(commands.QUESTIONS) - others:
+        for key, kind in request.response:
             name = type(kind).__name__
             assert (key.decode() in call_boxes.TEXT_KEYS) == (name == "Unicode"), key
             assert (key.decode() in call_boxes.INTEGER_KEYS) == (name == "Integer"), key

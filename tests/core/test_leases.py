@@ -174,12 +174,12 @@ def test_a_follower_asks_again_until_it_is_answered() -> None:
     """R8: a lost question is repeated; the answer to either serves, once."""
     server = build("b")
     hear(server, "a", append((1, 1)))
-    (question,) = only(step(server, Read(5)), ReadIndex)
+    (request,) = only(step(server, Read(5)), ReadIndex)
     assert only(elapse(server, TIMEOUT / 2), ReadIndex) == []
     server.election_deadline = math.inf
     (again,) = only(elapse(server, TIMEOUT / 2), ReadIndex)
-    assert again == question
-    answered = ReadIndexResult(1, question.request, 1)
+    assert again == request
+    answered = ReadIndexResult(1, request.request, 1)
     assert hear(server, "a", answered).confirmed == (ReadConfirmed(5, 1),)
     assert hear(server, "a", answered).confirmed == ()
 

@@ -243,12 +243,12 @@ def test_a_follower_asks_its_leader() -> None:
     hear(follower, "a", append((1, 1), term=2))
     save(follower)
     outputs = step(follower, Read(5))
-    (question,) = only(outputs, ReadIndex, "a")
+    (request,) = only(outputs, ReadIndex, "a")
     server = ready()
-    hear(server, "b", question)
+    hear(server, "b", request)
     outputs = hear(server, "c", result(server))
     (told,) = only(outputs, ReadIndexResult, "b")
-    assert told == ReadIndexResult(2, question.request, 2)
+    assert told == ReadIndexResult(2, request.request, 2)
     assert hear(follower, "a", told).confirmed == (ReadConfirmed(5, 2),)
     assert hear(follower, "a", told).confirmed == ()
 
@@ -257,8 +257,8 @@ def test_each_question_is_answered_for_itself() -> None:
     """R8: a follower may wait for several read indexes, told in any order."""
     follower = build("b")
     hear(follower, "a", append((1, 1)))
-    questions = only(step(follower, Read(5), Read(6)), ReadIndex)
-    told = [ReadIndexResult(1, each.request, index) for index, each in enumerate(questions, 1)]
+    requests = only(step(follower, Read(5), Read(6)), ReadIndex)
+    told = [ReadIndexResult(1, each.request, index) for index, each in enumerate(requests, 1)]
     assert hear(follower, "a", *reversed(told)).confirmed == (
         ReadConfirmed(6, 2),
         ReadConfirmed(5, 1),
@@ -269,8 +269,8 @@ def test_a_question_that_the_leader_cannot_answer_is_lost() -> None:
     """R8: no read index is no answer: whoever asked may ask again (R6)."""
     follower = build("b")
     hear(follower, "a", append((1, 1)))
-    (question,) = only(step(follower, Read(5)), ReadIndex)
-    outputs = hear(follower, "a", ReadIndexResult(1, question.request, None))
+    (request,) = only(step(follower, Read(5)), ReadIndex)
+    outputs = hear(follower, "a", ReadIndexResult(1, request.request, None))
     assert (outputs.confirmed, outputs.lost) == ((), (5,))
 
 
@@ -278,8 +278,8 @@ def test_a_learner_reads_like_a_follower() -> None:
     """R8: offered to learners too."""
     learner = build("d", members=configuration(learners="d"))
     hear(learner, "a", append((1, 1)))
-    (question,) = only(step(learner, Read(5)), ReadIndex, "a")
-    assert hear(learner, "a", ReadIndexResult(1, question.request, 1)).confirmed
+    (request,) = only(step(learner, Read(5)), ReadIndex, "a")
+    assert hear(learner, "a", ReadIndexResult(1, request.request, 1)).confirmed
 
 
 def test_a_follower_without_a_leader_refuses_a_read() -> None:
@@ -291,10 +291,10 @@ def test_a_new_leader_drops_the_questions_to_the_old() -> None:
     """R8: dropped on leader change; answers to older ids are ignored (sc-D3)."""
     follower = build("b")
     hear(follower, "a", append((1, 1)))
-    (question,) = only(step(follower, Read(5)), ReadIndex)
+    (request,) = only(step(follower, Read(5)), ReadIndex)
     outputs = hear(follower, "c", append((1, 1), term=2))
     assert outputs.lost == (5,)
-    assert hear(follower, "a", ReadIndexResult(2, question.request, 9)).confirmed == ()
+    assert hear(follower, "a", ReadIndexResult(2, request.request, 9)).confirmed == ()
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
@@ -310,8 +310,8 @@ def test_an_answer_of_an_older_term_is_no_answer() -> None:
     """R8: a read index of a deposed leader is not believed."""
     follower = build("b")
     hear(follower, "a", append((1, 1), term=3))
-    (question,) = only(step(follower, Read(5)), ReadIndex)
-    outputs = hear(follower, "a", ReadIndexResult(2, question.request, 9))
+    (request,) = only(step(follower, Read(5)), ReadIndex)
+    outputs = hear(follower, "a", ReadIndexResult(2, request.request, 9))
     assert (outputs.confirmed, outputs.lost) == ((), (5,))
 
 

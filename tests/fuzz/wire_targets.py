@@ -292,7 +292,7 @@ class Service:
         return succeed(9)
 
 
-def questions(octets: bytes) -> object:
+def requests(octets: bytes) -> object:
     """Each question has one answer, and none is a failure of the node."""
     source = Source(octets)
     is_raw = source.byte() & 1
@@ -320,9 +320,9 @@ def questions(octets: bytes) -> object:
     return answered
 
 
-def _asked(question: type[commands.Question], **arguments: Any) -> Box:
-    box = question(**arguments).makeArguments(arguments, None)  # type: ignore[no-untyped-call]
-    return {b"_command": question.commandName, b"_ask": b"1", **box}
+def _asked(request: type[commands.Question], **arguments: Any) -> Box:
+    box = request(**arguments).makeArguments(arguments, None)  # type: ignore[no-untyped-call]
+    return {b"_command": request.commandName, b"_ask": b"1", **box}
 
 
 def question_seeds() -> list[bytes]:

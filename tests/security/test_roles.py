@@ -54,14 +54,14 @@ async def test_each_question_needs_its_role(nodes):
     passed_on = await nodes.dial(node, node.tls)
     for rank, role in enumerate([*ORDER, "peer"]):
         direct = await nodes.dial(node, f"{role}/a")
-        for question in ASKED:
-            name, is_refused = question.__name__, ORDER.index(question.role) > rank
+        for request in ASKED:
+            name, is_refused = request.__name__, ORDER.index(request.role) > rank
             for answer in await ask(direct, name), await ask(passed_on, name, caller=f"{role}/a"):
                 assert isinstance(answer, Unauthorized) is is_refused, (role, name, answer)
-    for question in ASKED:
+    for request in ASKED:
         for nobody in (nodes.nameless, None):
             connection = await nodes.connect(node.client_port, nobody)
-            assert isinstance(await ask(connection, question.__name__), PeerRefused)
+            assert isinstance(await ask(connection, request.__name__), PeerRefused)
     assert node.status()["tls"]["unauthorized"]["Write"] == 2
     for message in MESSAGES:
         assert message.role == "peer"

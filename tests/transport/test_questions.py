@@ -15,7 +15,7 @@ from raft.transport import commands
 from raft.transport.client.dialling import dial
 from raft.transport.commands import Question
 
-ANSWERED = [question for question in commands.QUESTIONS if question is not commands.Hello]
+ANSWERED = [request for request in commands.QUESTIONS if request is not commands.Hello]
 BY_HAND = {commands.Write, commands.Read, commands.Wait}
 ROLES = {
     "reader": {"Status", "Leader", "Read", "Wait"},
@@ -24,38 +24,38 @@ ROLES = {
 UNKNOWN = bytes(16)
 
 
-def arguments_of(question: type[Question]) -> set[str]:
+def arguments_of(request: type[Question]) -> set[str]:
     """Return the names of a question's arguments, but for its time-out."""
-    return {name.decode() for name, _ in question.arguments} - {"timeout_ms"}
+    return {name.decode() for name, _ in request.arguments} - {"timeout_ms"}
 
 
-@pytest.mark.parametrize("question", ANSWERED, ids=lambda question: question.__name__)
+@pytest.mark.parametrize("request", ANSWERED, ids=lambda request: request.__name__)
 def test_each_question_tells_what_a_node_and_its_clients_must_know(
-    question: type[Question],
+    request: type[Question],
 ) -> None:
     """Its role stands in the table itself, so that no new question gets one by mistake."""
     interfaces = [
         each
         for each in (IClientService, IRescueService, IUpgradeService, IWaitService)
-        if question.method in each
+        if request.method in each
     ]
     assert len(interfaces) == 1
-    assert "role" in vars(question)
-    listed = next((role for role, names in ROLES.items() if question.__name__ in names), "admin")
-    assert question.role == listed
-    assert question.takes.keys() <= arguments_of(question)
-    if question not in BY_HAND:
-        assert question.gives.keys() == {name.decode() for name, _ in question.response}
-        taken = set(interfaces[0][question.method].positional) - {"timeout_seconds"}
-        assert taken == arguments_of(question)
+    assert "role" in vars(request)
+    listed = next((role for role, names in ROLES.items() if request.__name__ in names), "admin")
+    assert request.role == listed
+    assert request.takes.keys() <= arguments_of(request)
+    if request not in BY_HAND:
+        assert request.gives.keys() == {name.decode() for name, _ in request.response}
+        taken = set(interfaces[0][request.method].positional) - {"timeout_seconds"}
+        assert taken == arguments_of(request)
 
 
 @pytest.mark.parametrize("owner", [RaftService, RaftClient])
-@pytest.mark.parametrize("question", ANSWERED, ids=lambda question: question.__name__)
-def test_a_public_method_takes_what_its_question_has(owner: type, question: type[Question]) -> None:
+@pytest.mark.parametrize("request", ANSWERED, ids=lambda request: request.__name__)
+def test_a_public_method_takes_what_its_question_has(owner: type, request: type[Question]) -> None:
     """Only where a method of that name is public: a client's `backup` asks several questions."""
-    method = getattr(owner, question.method, None)
-    if method is None or (owner, question) in {
+    method = getattr(owner, request.method, None)
+    if method is None or (owner, request) in {
         # The session of a client is its own affair; and it asks any server for its status.
         (RaftClient, commands.OpenSession),
         (RaftClient, commands.Status),
@@ -65,11 +65,11 @@ def test_a_public_method_takes_what_its_question_has(owner: type, question: type
     }:
         return
     parameters = set(inspect.signature(method).parameters) - {"self", "timeout"}
-    assert parameters == arguments_of(question)
+    assert parameters == arguments_of(request)
 
 
 @pytest.mark.parametrize(
-    ("question", "arguments", "expected"),
+    ("request", "arguments", "expected"),
     [
         (commands.OpenSession, {"nonce": b"short"}, errors.BadCommand),
         (commands.KeepSessions, {"sessions": b"\xc1"}, errors.BadCommand),
@@ -94,7 +94,7 @@ def test_a_public_method_takes_what_its_question_has(owner: type, question: type
 )
 @pytest_twisted.ensureDeferred
 async def test_a_node_answers_with_the_errors_of_the_table(
-    question: type[Question], arguments: dict[str, Any], expected: type[errors.RaftError]
+    request: type[Question], arguments: dict[str, Any], expected: type[errors.RaftError]
 ) -> None:
     from twisted.internet import reactor
 
@@ -103,9 +103,9 @@ async def test_a_node_answers_with_the_errors_of_the_table(
         status: dict[str, Any] = api.status(name)
         client = await dial(reactor, status["members"][0]["client_address"], 5.0)
         with pytest.raises(errors.RaftError) as caught:
-            await client.call(question, **arguments)
+            await client.call(request, **arguments)
         client.close()
     finally:
         await api.stop_node(name)
     assert type(caught.value) is expected
-    assert isinstance(caught.value, question.raises)
+    assert isinstance(caught.value, request.raises)

@@ -106,7 +106,7 @@ class Forwarder:
 
         self._pass_on(timeout_seconds, sum(map(len, commands)), ask, answer, caller)
 
-    def question(
+    def request(
         self,
         timeout_seconds: float,
         ask: Callable[[ClientConnection, int], Deferred[T]],
@@ -144,9 +144,9 @@ class Forwarder:
         if address != self._address:
             self.close()
             self._address = address
-        question = Forwarded(size_bytes, self.context.clock() + left, ask, refuse, caller)
+        request = Forwarded(size_bytes, self.context.clock() + left, ask, refuse, caller)
         if self._connection is not None:
-            self._ask(self._connection, question)
+            self._ask(self._connection, request)
         elif is_too_much(
             sum(each.size_bytes for each in self._waiting),
             size_bytes,
@@ -154,11 +154,11 @@ class Forwarder:
         ):
             refuse(Overloaded("the connection with the leader is not made yet"))
         else:
-            self._wait(question, left)
+            self._wait(request, left)
 
-    def _wait(self, question: Forwarded, seconds: float) -> None:
-        question.timer = self.context.reactor.callLater(seconds, self._expire, question)
-        self._waiting.append(question)
+    def _wait(self, request: Forwarded, seconds: float) -> None:
+        request.timer = self.context.reactor.callLater(seconds, self._expire, request)
+        self._waiting.append(request)
         if self._dialling is None:
             dialled = dial(self.context.reactor, self._address, DIAL_SECONDS, tls=self.tls)
             # `close` cancels it, and both are told.
@@ -166,14 +166,14 @@ class Forwarder:
             if dialling.called:
                 self._dialling = None
 
-    def _expire(self, question: Forwarded) -> None:
-        self._waiting.remove(question)
-        question.refuse(Timeout(False, "the connection with the leader was not made in time"))
+    def _expire(self, request: Forwarded) -> None:
+        self._waiting.remove(request)
+        request.refuse(Timeout(False, "the connection with the leader was not made in time"))
 
     def _taken(self) -> list[Forwarded]:
         taken, self._waiting = self._waiting, []
-        for question in taken:
-            question.timer.cancel()
+        for request in taken:
+            request.timer.cancel()
         return taken
 
     def _connected(self, connection: ClientConnection) -> None:
@@ -181,26 +181,26 @@ class Forwarder:
         self._connection = connection
         connection.rests = False
         connection.lost.addCallback(lambda _: self._lost(connection))
-        for question in self._taken():
-            self._ask(connection, question)
+        for request in self._taken():
+            self._ask(connection, request)
 
     def _failed(self, failure: Failure) -> None:
         self._dialling = None
         self.failed_dials += 1
         cause = cause_of(failure.value or NotAppended())
-        for question in self._taken():
-            question.refuse(NotAppended(f"forwarding to the leader failed: {cause}"))
+        for request in self._taken():
+            request.refuse(NotAppended(f"forwarding to the leader failed: {cause}"))
 
     def _lost(self, connection: ClientConnection) -> None:
         if self._connection is connection:
             self._connection = None
 
-    def _ask(self, connection: ClientConnection, question: Forwarded) -> None:
-        timeout_ms = max(1, int((question.deadline - self.context.clock()) * 1000))
+    def _ask(self, connection: ClientConnection, request: Forwarded) -> None:
+        timeout_ms = max(1, int((request.deadline - self.context.clock()) * 1000))
         if self.tls is not None:
-            name = question.caller.name if question.caller else self.tls.principal
+            name = request.caller.name if request.caller else self.tls.principal
             connection.caller_pair = pair(b"caller", str(name).encode())
-        question.ask(connection, timeout_ms)
+        request.ask(connection, timeout_ms)
 
     def close(self) -> None:
         """Close the connection; what is outstanding ends with its own outcome."""

@@ -82,7 +82,7 @@ class SessionEntries:
             if not isinstance(drawn, bytes) or len(drawn) != NONCE_BYTES:
                 raise BadCommand(f"nonce is {drawn!r}; give {NONCE_BYTES} random bytes")
             if self.forwarder.is_needed or (anywhere and self.forwarder.follows):
-                return self.forwarder.question(
+                return self.forwarder.request(
                     seconds, lambda to, left: to.open_session(drawn, left), caller
                 )
             if self.context.server.role is Role.LEADER:
@@ -179,7 +179,7 @@ class SessionEntries:
         except RaftError as error:
             return fail(error)
         if self.forwarder.is_needed or (anywhere and self.forwarder.follows):
-            return self.forwarder.question(seconds, ask, caller)
+            return self.forwarder.request(seconds, ask, caller)
         return self._append(kind, payload, seconds, _decode_present)
 
     def _append(

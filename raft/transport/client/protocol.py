@@ -224,7 +224,7 @@ class ClientConnection(BoxConnection):
         return self._ask_of_sessions(commands.CloseSessions, sessions, timeout_ms)
 
     def _ask_of_sessions(
-        self, question: type[Question], sessions: Sequence[bytes], timeout_ms: int
+        self, request: type[Question], sessions: Sequence[bytes], timeout_ms: int
     ) -> Deferred[list[bool]]:
         count = len(sessions)
 
@@ -238,7 +238,7 @@ class ClientConnection(BoxConnection):
             return present
 
         asked = self.call(
-            question,
+            request,
             timeout_ms / 1000 + GRACE_SECONDS,
             sessions=pack_sessions(sessions),
             timeout_ms=timeout_ms,

@@ -1,6 +1,6 @@
 """The listener for clients: it admits them, and writes their answers at the end of a turn.
 
-Answers of one turn leave in one write for each connection. `questions` serves one connection.
+Answers of one turn leave in one write for each connection. `requests` serves one connection.
 """
 
 from __future__ import annotations

@@ -146,14 +146,14 @@ class ClientServer(PatientConnection):
         elif command == b"Hello":
             self._handle_handshake(ask, box)
         else:
-            question = _QUESTIONS.get(command)
-            if question is None:
+            request = _QUESTIONS.get(command)
+            if request is None:
                 self._refuse_unknown(ask, command)
             else:
                 # A client that waits for an answer asks for the leader only to probe this node.
                 is_idle = not (self._in_flight or self._has_waited)
-                self.counters.leader_searches += is_idle and question is commands.Leader
-                self._ask_rarely(ask, box, question)
+                self.counters.leader_searches += is_idle and request is commands.Leader
+                self._ask_rarely(ask, box, request)
 
     def _batch(self, ask: bytes, box: Box, key: bytes) -> None:
         try:
@@ -275,24 +275,24 @@ class ClientServer(PatientConnection):
 
     # -- Rare questions --------------------------------------------------------------------
 
-    def _ask_rarely(self, ask: bytes, box: Box, question: type[Question]) -> None:
+    def _ask_rarely(self, ask: bytes, box: Box, request: type[Question]) -> None:
         self._began(0)
-        asked = maybeDeferred(self._respond, question, box)
-        asked.addCallback(self._answer_rarely, question, ask)
+        asked = maybeDeferred(self._respond, request, box)
+        asked.addCallback(self._answer_rarely, request, ask)
         asked.addErrback(self._fail_rarely, ask, box)
         asked.addBoth(lambda _: self._ended(0))
 
-    def _respond(self, question: type[Question], box: Box) -> Any:
+    def _respond(self, request: type[Question], box: Box) -> Any:
         try:
-            arguments = question.parseArguments(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
+            arguments = request.parseArguments(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
             timeout_seconds = self._timeout_seconds(box)
         except (KeyError, ValueError, TypeError) as error:
             # AMP's Boolean raises TypeError for what is neither True nor False.
-            raise BadCommand(f"{question.__name__}: {error}") from error
-        return question.ask(self._service, arguments, timeout_seconds)
+            raise BadCommand(f"{request.__name__}: {error}") from error
+        return request.ask(self._service, arguments, timeout_seconds)
 
-    def _answer_rarely(self, answer: Any, question: type[Question], ask: bytes) -> None:
-        box = question.makeResponse(question.response_of(answer), None)  # type: ignore[no-untyped-call]
+    def _answer_rarely(self, answer: Any, request: type[Question], ask: bytes) -> None:
+        box = request.makeResponse(request.response_of(answer), None)  # type: ignore[no-untyped-call]
         self._answer(encode_box([(b"_answer", ask), *box.items()]))
 
     def _fail_rarely(self, failure: Failure, ask: bytes, box: Box) -> None:
@@ -442,7 +442,7 @@ def _statement(stated: Stated) -> bytes:
     return index + pair(b"age_ms", b"%d" % math.ceil(stated.age_seconds * 1000))
 
 
-_QUESTIONS: Final = {question.commandName: question for question in commands.QUESTIONS}
+_QUESTIONS: Final = {request.commandName: request for request in commands.QUESTIONS}
 
 
 def _error_box(ask: bytes, code: bytes, description: str) -> bytes:
