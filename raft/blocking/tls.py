@@ -73,10 +73,10 @@ class SocketTls:
             raise cannot_connect(address, cause) from error
         shown: Any = secured.getpeercert()
         found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
-        objection = self._nodes.objection(found, host, lambda: secured.getpeercert(True) or b"")
-        if objection:
+        rejection_reason = self._nodes.rejection_reason(found, host, lambda: secured.getpeercert(True) or b"")
+        if rejection_reason:
             secured.close()
-            raise PeerRefused(f"{plain_address(address)}: {objection}")
+            raise PeerRefused(f"{plain_address(address)}: {rejection_reason}")
         return secured
 
 

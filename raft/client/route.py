@@ -123,12 +123,12 @@ class FoundCluster:
         if not theirs or theirs == self._found:
             return False
         life = "+" in theirs, recovered_at
-        if reason := self._objection(theirs, life):
+        if reason := self._rejection_reason(theirs, life):
             raise PeerRefused(reason)
         before, self._found, self._life = self._found, theirs, life
         return bool(before)
 
-    def _objection(self, theirs: str, life: tuple[bool, int]) -> str:
+    def _rejection_reason(self, theirs: str, life: tuple[bool, int]) -> str:
         found = self._found
         if not found:
             return ""

@@ -215,7 +215,7 @@ def _follow_members(
         node.clones,
         KnownStarts(context, noted, dict(noted), node.note_peers),
         node.connections,
-        (node.versions.objection, node.divergence.objection),
+        (node.versions.rejection_reason, node.divergence.rejection_reason),
         node.take_cluster_id,
     )
     node.changes = Changes(context, node.pending.core, node.waiters, node.members.found)
@@ -341,7 +341,7 @@ class HandshakePolicy:
 
     def rejection(self, handshake: Handshake) -> str | None:
         """See `IHandshakePolicy`."""
-        return self.node.members.judge(handshake)
+        return self.node.members.check_handshake(handshake)
 
     def excluded_index(self, handshake: Handshake) -> int:
         """See `IHandshakePolicy`."""

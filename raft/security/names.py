@@ -58,7 +58,7 @@ def principal_in(uris: Iterable[str]) -> Principal | None:
     return Principal(*found.groups()) if found else None
 
 
-def node_objection(found: Principal | None, cluster: str = "", id: str = "") -> str | None:
+def node_rejection_reason(found: Principal | None, cluster: str = "", id: str = "") -> str | None:
     """Return why `found` is not the node `id` of `cluster`, or None. An empty one means any."""
     if found is None:
         return (

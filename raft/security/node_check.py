@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from attrs import define
 
-from raft.security.names import Principal, node_objection
+from raft.security.names import Principal, node_rejection_reason
 
 
 @define
@@ -23,17 +23,17 @@ class NodeCheck:
 
     cluster: str = ""
 
-    def objection(self, found: Principal | None, host: str, der: Callable[[], bytes]) -> str | None:
+    def rejection_reason(self, found: Principal | None, host: str, der: Callable[[], bytes]) -> str | None:
         """Return why the node at `host` is refused, or None; `der` returns its certificate."""
         if found is None:
-            return _host_objection(der(), host)
-        objection = node_objection(found, self.cluster)
-        if objection is None:
+            return _host_rejection_reason(der(), host)
+        rejection_reason = node_rejection_reason(found, self.cluster)
+        if rejection_reason is None:
             self.cluster = found.cluster
-        return objection
+        return rejection_reason
 
 
-def _host_objection(der: bytes, host: str) -> str | None:
+def _host_rejection_reason(der: bytes, host: str) -> str | None:
     # These imports would make every command half as long again, and few clusters need them.
     from cryptography import x509
     from service_identity import CertificateError, VerificationError

@@ -300,7 +300,7 @@ def _differing_files(identity: Identity, handshake: Handshake) -> str:
     )
 
 
-def objection(identity: Identity, handshake: Handshake, role: str, expected: str = "") -> str | None:
+def rejection_reason(identity: Identity, handshake: Handshake, role: str, expected: str = "") -> str | None:
     """Return why `handshake` does not fit this server, or None.
 
     `role` is the one that this address serves. `expected` is the id of the server that was

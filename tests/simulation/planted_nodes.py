@@ -374,14 +374,14 @@ def a_server_that_started_twice_finds_no_room(patch: pytest.MonkeyPatch) -> None
 @planted("M9", "I2", "I6", "I9", "I10", where=lambda swarm: "second" in swarm.troubles)
 def a_copied_directory_is_let_in(patch: pytest.MonkeyPatch) -> None:
     """[M9]: two processes vote and acknowledge under one name."""
-    patch.setattr(ClonedDirectories, "objection", lambda *_: None)
+    patch.setattr(ClonedDirectories, "rejection_reason", lambda *_: None)
 
 
 @planted("M9", "I2", "I6", "I9", "I10", where=lambda swarm: "put back" in swarm.troubles)
 def an_old_copy_is_let_in(patch: pytest.MonkeyPatch) -> None:
     """[L5, M9]: it has forgotten what it voted and acknowledged since."""
-    patch.setattr(KnownStarts, "objection", lambda *_: None)
-    patch.setattr(ClonedDirectories, "objection", lambda *_: None)
+    patch.setattr(KnownStarts, "rejection_reason", lambda *_: None)
+    patch.setattr(ClonedDirectories, "rejection_reason", lambda *_: None)
 
 
 @planted("M9", where=lambda swarm: "wipe" in swarm.troubles and not swarm.change_seconds)

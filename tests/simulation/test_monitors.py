@@ -115,29 +115,29 @@ RULES: dict[str, tuple[str, Callable[[], object]]] = {
     ),
     "Step._elected I1": (
         "both lead term 1",
-        lambda: step(*ELECTED).judge(Ghost(((1, "b"),), LOG, (1, 1))),
+        lambda: step(*ELECTED).check_handshake(Ghost(((1, "b"),), LOG, (1, 1))),
     ),
     "Step._elected I15": (
         "leads term 1 by",
-        lambda: step(*ELECTED, b=view("b", votes=()), c=view("c", votes=())).judge(GHOST),
+        lambda: step(*ELECTED, b=view("b", votes=()), c=view("c", votes=())).check_handshake(GHOST),
     ),
     "Step._elected I6": (
         "committed is",
-        lambda: step(*ELECTED).judge(Ghost((), OTHER, (0, 0))),
+        lambda: step(*ELECTED).check_handshake(Ghost((), OTHER, (0, 0))),
     ),
     "Step._committed I7": (
         "committed is",
-        lambda: step(BEHIND, LEADER).judge(Ghost(((1, "a"),), OTHER, (1, 1))),
+        lambda: step(BEHIND, LEADER).check_handshake(Ghost(((1, "a"),), OTHER, (1, 1))),
     ),
     "Step._counted I8": (
         "in term 2",
         lambda: step(
             view("a", Role.LEADER, term=2, commit_index=1), view("a", Role.LEADER, term=2)
-        ).judge(Ghost(((2, "a"),))),
+        ).check_handshake(Ghost(((2, "a"),))),
     ),
     "Step._counted I8 (2)": (
         "hold it of",
-        lambda: step(BEHIND, LEADER, **LACKS).judge(Ghost(((1, "a"),), LOG[:1], (1,))),
+        lambda: step(BEHIND, LEADER, **LACKS).check_handshake(Ghost(((1, "a"),), LOG[:1], (1,))),
     ),
     "Step._logs_match I5": (
         "a holds",
@@ -145,17 +145,17 @@ RULES: dict[str, tuple[str, Callable[[], object]]] = {
             view("a", log=LOG[:1], commit_index=1),
             view("a", commit_index=1, log=((1, TRIO, 1), (1, 7, 1), (2, 1, 1))),
             b=view("b", log=((1, TRIO, 1), (1, 8, 1), (2, 1, 1))),
-        ).judge(Ghost()),
+        ).check_handshake(Ghost()),
     ),
     "Step._kept I9": (
         "hold what is committed",
-        lambda: step(view("a"), view("a"), **LACKS).judge(GHOST),
+        lambda: step(view("a"), view("a"), **LACKS).check_handshake(GHOST),
     ),
     "Step._matched I10": (
         "matches b to 2",
         lambda: step(
             *(2 * [view("a", Role.LEADER, match=(("b", 2),))]), b=view("b", disk=SHORT)
-        ).judge(GHOST),
+        ).check_handshake(GHOST),
     ),
 }
 
@@ -170,9 +170,9 @@ def test_a_rule_of_the_small_models_speaks(place: str) -> None:
 
 
 def test_a_step_in_which_all_is_well_is_no_violation() -> None:
-    assert step(LEADER, LEADER).judge(GHOST) == GHOST
-    assert step(*ELECTED).judge(GHOST) == GHOST
-    assert step(BEHIND, LEADER).judge(GHOST) == GHOST
+    assert step(LEADER, LEADER).check_handshake(GHOST) == GHOST
+    assert step(*ELECTED).check_handshake(GHOST) == GHOST
+    assert step(BEHIND, LEADER).check_handshake(GHOST) == GHOST
 
 
 def test_each_place_where_a_watcher_speaks_is_known() -> None:

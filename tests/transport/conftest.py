@@ -41,12 +41,12 @@ class Node:
         self.contacts: list[tuple[str, int]] = []
         self.events: list[tuple[str, str]] = []
         self.compared: list[object] = []
-        self.objection: str | None = None
+        self.rejection_reason: str | None = None
         self.order: list[object] = []
         identity = evolve(Identity("cluster", server_id, f"i-{server_id}"), **changes)
         self.network = PeerNetwork(reactor, identity, limits=limits)
         self.network.attach(
-            handshakes=policy(rejection=lambda _: self.objection),
+            handshakes=policy(rejection=lambda _: self.rejection_reason),
             events=events(
                 self._receive,
                 connected=lambda peer: self.events.append(("connected", peer)),

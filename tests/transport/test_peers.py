@@ -24,7 +24,7 @@ from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_handshake,
-    objection,
+    rejection_reason,
     read_handshake,
 )
 from raft.transport.peer.network import PeerLimits
@@ -236,7 +236,7 @@ def test_a_greeting_is_judged_by_what_it_says(
     handshake: Handshake, expected: str, why: str | None
 ) -> None:
     """sc-N14, sc-N15: cluster, server, role and version, before anything else."""
-    reason = objection(IDENTITY, handshake, "peer", expected)
+    reason = rejection_reason(IDENTITY, handshake, "peer", expected)
     assert (reason is None) == (why is None)
     assert why is None or why in str(reason)
 
@@ -254,11 +254,11 @@ def test_first_members_of_two_clusters_are_told_how_their_files_differ(
 ) -> None:
     """M8: one address that is spelt differently makes another cluster."""
     handshake = evolve(HANDSHAKE, cluster_id="other", address="tcp:localhost:1")
-    assert why in str(objection(evolve(IDENTITY, founders=founders), handshake, "peer"))
+    assert why in str(rejection_reason(evolve(IDENTITY, founders=founders), handshake, "peer"))
 
 
 def test_a_server_without_a_cluster_may_be_greeted() -> None:
-    assert objection(evolve(IDENTITY, cluster_id=""), HANDSHAKE, "peer") is None
+    assert rejection_reason(evolve(IDENTITY, cluster_id=""), HANDSHAKE, "peer") is None
 
 
 @pytest.mark.parametrize(
@@ -276,7 +276,7 @@ async def test_a_server_that_does_not_belong_is_refused_and_counted(
     a, b = await nodes("a"), await nodes("b")
     b.network.identity = evolve(b.network.identity, **change)
     if objector:
-        {"a": a, "b": b}[objector].objection = "its incarnation is another one"
+        {"a": a, "b": b}[objector].rejection_reason = "its incarnation is another one"
     a.network.set_peers({"b": b.address})
     await until(lambda: a.network.counters.refused)
     assert not a.network.is_connected("b")
@@ -290,7 +290,7 @@ async def test_the_reason_of_a_refusal_is_logged_as_one_line_of_text(
     nodes: Any, until: Any, logged_texts: list[str]
 ) -> None:
     a, b = await nodes("a"), await nodes("b")
-    b.objection = "server 'a' was\nwiped"
+    b.rejection_reason = "server 'a' was\nwiped"
     a.network.set_peers({"b": b.address})
     await until(lambda: any("by the other side" in each for each in logged_texts))
     assert any("other side: server 'a' was?wiped" in each for each in logged_texts)
@@ -669,7 +669,7 @@ def test_members_from_before_a_recovery_are_refused_in_both_directions(
 ) -> None:
     """M7, M9: they had votes and entries that the recovered cluster knows nothing of."""
     handshake = Handshake(1, theirs, "b", "i-b")
-    found = objection(evolve(IDENTITY, cluster_id=ours), handshake, "peer")
+    found = rejection_reason(evolve(IDENTITY, cluster_id=ours), handshake, "peer")
     assert found is None if said is None else str(found).startswith(said)
 
 

@@ -380,7 +380,7 @@ class DivergenceWatch:
             if self._member(server) == known.incarnation
         }
 
-    def objection(self, handshake: Handshake) -> str | None:
+    def rejection_reason(self, handshake: Handshake) -> str | None:
         """Return why a server is not let in, or None: its state has diverged."""
         known = self.accused.get(handshake.server_id)
         if known is None or known.incarnation != handshake.incarnation:

@@ -60,7 +60,7 @@ class ClonedDirectories:
             term = 0
         self._shown[handshake.server_id] = handshake.incarnation, max(term, handshake.term)
 
-    def objection(self, handshake: Handshake, remedy: str) -> str | None:
+    def rejection_reason(self, handshake: Handshake, remedy: str) -> str | None:
         """Return why a server is not let in, or None [RULES M9]; `remedy` ends the text."""
         id = handshake.server_id
         incarnation, term = self._shown.get(id, ("", 0))
@@ -133,7 +133,7 @@ class KnownStarts:
     seen: dict[str, tuple[str, Lives]]
     _write: Callable[[PeerLives], None]
 
-    def objection(self, handshake: Handshake) -> str | None:
+    def rejection_reason(self, handshake: Handshake) -> str | None:
         """Return why this cannot be the directory that was seen last, or None."""
         incarnation, known = self.seen.get(handshake.server_id, ("", Lives()))
         if incarnation != handshake.incarnation or handshake.lives.go_on_from(known):

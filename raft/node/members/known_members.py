@@ -30,7 +30,7 @@ MOST_HEARD = 1024
 
 REMEDY = f"its data directory was wiped, swapped or copied: {REJOIN}"
 
-Objection = Callable[[Handshake], str | None]
+RejectionReason = Callable[[Handshake], str | None]
 """Returns why a server is not let in, or None."""
 
 
@@ -51,7 +51,7 @@ class KnownMembers:
     clones: ClonedDirectories
     starts: KnownStarts
     connections: Connections
-    objections: tuple[Objection, ...]
+    rejection_reasons: tuple[RejectionReason, ...]
     join_cluster: Callable[[str], None]
     heard: dict[str, str] = Factory(dict)
     clusters: dict[str, str] = Factory(dict)
@@ -68,7 +68,7 @@ class KnownMembers:
     _asked: tuple[int, Configuration | None, dict[str, str]] = (0, None, {})
     """In which term, of which configuration, and which members the core was last asked to pin."""
 
-    def judge(self, handshake: Handshake) -> str | None:
+    def check_handshake(self, handshake: Handshake) -> str | None:
         """Return why a server is not let in, or None [RULES M7, M9].
 
         A server with a diverged state is refused here too, as long as this process runs: it may
@@ -77,13 +77,13 @@ class KnownMembers:
         context, id = self.context, handshake.server_id
         member = context.server.configuration.member(id)
         self.founding.handshake_received(handshake)
-        for objection in (
+        for rejection_reason in (
             self.is_another,
-            self.starts.objection,
-            lambda each: self.clones.objection(each, REJOIN),
-            *self.objections,
+            self.starts.rejection_reason,
+            lambda each: self.clones.rejection_reason(each, REJOIN),
+            *self.rejection_reasons,
         ):
-            if (reason := objection(handshake)) is not None:
+            if (reason := rejection_reason(handshake)) is not None:
                 return reason
         if member is None and len(self.heard) >= MOST_HEARD:
             # Otherwise anything that can dial could fill this node's memory with names.
@@ -104,7 +104,7 @@ class KnownMembers:
 
     def is_wrong_directory(self, handshake: Handshake) -> bool:
         """Tell whether a server is refused because another directory of it lives, or has lived."""
-        return self.is_another(handshake) is not None or self.starts.objection(handshake) is not None
+        return self.is_another(handshake) is not None or self.starts.rejection_reason(handshake) is not None
 
     def is_another(self, handshake: Handshake) -> str | None:
         """Return why this is not the member of its name, if so [RULES M7].

@@ -115,7 +115,7 @@ class MachineVersions:
             )
         return compatible if found or self.upgrades.is_manual else b""
 
-    def objection(self, handshake: Handshake) -> str | None:
+    def rejection_reason(self, handshake: Handshake) -> str | None:
         """Return why a server is not let in because of its machine, or None.
 
         A voter is let in: it stores entries, whatever they mean, and stops by itself.

@@ -23,7 +23,7 @@ from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_refusal,
-    objection,
+    rejection_reason,
     read_handshake,
 )
 from raft.transport.peer.fast_path import lone_message
@@ -158,7 +158,7 @@ class Incoming(BoxConnection):
         if (unproven := self._unproven(handshake)) is not None:
             self._refuse(ask, handshake, unproven, False)
             return
-        objected = objection(self._hooks.identity(), handshake, "peer")
+        objected = rejection_reason(self._hooks.identity(), handshake, "peer")
         if objected is not None:
             self._hooks.events.foreign_node_refused(handshake)
         reason = objected or self._hooks.handshakes.rejection(handshake)
@@ -181,7 +181,7 @@ class Incoming(BoxConnection):
         if node_tls is None:
             return None
         if self.tls is not None:
-            return node_tls.peer_objection(self.tls.certificate, handshake.server_id)
+            return node_tls.peer_rejection_reason(self.tls.certificate, handshake.server_id)
         return PLAINTEXT if self.is_plaintext and not node_tls.allow_plaintext else None
 
     def _refuse(self, ask: bytes, handshake: Handshake, reason: str, is_outlived: bool) -> None:

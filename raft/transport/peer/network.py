@@ -22,7 +22,7 @@ from raft.core.messages import Message
 from raft.errors import BadConfiguration
 from raft.transport.connection import Counters, Sweep, finish_all
 from raft.transport.endpoints import parse_dial, server_endpoint
-from raft.transport.handshake import Handshake, Identity, objection
+from raft.transport.handshake import Handshake, Identity, rejection_reason
 from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, IncomingHooks
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
@@ -395,27 +395,27 @@ class PeerNetwork:
             if connection.has_handshake and is_outsider(connection.speaker):
                 connection.finish(reason)
 
-    def review(self, judge: Callable[[Handshake], str | None]) -> None:
+    def review(self, check_handshake: Callable[[Handshake], str | None]) -> None:
         """Close connections with servers that would not be let in again.
 
-        `judge` returns the rejection reason, or None. The other demands on a greeting are
+        `check_handshake` returns the rejection reason, or None. The other demands on a greeting are
         checked as well: this server's own identity may have changed.
         """
         for incoming in list(self._incoming):
             if incoming.handshake is not None and incoming.is_open:
-                self._review(incoming, incoming.handshake, "", judge)
+                self._review(incoming, incoming.handshake, "", check_handshake)
         for link in list(self._links.values()):
             if link.ready is not None and link.ready.answer is not None:
-                self._review(link.ready, link.ready.answer, link.peer, judge)
+                self._review(link.ready, link.ready.answer, link.peer, check_handshake)
 
     def _review(
         self,
         connection: Incoming | Outgoing,
         handshake: Handshake,
         expected: str,
-        judge: Callable[[Handshake], str | None],
+        check_handshake: Callable[[Handshake], str | None],
     ) -> None:
-        reason = objection(self.identity, handshake, "peer", expected) or judge(handshake)
+        reason = rejection_reason(self.identity, handshake, "peer", expected) or check_handshake(handshake)
         if reason is not None:
             self.counters.refused += 1
             connection.abandon(reason)

@@ -42,7 +42,7 @@ from raft.transport.handshake import (
     Handshake,
     Identity,
     encode_handshake,
-    objection,
+    rejection_reason,
     read_handshake,
     tells_outlived,
 )
@@ -82,7 +82,7 @@ class Outgoing(BoxConnection):
         self,
         peer: str,
         identity: Callable[[], Identity],
-        judge: Callable[[Handshake], str | None],
+        check_handshake: Callable[[Handshake], str | None],
         opened: Callable[[], object],
         handshake_received: Callable[[], object],
         counters: Counters,
@@ -99,7 +99,7 @@ class Outgoing(BoxConnection):
         self.is_refused = False
         self.speaker = self._peer = peer
         self._identity = identity
-        self._judge = judge
+        self._judge = check_handshake
         self._opened = opened
         self._handshake_received = handshake_received
         self._outlived = outlived
@@ -131,7 +131,7 @@ class Outgoing(BoxConnection):
             raise wire.BadMessage("something else than the answer to the greeting")
         answer = read_handshake(box)
         identity = self._identity()
-        reason = objection(identity, answer, "peer", self._peer) or self._judge(answer)
+        reason = rejection_reason(identity, answer, "peer", self._peer) or self._judge(answer)
         if reason is not None:
             self._refuse(f"refused: {reason}")
             return

@@ -50,10 +50,10 @@ class AuthorizingServer(ClientServer):
 
     def channel_known(self) -> None:
         """Let a known client begin with a large box: it need not greet."""
-        if self._objection() is None:
+        if self._rejection_reason() is None:
             self.parser.limit_bytes, self.parser.limit_keys = self._known_limits
 
-    def _objection(self) -> str | None:
+    def _rejection_reason(self) -> str | None:
         """Find the client's name, or return why it may not be here at this moment."""
         if self.is_plaintext and not self._node_tls.allow_plaintext:
             return PLAINTEXT
@@ -67,7 +67,7 @@ class AuthorizingServer(ClientServer):
     def review(self) -> None:
         """Close the connection if its certificate, token or name counts no longer."""
         if self.has_handshake and self.is_open:
-            former, reason = self._name, self._objection()
+            former, reason = self._name, self._rejection_reason()
             if reason is not None or self._name != former:
                 self.abandon(reason or "the access file gives it another name")
 
@@ -105,7 +105,7 @@ class AuthorizingServer(ClientServer):
         """Judge the client at its first box."""
         if b"token" in box:
             self._token_hash = hashed(box[b"token"])
-        if (reason := self._objection()) is not None:
+        if (reason := self._rejection_reason()) is not None:
             self.refuse(ask, reason)
             return False
         self.counters.connected += 1
@@ -129,9 +129,9 @@ class AuthorizingServer(ClientServer):
     def _caller(self, box: Box) -> Principal | None:
         """Return who asks; raise a RaftError if that cannot be believed."""
         node_tls, named = self._node_tls, box.get(b"caller")
-        if self._name is not None and (objection := node_tls.caller_objection(self._name)):
+        if self._name is not None and (rejection_reason := node_tls.caller_rejection_reason(self._name)):
             # The clients of a removed node are not at fault: they may ask another one.
-            raise NotAppended(objection) if self._forwards else Unauthorized(objection)
+            raise NotAppended(rejection_reason) if self._forwards else Unauthorized(rejection_reason)
         if not self._forwards:
             if named is not None:
                 raise Unauthorized("only a member that passes questions on may name a caller")
@@ -140,8 +140,8 @@ class AuthorizingServer(ClientServer):
             caller = Principal.named(node_tls.principal.cluster, (named or b"").decode())
         except ValueError:
             raise Unauthorized("a question that is passed on must name its caller") from None
-        if objection := node_tls.denial(caller):
-            raise Unauthorized(objection)
+        if rejection_reason := node_tls.denial(caller):
+            raise Unauthorized(rejection_reason)
         return caller
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:

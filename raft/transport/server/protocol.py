@@ -42,7 +42,7 @@ from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_refusal,
-    objection,
+    rejection_reason,
     read_handshake,
 )
 from raft.transport.server.turns import PatientConnection, ReadingTurns
@@ -250,7 +250,7 @@ class ClientServer(PatientConnection):
     def _handle_handshake(self, ask: bytes, box: Box) -> None:
         handshake = read_handshake(box)
         identity = self._identity()
-        reason = objection(identity, handshake, "client")
+        reason = rejection_reason(identity, handshake, "client")
         if reason is None:
             self._answer(encode_answer(identity, ask))
         else:

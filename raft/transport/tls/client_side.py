@@ -69,7 +69,7 @@ class ClientTls:
 
     def _judge(self, host: str, certificate: CertificateFacts) -> str | None:
         der = partial(certificate.parsed.public_bytes, Encoding.DER)
-        return self._nodes.objection(certificate.principal, host, der)
+        return self._nodes.rejection_reason(certificate.principal, host, der)
 
 
 def client_tls(files: object, token: str = "", allow_plaintext: bool = False) -> ClientTls | None:

@@ -17,7 +17,7 @@ from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.security.access import AccessRules, read_access
 from raft.security.certificates import CertificateFacts, moment, read_certificates
 from raft.security.credentials import NodeCredentials
-from raft.security.names import Principal, node_objection
+from raft.security.names import Principal, node_rejection_reason
 from raft.security.private_files import change_marks
 from raft.transport.connection import BoxConnection
 from raft.transport.tls.causes import NO_CERTIFICATE
@@ -54,9 +54,9 @@ class NodeContexts:
         own = loaded.chain[0]
         cluster = cluster or files.cluster or (own.principal.cluster if own.principal else "")
         access = read_access(files.access, cluster) if files.access and cluster else AccessRules()
-        if objection := node_objection(access.holder(own), cluster, id):
+        if rejection_reason := node_rejection_reason(access.holder(own), cluster, id):
             raise BadConfiguration(
-                f"{files.certificate}: others would refuse this node: {objection}; "
+                f"{files.certificate}: others would refuse this node: {rejection_reason}; "
                 + _remedy(files, own, cluster, id)
             )
         more = read_certificates(files.client_authorities) if files.client_authorities else []
@@ -199,7 +199,7 @@ class NodeTls:
 
     def session_to(self, host: str, peer: str = "") -> TlsSession:
         """Return the session with which to dial `peer`, or any node; the host proves nothing."""
-        return TlsSession(self._contexts.peers, lambda shown: self.peer_objection(shown, peer))
+        return TlsSession(self._contexts.peers, lambda shown: self.peer_rejection_reason(shown, peer))
 
     def peer_session(self) -> TlsSession:
         """Return a session of the port for peers. It judges names later, to answer in words."""
@@ -217,19 +217,19 @@ class NodeTls:
         """The DNS names and IP addresses of the node's present certificate."""
         return self._contexts.hosts
 
-    def peer_objection(self, certificate: CertificateFacts | None, id: str) -> str | None:
+    def peer_rejection_reason(self, certificate: CertificateFacts | None, id: str) -> str | None:
         """Return why the holder of `certificate` may not be the node `id`, or None."""
         if certificate is None:
             return NO_CERTIFICATE
         found = self._contexts.access.holder(certificate)
-        return node_objection(found, self.principal.cluster, id) or self.denial(found)
+        return node_rejection_reason(found, self.principal.cluster, id) or self.denial(found)
 
     def review_peers(self, connections: Iterable[BoxConnection]) -> None:
         """Close the connections with nodes that the access file has shut out since."""
         for each in connections:
             is_known = each.is_open and each.has_handshake
             certificate = each.tls.certificate if each.tls and is_known else None
-            if certificate and (reason := self.peer_objection(certificate, each.speaker)):
+            if certificate and (reason := self.peer_rejection_reason(certificate, each.speaker)):
                 each.abandon(reason)
 
     def identify(self, session: TlsSession | None, token_hash: str = "") -> Principal:
@@ -248,15 +248,15 @@ class NodeTls:
         else:
             found = access.holder(certificate)
             if found is None or found.cluster != self.principal.cluster:
-                raise Unauthorized(node_objection(found, self.principal.cluster))
+                raise Unauthorized(node_rejection_reason(found, self.principal.cluster))
             # Connections between nodes live on: a cluster must not stop at midnight.
             if found.role != "peer" and certificate.ends_at < time.time():
                 raise Unauthorized(f"its certificate expired at {moment(certificate.ends_at)}")
-        if objection := self.caller_objection(found):
-            raise Unauthorized(objection)
+        if rejection_reason := self.caller_rejection_reason(found):
+            raise Unauthorized(rejection_reason)
         return found
 
-    def caller_objection(self, caller: Principal) -> str | None:
+    def caller_rejection_reason(self, caller: Principal) -> str | None:
         """Return why a proven name does not count at the port for clients, or None."""
         if caller.role == "peer" and caller != self.principal and not self._is_member(caller.id):
             return f"{caller.id} is no member of the cluster; use the certificate of an admin"

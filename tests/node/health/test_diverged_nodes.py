@@ -158,7 +158,7 @@ async def test_a_follower_that_diverges_is_named_with_the_entry_and_stops(
     healthy.divergence.accused[follower.id].since -= 10.0
     incarnation = follower.identity.incarnation
     handshake = Handshake(1, healthy.identity.cluster_id, follower.id, incarnation)
-    assert "its state has diverged" in str(healthy.members.judge(handshake))
+    assert "its state has diverged" in str(healthy.members.check_handshake(handshake))
     # It is no part of any majority any more; the others are one.
     await until(lambda: not leader.network.is_connected(follower.id))
     await leader.write(["set", "after", 1])

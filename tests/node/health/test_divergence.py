@@ -435,11 +435,11 @@ def test_who_has_diverged_is_not_let_in_but_who_takes_its_place_is() -> None:
     wrong = followers[0]
     diverge(world, leader, wrong)
     world.run(3.0, lambda: judged(wrong) and wrong.id in guard_of(leader).diverged)
-    assert guard_of(leader).objection(handshake(wrong.id)) is None
+    assert guard_of(leader).rejection_reason(handshake(wrong.id)) is None
     world.run(FAREWELL_SECONDS + 0.1)
-    assert "diverged" in str(guard_of(leader).objection(handshake(wrong.id)))
-    assert guard_of(leader).objection(handshake(wrong.id, "2")) is None
-    assert guard_of(leader).objection(handshake(followers[1].id)) is None
+    assert "diverged" in str(guard_of(leader).rejection_reason(handshake(wrong.id)))
+    assert guard_of(leader).rejection_reason(handshake(wrong.id, "2")) is None
+    assert guard_of(leader).rejection_reason(handshake(followers[1].id)) is None
 
 
 def test_a_majority_of_both_halves_judges_while_the_voters_change() -> None:

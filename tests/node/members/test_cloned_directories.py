@@ -88,7 +88,7 @@ async def test_an_old_copy_of_a_directory_that_was_put_back_is_refused(
     assert back.context.server.current_term < term
     for node in others:
         assert not node.network.is_connected(back.id)
-        reason = node.members.judge(handshake_of(back, term=back.context.server.current_term))
+        reason = node.members.check_handshake(handshake_of(back, term=back.context.server.current_term))
         assert reason is not None
         assert "an old copy of its data directory was put back" in reason
         assert "join again with an empty directory" in reason
@@ -138,7 +138,7 @@ async def test_servers_that_were_restarted_themselves_still_know_an_old_copy(
     for id in "ac":
         witness = nodes.start(id, **fixed[id])
         await until(lambda witness=witness: witness.network.counters.refused > 2)
-        reason = witness.members.judge(handshake_of(back))
+        reason = witness.members.check_handshake(handshake_of(back))
         assert reason is not None
         assert "was last seen at start 2 of its data directory" in reason
         assert not witness.network.is_connected("b")
@@ -164,8 +164,8 @@ async def test_of_members_alone_the_starts_are_noted_and_of_newcomers_once_they_
     stranger = Handshake(1, leader.identity.cluster_id, "x", "i", lives=Lives(1, ("first",)))
     stranger = evolve(stranger, versions=leader.identity.versions)
     before = (directory / PEER_LIVES_NAME).stat().st_ino
-    assert leader.members.judge(stranger) is None
-    assert leader.members.judge(answer_of(other)) is None
+    assert leader.members.check_handshake(stranger) is None
+    assert leader.members.check_handshake(answer_of(other)) is None
     assert (directory / PEER_LIVES_NAME).stat().st_ino == before, "it was written for nothing"
     node = nodes.start("c")
     await leader.add_learner(nodes.member(node))
@@ -174,7 +174,7 @@ async def test_of_members_alone_the_starts_are_noted_and_of_newcomers_once_they_
     await until(lambda: len(read_peers(RealFiles(), str(newcomers))) == 2)
     await leader.remove("c")
     again = evolve(answer_of(other), lives=other.identity.lives.begin("again"))
-    assert leader.members.judge(again) is None
+    assert leader.members.check_handshake(again) is None
     assert noted() == [other.id]
     await nodes.stop()
 
@@ -194,11 +194,11 @@ async def test_a_disk_that_refuses_a_note_is_told_and_a_full_one_does_no_harm(
 
     monkeypatch.setattr(leader.members.starts, "_write", refuse)
     second = evolve(answer_of(other), lives=other.identity.lives.begin("second"))
-    assert leader.members.judge(second) is None
-    assert "does not know of it" in str(leader.members.judge(answer_of(other)))
+    assert leader.members.check_handshake(second) is None
+    assert "does not know of it" in str(leader.members.check_handshake(answer_of(other)))
     assert leader.serves
     del errors[0]
-    assert "disk" in str(leader.members.judge(second))
+    assert "disk" in str(leader.members.check_handshake(second))
     assert isinstance(leader.failure, StorageFailed)
     await nodes.stop()
 
@@ -228,7 +228,7 @@ async def test_a_copied_directory_is_refused_while_the_first_one_answers(
         assert answering is not None
         assert answering.lives == first.identity.lives
     # It was looked once who answers, and not with every attempt.
-    reason = other.members.judge(handshake_of(copied))
+    reason = other.members.check_handshake(handshake_of(copied))
     assert reason is not None
     assert "its directory was copied" in reason
     assert other.network.is_connected(first.id)
@@ -252,18 +252,18 @@ async def test_who_answers_is_looked_up_again_where_another_life_greets(
     (other,) = nodes.others(leader)
     await until(lambda: leader.network.is_connected(other.id))
     again = evolve(handshake_of(other), lives=other.identity.lives.begin("another1"))
-    assert "started again just now" in str(leader.members.judge(again))
+    assert "started again just now" in str(leader.members.check_handshake(again))
     assert not leader.network.is_connected(other.id)
     # Until it is known who answers, nobody else is let in; for a while.
-    assert leader.clones.objection(again, "") is not None
-    assert leader.clones.objection(evolve(again, target=""), "") is None
+    assert leader.clones.rejection_reason(again, "") is not None
+    assert leader.clones.rejection_reason(evolve(again, target=""), "") is None
     monkeypatch.setattr(cloned_directories, "LOOK_SECONDS", 0.0)
-    assert leader.clones.objection(again, "") is None
+    assert leader.clones.rejection_reason(again, "") is None
     await until(lambda: leader.network.is_connected(other.id))
-    assert leader.members.judge(again) is not None
+    assert leader.members.check_handshake(again) is not None
     assert leader.network.is_connected(other.id), "it looks once in a while only"
     third = evolve(again, lives=again.lives.begin("another2"))
-    assert leader.members.judge(third) is not None
+    assert leader.members.check_handshake(third) is not None
     assert not leader.network.is_connected(other.id), "power may be lost twice in a minute"
     await until(lambda: leader.network.is_connected(other.id))
     assert durable_term(leader.context.server) == leader.context.server.current_term
@@ -309,7 +309,7 @@ async def test_a_greeting_from_before_a_server_was_a_member_is_noted_once_it_is(
     (node,) = await nodes.found("a")
     lives = Lives(3, ("third",))
     stranger = Handshake(1, node.identity.cluster_id, "x", "i", lives=lives, versions=(1, 2))
-    assert node.members.judge(stranger) is None
+    assert node.members.check_handshake(stranger) is None
     await node.set_configuration([Member("x", "i", "tcp:127.0.0.1:1", voter=False)], 8.0)
     assert read_peers(RealFiles(), str(tmp_path / "a")) == {"x": ("i", lives)}
     await nodes.stop()
@@ -328,8 +328,8 @@ async def test_who_names_an_older_configuration_than_is_known_here_is_another(no
     stranger = evolve(handshake_of(other), incarnation="of another disk")
     server.commit_index = 0
     for index in (0, 1, latest):
-        objection = leader.members.is_another(evolve(stranger, member_index=index))
-        assert "is known as incarnation" in str(objection)
+        rejection_reason = leader.members.is_another(evolve(stranger, member_index=index))
+        assert "is known as incarnation" in str(rejection_reason)
     assert leader.members.is_another(evolve(stranger, member_index=latest + 1)) is None
     server.commit_index = latest
     await nodes.stop()
@@ -342,16 +342,16 @@ async def test_terms_that_were_shown_are_those_of_one_directory_and_durable(node
     seen = node.clones
     old = Handshake(1, node.identity.cluster_id, "x", "old", term=7)
     seen.let_in(old)
-    assert "term 7" in str(seen.objection(evolve(old, term=6), ""))
+    assert "term 7" in str(seen.rejection_reason(evolve(old, term=6), ""))
     new = evolve(old, incarnation="new", term=1)
-    assert seen.objection(new, "") is None
+    assert seen.rejection_reason(new, "") is None
     seen.let_in(new)
-    assert seen.objection(new, "") is None
+    assert seen.rejection_reason(new, "") is None
     seen.heard("x", PreVote(9, 5, 1))
     seen.heard("x", PreVoteResult(9, vote_granted=True))
-    assert seen.objection(new, "") is None
+    assert seen.rejection_reason(new, "") is None
     seen.heard("x", RequestVoteResult(9, vote_granted=True))
-    assert "term 9" in str(seen.objection(new, ""))
+    assert "term 9" in str(seen.rejection_reason(new, ""))
     server = node.context.server
     assert durable_term(server) == server.current_term
     saved, server.hard_state_ticket = server.hard_state_ticket, server.saved_ticket + 1

@@ -157,7 +157,7 @@ async def test_who_knows_no_members_helps_to_found_only_what_was_ordered(nodes: 
     assert not founding.may_elect(waiting.context.server, "a", founding.FOUNDING_TERM)
     assert founding.may_elect(waiting.context.server, "a", founding.FOUNDING_TERM + 1)
     for cluster_id, may in ((str(uuid.uuid4()), True), (CLUSTER, False)):
-        waiting.members.judge(Handshake(1, cluster_id, "x", "i-x"))
+        waiting.members.check_handshake(Handshake(1, cluster_id, "x", "i-x"))
         server = waiting.context.server
         await until(lambda: founding.may_elect(server, "x", 1) is may)  # noqa: B023
     await nodes.stop()

@@ -258,10 +258,10 @@ async def test_who_joins_while_a_switch_is_not_committed_must_be_able_to_it(node
     await until(lambda: leader.context.server.log.last_index > last)
     assert leader.replica.versions.active == 1
     old = Handshake(1, leader.identity.cluster_id, "d", "i-d")
-    assert "can version 1, the cluster needs 2" in str(leader.members.judge(old))
-    assert leader.members.judge(evolve(old, versions=(1, 2))) is None
+    assert "can version 1, the cluster needs 2" in str(leader.members.check_handshake(old))
+    assert leader.members.check_handshake(evolve(old, versions=(1, 2))) is None
     voter = evolve(old, server_id="b", incarnation=started[1].identity.incarnation)
-    assert leader.members.judge(voter) is None
+    assert leader.members.check_handshake(voter) is None
 
 
 @pytest_twisted.ensureDeferred

@@ -131,7 +131,7 @@ def test_what_was_waiting_in_a_stalled_process_is_not_taken_for_news() -> None:
     told = []
     for at in (now, now + HEARTBEAT, now + 10.0, now + 10.0 + HEARTBEAT):
         currency.heard(leader.id, beat)
-        currency.judge(server, replica, at)
+        currency.check_handshake(server, replica, at)
         told.append(currency.age_seconds(server, replica, at))
     assert told == pytest.approx([math.inf, 0.0, 10.0 - HEARTBEAT, 0.0])
 
@@ -145,7 +145,7 @@ def test_only_the_present_leaders_word_counts() -> None:
     for sender, message in ((other.id, beat), (leader.id, evolve(beat, term=beat.term - 1))):
         for at in (now, now + HEARTBEAT):
             currency.heard(sender, message)
-            currency.judge(server, replica, at)
+            currency.check_handshake(server, replica, at)
         assert currency.age_seconds(server, replica, now + HEARTBEAT) == math.inf
 
 

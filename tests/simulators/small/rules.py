@@ -43,7 +43,7 @@ class Step:
     views: Sequence[View]
     restarted: bool
 
-    def judge(self, ghost: Ghost) -> Ghost:
+    def check_handshake(self, ghost: Ghost) -> Ghost:
         """Return the history with this step in it; raise `Violation` where a promise is broken."""
         before, after = self.before, self.after
         if after.role is Role.LEADER and (before.role, before.term) != (Role.LEADER, after.term):

@@ -428,7 +428,7 @@ class Search:
             [views[each] for each in situations],
             act.kind == "crash",
         )
-        ghost = step.judge(ghost)
+        ghost = step.check_handshake(ghost)
         ghost = step.answer(ghost, reaction.confirmed)
         return self._ghost(ghost)
 
