@@ -3,7 +3,7 @@
 The modules beside this one decide (elections, replication, reads, transfer, snapshots);
 only the verbs here change what the server is: `adopt_term`, `vote_for`, `become_...`,
 `append`, `truncate`, `commit_to`, `send`. `PendingOutputs` gathers what a step does, which
-leaves as one `Outputs`. `short_step` takes an ordinary event to the same end: see `ordinary`.
+leaves as one `Outputs`. `fast_step` takes an ordinary event to the same end: see `ordinary`.
 
 It has a little more than 500 lines, so that every verb stands in one place.
 """
@@ -341,7 +341,7 @@ class Server:
             self._tell_role(state, term)
         return self._outputs()
 
-    short_step = ordinary.step
+    fast_step = ordinary.step
 
     def _tell_role(self, state: State, term: int) -> None:
         """Report what the server is, unless it is the same as before: `state`, in `term`."""

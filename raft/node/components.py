@@ -152,7 +152,7 @@ class Components:
         if self.listener.unflushed or self.listener.reading.end is not None:
             self.listener.flush()
         if self.turns.is_open:
-            if not self.turn.is_ordinary:
+            if not self.turn.took_fast_path:
                 self.members.follow()
                 self.versions.follow()
                 self.self_check.memory.follow()

@@ -93,7 +93,7 @@ class BoxConnection(Protocol):
     """Counts its time limits, and sleeps while no connection is near one."""
     tls: TlsSession | None = None
     """Its TLS. Set before the connect, it makes this side begin a handshake."""
-    _short_way: TlsFastPath | None = None
+    _fast_path: TlsFastPath | None = None
     is_plaintext = False
     """Whether the other side speaks plaintext over TCP to a port that has TLS."""
     is_proven = False
@@ -152,8 +152,8 @@ class BoxConnection(Protocol):
             self.tls.completed()
             self.is_proven = self.tls.certificate is not None
             if can_bypass_tls(self.transport):
-                self._short_way = TlsFastPath(self.transport, self)
-                self._write = self._short_way.write_pieces
+                self._fast_path = TlsFastPath(self.transport, self)
+                self._write = self._fast_path.write_pieces
             self.channel_known()
             self.resumeProducing()
 

@@ -44,7 +44,7 @@ def following():
 
 def short(server, event, now=None):
     now = server.now if now is None else now
-    return twin.short_step(server, event, now, lambda _, reason: pytest.fail(reason))
+    return twin.fast_step(server, event, now, lambda _, reason: pytest.fail(reason))
 
 
 NEXT = AppendEntries(1, 2, 1, Entries(3, (Run(4, 1, 50),)), 2, 9)

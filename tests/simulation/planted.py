@@ -52,7 +52,7 @@ def planted(*rules: str) -> Callable[[Patch], Patch]:
         @wraps(plant)
         def in_the_general_way(patch: pytest.MonkeyPatch) -> None:
             # The comparison with the short way would find most bugs before their own monitors.
-            patch.setattr(Server, "short_step", lambda *_: None)
+            patch.setattr(Server, "fast_step", lambda *_: None)
             plant(patch)
 
         BUGS[plant.__name__] = Bug(in_the_general_way, frozenset(rules))

@@ -65,7 +65,7 @@ def planted(
     def enter(plant: Patch) -> Patch:
         def uncompared(patch: pytest.MonkeyPatch) -> None:
             # The comparison of both ways would find a bug of the core before its own monitor.
-            patch.setattr(twin, "short_step", lambda server, *given: server.short_step(*given[:2]))
+            patch.setattr(twin, "fast_step", lambda server, *given: server.fast_step(*given[:2]))
             plant(patch)
 
         NODE_BUGS[plant.__name__] = Bug(uncompared, frozenset(rules))

@@ -40,7 +40,7 @@ def plant(patch, name):
     source, changed = inspect.getsource(ordinary), {}
     assert source.count(right) == 1
     exec(source.replace(right, wrong), changed)
-    patch.setattr(Server, "short_step", changed["step"])
+    patch.setattr(Server, "fast_step", changed["step"])
 
 
 @pytest.mark.parametrize("name", DIFFERENCES)

@@ -54,13 +54,13 @@ def differences(short: Any, general: Any, path: str) -> Iterator[str]:
         yield f"{path} is {short!r}, not {general!r}"
 
 
-def short_step(
+def fast_step(
     server: Server, event: Event | None, now: float, violated: Violated
 ) -> Outputs | None:
-    """Return `server.short_step`; it must do as the general step does, or nothing at all."""
+    """Return `server.fast_step`; it must do as the general step does, or nothing at all."""
     twin = _copied(server)
     twin.pending = PendingOutputs(1)
-    outputs = server.short_step(event, now)
+    outputs = server.fast_step(event, now)
     expected = None if outputs is None else twin.step([event] if event else [], now)
     # It is the scratch paper of one step.
     twin.pending = server.pending
@@ -72,7 +72,7 @@ def short_step(
 def step(server: Server, events: Sequence[Event], now: float, violated: Violated) -> Outputs:
     """Take a step as a node does: by the short way if possible."""
     if len(events) < 2:
-        outputs = short_step(server, events[0] if events else None, now, violated)
+        outputs = fast_step(server, events[0] if events else None, now, violated)
         if outputs is not None:
             return outputs
     return server.step(events, now)

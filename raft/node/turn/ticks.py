@@ -110,7 +110,7 @@ class Ticks:
         if leader.grace_until > self._looked_at:
             return True
         # A keepalive never takes the fast path.
-        return not self.turn.is_ordinary and now - quorum_contact(server, leader) > timeout
+        return not self.turn.took_fast_path and now - quorum_contact(server, leader) > timeout
 
     def _ask(self, now: float) -> None:
         context = self.context

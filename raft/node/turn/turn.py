@@ -56,7 +56,7 @@ class Turn:
         turned: called at the end of each turn, to flush answers.
         heard: called with each message of a peer, before anything else.
         failed: called once, with what stopped the node.
-        is_ordinary: whether the last turn took the short way.
+        took_fast_path: whether the last turn took the short way.
         alarm: the timer of the node.
     """
 
@@ -70,7 +70,7 @@ class Turn:
     staleness: Staleness = Factory(Staleness)
     heard: Callable[[str, ms.Message], None] = lambda _sender, _message: None
     bad_record_count: int = 0
-    is_ordinary: bool = False
+    took_fast_path: bool = False
     applying: Applying = field(init=False)
     _sending: Sending = field(init=False)
     alarm: Alarm = field(init=False)
@@ -234,8 +234,8 @@ class Turn:
             events = [offered]
         outputs = None
         if len(events) < 2 and now < turns.review_at:
-            outputs = server.short_step(events[0] if events else None, now)
-        self.is_ordinary = outputs is not None
+            outputs = server.fast_step(events[0] if events else None, now)
+        self.took_fast_path = outputs is not None
         if outputs is None:
             if offered is not None:
                 # Deadlines are judged only after all sockets were read.
@@ -246,12 +246,12 @@ class Turn:
         if self.staleness.arrived:
             self.staleness.judge(server, context.replica, now)
         self.staleness.turned_at, changes = now, outputs.changes
-        has_work = not self.is_ordinary or outputs.send or outputs.save or outputs.confirmed
+        has_work = not self.took_fast_path or outputs.send or outputs.save or outputs.confirmed
         if (has_work or self._sending.held) and (ticket := self._carry_out(outputs, waits=True)):
             saved = ev.Saved(ticket)
-            outputs = server.short_step(saved, now)
+            outputs = server.fast_step(saved, now)
             if outputs is None:
-                outputs, self.is_ordinary = server.step((saved,), now), False
+                outputs, self.took_fast_path = server.step((saved,), now), False
             changes += outputs.changes
             self._carry_out(outputs, waits=False)
         self.log.encoding.arrivals.clear()
@@ -259,7 +259,7 @@ class Turn:
             # The acknowledgements of this turn have left by now [RULES L1].
             self.applying.turn()
             is_busy = pending.backlog.is_watching or len(pending.writes.appended) > 1
-            if is_busy or not self.is_ordinary:
+            if is_busy or not self.took_fast_path:
                 pending.backlog.turned(context.clock())
         if turns.is_open:
             writes, reads = pending.writes.deadlines.soonest, pending.reads.deadlines.soonest
@@ -275,7 +275,7 @@ class Turn:
 
     def _may_go(self) -> bool:
         waiting = self.pending.writes.queued or self.pending.reads.queued
-        return bool(waiting) and self.is_ordinary and ordinary.is_at_rest(self.context.server)
+        return bool(waiting) and self.took_fast_path and ordinary.is_at_rest(self.context.server)
 
     def _ring(self) -> None:
         if not self.context.turns.is_due:

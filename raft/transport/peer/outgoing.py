@@ -222,7 +222,7 @@ class Outgoing(BoxConnection):
         if not (isinstance(transport, tcp.Connection) and can_send_buffered(transport)):
             return False
         is_open = self.is_open and transport.connected and not transport.disconnecting
-        return bool(is_open and (self._short_way is not None or not transport.TLS))
+        return bool(is_open and (self._fast_path is not None or not transport.TLS))
 
     def flush_while_stalled(self) -> bool:
         """Write the transport's buffer and the queue from another thread; tell if all has left.
@@ -237,7 +237,7 @@ class Outgoing(BoxConnection):
             self.written_bytes += size_bytes
             octets = b"".join(pieces)
             try:
-                octets = octets if self._short_way is None else self._short_way.encrypt(octets)
+                octets = octets if self._fast_path is None else self._fast_path.encrypt(octets)
             except SSL.Error:
                 # The next write of the reactor's thread fails too, and ends the connection.
                 return True

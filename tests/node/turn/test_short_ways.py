@@ -57,7 +57,7 @@ def test_messages_that_were_read_together_share_one_save(is_alone: bool, saves: 
 def test_an_idle_node_takes_a_general_turn_once_in_a_while_and_if_it_is_told() -> None:
     world, _, leader = quick_cluster(3)
     kinds = []
-    leader.turn.turned = lambda: kinds.append(leader.turn.is_ordinary)
+    leader.turn.turned = lambda: kinds.append(leader.turn.took_fast_path)
     world.run(10 * REVIEW_SECONDS)
     assert 8 <= kinds.count(False) <= 10 < kinds.count(True)
     kinds.clear()

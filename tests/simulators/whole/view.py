@@ -396,12 +396,12 @@ class WatchedServer:
         view.stepped(events, outputs)
         return outputs
 
-    def short_step(self, event: Event | None, now: float) -> out.Outputs | None:
+    def fast_step(self, event: Event | None, now: float) -> out.Outputs | None:
         """See `raft.core.ordinary.step`."""
         view: View = self._view
         if view.process.chance.random() >= self._short_share:
             return None
-        outputs = twin.short_step(self._server, event, now, view.monitors.violated)
+        outputs = twin.fast_step(self._server, event, now, view.monitors.violated)
         if outputs is not None:
             events = [event] if event else []
             view.stepping(events)
