@@ -80,7 +80,7 @@ class Hooks:
     wake: Callable[[], None]
     filled: Callable[[RequestQueue], None]
     seconds: Callable[[], float]
-    trouble: Callable[[], RaftError | None]
+    last_error: Callable[[], RaftError | None]
     seen: Callable[[int], None]
     split: Callable[[RequestBatch, int], RequestBatch]
 
@@ -386,7 +386,7 @@ class RequestQueue:
         answer_all(batch.take(), error)
 
     def _too_late_for(self, batch: RequestBatch, sent: bool) -> Timeout:
-        cause = batch.error if sent else batch.error or self._hooks.trouble()
+        cause = batch.error if sent else batch.error or self._hooks.last_error()
         appended = sent and bool(self.operation)
         if cause is not None:
             error = Timeout.because(cause, appended)

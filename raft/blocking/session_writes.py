@@ -104,7 +104,7 @@ class SessionWrites:
 
     def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
         """Apply a command once; `remaining` raises when the client is closed."""
-        write, trouble = _Write(payload, indexed, _acquired_lock()), None
+        write, last_error = _Write(payload, indexed, _acquired_lock()), None
         # Not `finally`: a KeyboardInterrupt at its beginning would skip it.
         try:
             with self._mutex:
@@ -113,18 +113,18 @@ class SessionWrites:
                 self._wait(write, remaining)
             except RaftError as error:
                 pass_on(error)
-                trouble = error
+                last_error = error
             self._leave(write)
         except BaseException:
             self._leave(write)
             raise
         if isinstance(write.outcome, tuple):
             return Indexed(*write.outcome)
-        raise write.outcome or _unanswered(trouble, write.in_doubt)
+        raise write.outcome or _unanswered(last_error, write.in_doubt)
 
     def write_all(self, payloads: list[bytes], indexed: bool, remaining: Remaining) -> list[Any]:
         """Apply commands once, in their order; return the result or error of each."""
-        wake, trouble = _acquired_lock(), None
+        wake, last_error = _acquired_lock(), None
         writes = [_Write(payload, indexed, wake) for payload in payloads]
         try:
             with self._mutex:
@@ -138,7 +138,7 @@ class SessionWrites:
                         self._leave(write)
             except RaftError as error:
                 pass_on(error)
-                trouble = error
+                last_error = error
             self._leave_all(writes)
         except BaseException:
             self._leave_all(writes)
@@ -146,7 +146,7 @@ class SessionWrites:
         return [
             each.outcome[0]
             if isinstance(each.outcome, tuple)
-            else each.outcome or _unanswered(trouble, each.in_doubt)
+            else each.outcome or _unanswered(last_error, each.in_doubt)
             for each in writes
         ]
 
@@ -335,16 +335,16 @@ def _acquired_lock() -> threading.Lock:
     return lock
 
 
-def _unanswered(trouble: RaftError | None, in_doubt: bool) -> RaftError:
-    """Return the error of a write whose time is over, or that `trouble` has ended."""
-    if trouble is None:
+def _unanswered(last_error: RaftError | None, in_doubt: bool) -> RaftError:
+    """Return the error of a write whose time is over, or that `last_error` has ended."""
+    if last_error is None:
         return Timeout(
             in_doubt, "the node did not answer" if in_doubt else "earlier writes have no answer yet"
         )
     if not in_doubt:
-        return trouble
-    if isinstance(trouble, Timeout):
-        return Timeout.because(trouble.__cause__, True)
-    error = OutcomeUnknown(cause_of(trouble))
-    error.__cause__ = trouble
+        return last_error
+    if isinstance(last_error, Timeout):
+        return Timeout.because(last_error.__cause__, True)
+    error = OutcomeUnknown(cause_of(last_error))
+    error.__cause__ = last_error
     return error

@@ -396,5 +396,5 @@ def main(descriptor: int) -> None:
 if __name__ == "__main__":
     try:
         main(int(sys.argv[1]))
-    except OSError as trouble:
-        sys.exit(f"raft: the command cannot be supervised: {trouble}")
+    except OSError as problem:
+        sys.exit(f"raft: the command cannot be supervised: {problem}")

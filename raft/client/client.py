@@ -762,7 +762,7 @@ class RaftClient:
             wake=self._wake,
             filled=self._filled,
             seconds=self._seconds,
-            trouble=self._trouble,
+            last_error=self._last_error,
             seen=self._note_seen,
             split=self._split,
         )
@@ -775,8 +775,8 @@ class RaftClient:
         self._wake()
         return batch
 
-    def _trouble(self) -> RaftError | None:
-        return self._search.trouble or (self._life.trouble if self._life is not None else None)
+    def _last_error(self) -> RaftError | None:
+        return self._search.last_error or (self._life.last_error if self._life is not None else None)
 
     def _split(self, batch: RequestBatch, count: int) -> RequestBatch:
         rest = batch.split(count, next(self._numbers))

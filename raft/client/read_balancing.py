@@ -72,7 +72,7 @@ class ReadBalancer:
     ) -> None:
         """Know `addresses` to begin with; the members are learnt from the node that answers."""
         self.queue = SpreadReadQueue(
-            limit_bytes, evolve(hooks, refused=self._refused, trouble=lambda: self._trouble)
+            limit_bytes, evolve(hooks, refused=self._refused, last_error=lambda: self._last_error)
         )
         self._reactor = reactor
         self._hooks = hooks
@@ -85,7 +85,7 @@ class ReadBalancer:
         self._run = run
         self._ring: list[NodeLink] = []
         self._left_alone: dict[NodeLink, float] = {}
-        self._trouble: RaftError | None = None
+        self._last_error: RaftError | None = None
         self._is_looking = False
         self._look_at = 0.0
         self._timer: Any = None
@@ -143,7 +143,7 @@ class ReadBalancer:
         return None
 
     def _refused(self, error: RaftError, link: NodeLink) -> None:
-        self._trouble = error
+        self._last_error = error
         self._left_alone[link] = self._seconds() + self._pauses.next()
         self._hooks.wake()
 
@@ -183,7 +183,7 @@ class ReadBalancer:
         try:
             link = await self._links.reach(address, self._connect_seconds)
         except RaftError as error:
-            self._trouble = error
+            self._last_error = error
             return
         if link not in self._ring:
             self._links.held.add(link)
@@ -210,7 +210,7 @@ class ReadBalancer:
             answer = await link.request("Status", self._connect_seconds)
             status: Any = as_mapping(answer["status"])
         except RaftError as error:
-            self._trouble = error
+            self._last_error = error
             return -1, {}
         members = status.get("members") or ()
         found = {str(each["id"]): str(each.get("client_address") or "") for each in members}

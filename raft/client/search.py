@@ -75,7 +75,7 @@ class NodeSearch(Generic[L]):
         self.reach_leader: Callable[[str, float], Awaitable[L]] = links.reach
         self.route = self._route(self.addresses)
         self.pauses = RetryPauses(chance)
-        self.trouble: RaftError | None = None
+        self.last_error: RaftError | None = None
         self._chance = chance
         self._failing_since: dict[str, float] = {}
 
@@ -89,13 +89,13 @@ class NodeSearch(Generic[L]):
 
         def goes_on(error: RaftError) -> bool:
             # Another node may accept what one refuses for good: only time ends this search.
-            self.trouble = error
+            self.last_error = error
             return True
 
         link = await self._walk(
             self.leading, remaining, self.route, self.pauses, goes_on, self.reach_leader
         )
-        self.trouble = None
+        self.last_error = None
         self.route.new_round()
         self.route.prefer(link.address)
         return link
@@ -245,7 +245,7 @@ class NodeSearch(Generic[L]):
             except _UNREACHABLE as error:
                 # A node that is down explains less than the first error of this round.
                 if not has_reason or not isinstance(error, NotAppended):
-                    self.trouble = last = error
+                    self.last_error = last = error
                 has_reason, unreachable[address] = True, self._dial_failed(address, error)
                 continue
             unreachable.pop(address, None)
@@ -263,7 +263,7 @@ class NodeSearch(Generic[L]):
                     for each, failure in unreachable.items():
                         if is_same(each, error.address):
                             # That another node leads explains less than why it cannot be reached.
-                            self.trouble = last = failure
+                            self.last_error = last = failure
                             has_reason = True
 
     def _dial_failed(self, address: str, error: RaftError) -> RaftError:

@@ -49,10 +49,10 @@ class SessionLife:
     ) -> None:
         """Make the queue; one attempt to open a session may take `timeout_seconds`.
 
-        `run` runs a coroutine until the client is closed. `trouble` is why the last attempt to
+        `run` runs a coroutine until the client is closed. `last_error` is why the last attempt to
         open a session failed.
         """
-        self.trouble: RaftError | None = None
+        self.last_error: RaftError | None = None
         self.queue = SessionWriteQueue(limit_bytes, hooks, self._ask)
         self._reactor = reactor
         self._hooks = hooks
@@ -107,7 +107,7 @@ class SessionLife:
 
         def too_late(result: object, _seconds: float) -> object:
             if isinstance(result, Failure) and result.check(CancelledError):
-                raise Timeout.because(self.trouble).after(seconds)
+                raise Timeout.because(self.last_error).after(seconds)
             return result
 
         return waiting.addTimeout(max(seconds, 0.001), self._reactor, too_late)  # type: ignore[arg-type]
@@ -148,7 +148,7 @@ class SessionLife:
         self._asked.discard(link)
         link.answered(self._seconds())
         if self.queue.closed is None and self.queue.account is None:
-            self.trouble = None
+            self.last_error = None
             self._hooks.delivered()
             self._begin(Account(Numbering(opened)))
 
@@ -165,7 +165,7 @@ class SessionLife:
         if self.queue.closed is not None or self.queue.account is not None:
             return
         if isinstance(error, RaftError) and meaning(error) is not Meaning.FINAL:
-            self.trouble = error
+            self.last_error = error
             # The session may be open all the same; unused, it expires.
             self._hooks.refused(error, link)
         else:

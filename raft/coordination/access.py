@@ -172,7 +172,7 @@ class Access:
     def _timed_out(self, result: Any, seconds: float) -> Any:
         """Blame the cluster if the client cannot reach it, and otherwise those who came first."""
         if isinstance(result, Failure) and result.check(CancelledError):
-            cause = self.client._trouble()
+            cause = self.client._last_error()
             error = Timeout.because(cause) if cause else Timeout(False, "nothing was granted")
             raise error.after(seconds)
         return result

@@ -27,7 +27,7 @@ class LogFile:
         self.path = os.path.abspath(path)
         self._fd = self._open(0o666)
         self._is_plain = stat.S_ISREG(os.fstat(self._fd).st_mode)
-        self._trouble = ""
+        self._problem = ""
         self._lock = threading.Lock()
 
     @property
@@ -76,16 +76,16 @@ class LogFile:
             # The descriptor keeps its number, because other threads append without the lock.
             os.dup2(opened, self._fd, inheritable=False)
             os.close(opened)
-            self._trouble = ""
+            self._problem = ""
         except OSError as error:
-            trouble = (
+            problem = (
                 f"Cannot begin a new {self.path}: {error.strerror}. The log goes on in this file; "
                 f"let user {os.geteuid()} write the file and its directory."
             )
-            if trouble != self._trouble:
-                self._trouble = trouble
+            if problem != self._problem:
+                self._problem = problem
                 now = datetime.now().astimezone()
-                self._append(f"{now:%Y-%m-%dT%H:%M:%S%z} [{__name__}#warn] {trouble}\n")
+                self._append(f"{now:%Y-%m-%dT%H:%M:%S%z} [{__name__}#warn] {problem}\n")
 
     def _shift(self) -> None:
         # The file itself goes first: if it cannot be renamed, no old one is lost.

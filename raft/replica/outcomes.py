@@ -130,8 +130,8 @@ class Outcomes:
         if issubclass(kind, CommandError):
             try:
                 return self.refused(cast("CommandError", error), index)
-            except HOST_ERRORS as trouble:
-                _stop_for_host_error(trouble)
+            except HOST_ERRORS as problem:
+                _stop_for_host_error(problem)
         if issubclass(kind, StateMachineFailed):
             reason = ": ".join(map(str, error.args)) or where(error)
             raise StateMachineFailed(f"at entry {index}, {reason}; {skip_remedy(index)}") from error

@@ -73,7 +73,7 @@ class WriteOnce:
             wake=self._wake,
             filled=_ignore,
             seconds=context.clock,
-            trouble=self._why_unsent,
+            last_error=self._why_unsent,
             seen=_ignore,
             split=self._split,
         )

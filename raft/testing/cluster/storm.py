@@ -20,7 +20,7 @@ BURST: Final = (1, 1, 1, 4, 20)
 """How many commands are written at once."""
 
 PAUSES_SECONDS: Final = (0.0, 0.0, 0.002, 0.01, 0.03, 0.2)
-TROUBLES: Final = {
+FAULTS: Final = {
     "write": 60,
     "read": 8,
     "crash": 4,
@@ -110,7 +110,7 @@ class Storm:
 
     def blow(self) -> None:
         """Let one thing happen, and a little time pass."""
-        (what,) = self.chance.choices(tuple(TROUBLES), tuple(TROUBLES.values()))
+        (what,) = self.chance.choices(tuple(FAULTS), tuple(FAULTS.values()))
         if getattr(self, f"_{what.replace(' ', '_')}")():
             self.counts[what] += 1
         self.cluster.run(self.chance.choice(PAUSES_SECONDS))
