@@ -649,7 +649,7 @@ SENTINELS = (
         "a last frame that was never proven is believed",
         "D5",
         "raft.storage.wal.recovery",
-        ("            if self.ledger.segments:\n                self._rewrite_last_frame()"),
+        ("            if self.segment_index.segments:\n                self._rewrite_last_frame()"),
         ("            if False:\n                self._rewrite_last_frame()"),
         "tests/storage/test_faults.py::test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache",
     ),

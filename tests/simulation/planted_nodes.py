@@ -144,9 +144,9 @@ def recovery_drops_the_last_frame(patch: pytest.MonkeyPatch) -> None:
     replay = Recovery._replay_entries
 
     def forgetful(recovery: Recovery, content: bytes, position: int, end: int) -> int:
-        ledger = recovery.ledger
-        if not any(content[end : end + 64]) and ledger.next_index > ledger.first:
-            return ledger.next_index
+        segment_index = recovery.segment_index
+        if not any(content[end : end + 64]) and segment_index.next_index > segment_index.first:
+            return segment_index.next_index
         return replay(recovery, content, position, end)
 
     patch.setattr(Recovery, "_replay_entries", forgetful)
@@ -159,7 +159,7 @@ def recovery_forgets_the_vote(patch: pytest.MonkeyPatch) -> None:
 
     def forgetful(recovery: Recovery) -> LogWriter:
         writer = run(recovery)
-        writer.ledger.hard_state = HardState(writer.ledger.hard_state.current_term, None)
+        writer.segment_index.hard_state = HardState(writer.segment_index.hard_state.current_term, None)
         return writer
 
     patch.setattr(Recovery, "run", forgetful)

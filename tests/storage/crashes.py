@@ -80,7 +80,7 @@ class Script:
         self.writer = Recovery(self.disk, DIRECTORY, SEGMENT_BYTES, 0).run()
         self.snapshots = SnapshotFiles(self.disk, DIRECTORY, 0, lambda error: None)
         self.snapshots.load()
-        mark = self.writer.ledger.mark
+        mark = self.writer.segment_index.mark
         self.snapshots.retain(mark.previous if mark else 0, mark.index if mark else -1)
 
     @property
@@ -147,7 +147,7 @@ class Script:
         self.ticket += 1
         self.writer.write_mark(MarkSave(self.ticket, index, term, keep_log, keep_from))
         self.done()
-        self.snapshots.retain(self.writer.ledger.mark.previous, 1 << 60)
+        self.snapshots.retain(self.writer.segment_index.mark.previous, 1 << 60)
 
     def tidy(self):
         while self.writer.untidy:
@@ -208,7 +208,7 @@ def compaction_of_many_segments(script):
     script.take_snapshot(26, 1)
     script.mark(26, 1, keep_from=25)
     script.tidy()
-    assert script.writer.ledger.first > 16
+    assert script.writer.segment_index.first > 16
     script.append(1, 30)
 
 
@@ -335,7 +335,7 @@ def wanders(script, steps=25):
     chance = script.chance
     script.vote(script.held.hard_state.current_term + 1)
     for _ in range(steps):
-        first = script.writer.ledger.first
+        first = script.writer.segment_index.first
         term = script.held.hard_state.current_term
         match chance.choice("aaabbtvsidro"):
             case "a":

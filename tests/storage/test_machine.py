@@ -111,7 +111,7 @@ class LogMachine(RuleBasedStateMachine):
         writer.commit()
         self.ticket += 1
         self.store._writer.write_mark(MarkSave(self.ticket, index, term, keep_log, keep_from))
-        self.store._snapshots.retain(self.store._writer.ledger.mark.previous, index)
+        self.store._snapshots.retain(self.store._writer.segment_index.mark.previous, index)
         self.snapshot = index
 
     @rule()
@@ -164,7 +164,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @invariant()
     def reads_are_the_model(self):
-        first = self.store._writer.ledger.first
+        first = self.store._writer.segment_index.first
         for start in {first, (first + self.end) // 2, self.end - 1}:
             if first <= start < self.end:
                 after, records = self.store.read(start, self.end, 3000)
@@ -175,9 +175,9 @@ class LogMachine(RuleBasedStateMachine):
     @invariant()
     def the_index_stays_small(self):
         """Memory is bounded by the log's bytes, not by its entries."""
-        ledger = self.store._writer.ledger
-        assert len(ledger.spans) == len(ledger._firsts)
-        assert len(ledger.spans) <= 3 + len(self.records)
+        segment_index = self.store._writer.segment_index
+        assert len(segment_index.spans) == len(segment_index._firsts)
+        assert len(segment_index.spans) <= 3 + len(self.records)
 
 
 def test_recovery_and_reading_agree_with_a_model_of_lists():
@@ -199,7 +199,7 @@ def test_an_index_entry_covers_many_frames():
     writer.write([(1, HardState(1), None, 0, 0, b"")])
     for index in range(1, 4001):
         writer.write([(index, None, None, index, index + 1, encode(index, 1, 0, 1, b"x" * 20))])
-    assert len(writer.ledger.spans) <= 7
+    assert len(writer.segment_index.spans) <= 7
     assert writer.reader.read(3777, 3778, 1)[1] == encode(3777, 1, 0, 1, b"x" * 20)
 
 
@@ -218,10 +218,10 @@ def test_the_term_before_a_removed_segment_s_end_is_kept():
         writer.write_mark(MarkSave(index, index, 1, True, index + 1))
     while writer.untidy:
         writer.tidy()
-    assert 1 < writer.ledger.first <= 9
-    assert writer.ledger.prev_term == 1
-    writer.write([(20, HardState(2), writer.ledger.first, 0, 0, b"")])
-    assert writer.term_at(writer.ledger.first - 1) == 1
+    assert 1 < writer.segment_index.first <= 9
+    assert writer.segment_index.prev_term == 1
+    writer.write([(20, HardState(2), writer.segment_index.first, 0, 0, b"")])
+    assert writer.term_at(writer.segment_index.first - 1) == 1
     store.stop()
     store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES)
     with pytest.raises(StorageDamaged, match="ends before this snapshot"):

@@ -80,11 +80,11 @@ def deleted_first(patch):
     write_mark = LogWriter.write_mark
 
     def delete_first(self, save):
-        before = self.ledger.mark
-        self.ledger.mark = Mark(save.index, save.term, save.keep_from, save.index)
-        while self.ledger.removable:
+        before = self.segment_index.mark
+        self.segment_index.mark = Mark(save.index, save.term, save.keep_from, save.index)
+        while self.segment_index.removable:
             self._remove_oldest()
-        self.ledger.mark = before
+        self.segment_index.mark = before
         write_mark(self, save)
 
     patch.setattr(LogWriter, "write_mark", delete_first)
@@ -118,7 +118,7 @@ def tail_logged_again(patch):
 
     def log_again(self, batch):
         start = batch.truncate_from
-        if start is not None and start > self.ledger.first:
+        if start is not None and start > self.segment_index.first:
             _, record = self.reader.read(start - 1, start, 1 << 20)
             flush(self, writer._FrameContent(start - 1, start - 1, None, start - 1))
             batch.truncate_from = None
@@ -151,7 +151,7 @@ def recycled_segments_without_a_chain(patch):
     def keep_oldest(self):
         files = self.files
         self.files = Without(files, "unlink")
-        path = self.ledger.segments[0].path
+        path = self.segment_index.segments[0].path
         files.rename(path, path.replace(".wal", ".old"))
         try:
             remove(self)

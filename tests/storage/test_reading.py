@@ -117,7 +117,7 @@ def test_few_places_are_remembered_however_many_readers_there_are():
 def test_few_old_segments_are_open_and_those_that_were_used_last():
     """I21: descriptors are bounded, however long the log is."""
     writer, indexes = many_segments(2 * MOST_OPEN)
-    by_index = {index: writer.ledger.locate(index)[0].segment for index in indexes}
+    by_index = {index: writer.segment_index.locate(index)[0].segment for index in indexes}
     for index in indexes:
         # The first one is read again all the time, and stays.
         assert writer.reader.read(2, 3, 1)[0] == 3
@@ -133,7 +133,7 @@ def test_few_old_segments_are_open_and_those_that_were_used_last():
 
 def test_a_segment_that_is_closed_takes_no_place_among_the_open_ones():
     writer, indexes = many_segments(2 * MOST_OPEN)
-    segments = [writer.ledger.locate(index)[0].segment for index in indexes]
+    segments = [writer.segment_index.locate(index)[0].segment for index in indexes]
     writer.reader.close_older()
     for index in indexes[:MOST_OPEN]:
         writer.reader.read(index, index + 1, 1)
@@ -188,7 +188,7 @@ def place_of_again(writer, frame, end):
 
 def test_entries_that_no_frame_holds_are_a_broken_ledger(writer):
     """Better stopped than reading on into what was never written."""
-    writer.ledger.next_index += 1
+    writer.segment_index.next_index += 1
     with pytest.raises(InvariantViolated, match="before its entries"):
         writer.reader.read(1, 12, 1 << 20)
 

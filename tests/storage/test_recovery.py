@@ -123,8 +123,8 @@ def test_what_frames_say_is_what_is_recovered():
     assert list(log.entries.times) == [0, 20, 30, 44]
     assert log.entries.configurations == [(2, CONFIGURATION)]
     assert log.entries.skips == {3: 1}
-    assert (log.ledger.first, log.ledger.next_index, log.dropped_bytes) == (1, 5, 0)
-    assert log.ledger.hard_state == HardState(3, "a")
+    assert (log.segment_index.first, log.segment_index.next_index, log.dropped_bytes) == (1, 5, 0)
+    assert log.segment_index.hard_state == HardState(3, "a")
 
 
 @pytest.mark.parametrize("start", [1, 2, 3, 4])
@@ -133,7 +133,7 @@ def test_what_is_truncated_is_forgotten_with_all_that_it_said(start):
     configured = encode(2, 1, 20, Kind.CONFIGURATION, encode_configuration(CONFIGURATION))
     entries = record(1) + configured + encode(3, 1, 30, Kind.SKIP, encode_skip(1))
     log = recovered(log_of([opening(), entries, encode_truncate(start, min(start - 1, 1))]))
-    assert log.ledger.next_index == start
+    assert log.segment_index.next_index == start
     assert list(log.entries.terms) == [1] * (start - 1)
     assert log.entries.configurations == ([(2, CONFIGURATION)] if start > 2 else [])
     assert log.entries.skips == ({3: 1} if start > 3 else {})
@@ -158,20 +158,20 @@ def test_marks_are_replayed_for_what_they_do():
     """N6, N7: one keeps the log, one begins it anew, one only says again what was."""
     two = record(1) + record(2)
     kept = recovered(log_of([opening(), two, encode_mark(Mark(2, 1, 1, 0), How.KEEP_LOG)]))
-    assert (kept.ledger.first, kept.ledger.next_index, len(kept.entries.terms)) == (1, 3, 2)
+    assert (kept.segment_index.first, kept.segment_index.next_index, len(kept.entries.terms)) == (1, 3, 2)
     anew = [opening(), two, encode_mark(Mark(9, 2, 10, 9), How.DISCARD_LOG)]
     log = recovered(log_of(anew))
-    assert (log.ledger.first, log.ledger.prev_term, log.ledger.next_index) == (10, 2, 10)
-    assert (len(log.entries.terms), log.ledger.mark) == (0, Mark(9, 2, 10, 9))
+    assert (log.segment_index.first, log.segment_index.prev_term, log.segment_index.next_index) == (10, 2, 10)
+    assert (len(log.entries.terms), log.segment_index.mark) == (0, Mark(9, 2, 10, 9))
     again = opening(10, 2) + encode_mark(Mark(9, 2, 10, 9), How.REPEATED)
     for files in (log_of(anew, [again, record(10, 2)]), {}):
         if not files:
             made, *_ = chained([again, record(10, 2)], 7, 50, 123)
             files = {segments.name(7): segment_of(7, made)}
         log = recovered(files)
-        assert (log.ledger.first, log.ledger.prev_term, log.ledger.next_index) == (10, 2, 11)
-        assert (list(log.entries.terms), log.ledger.mark) == ([2], Mark(9, 2, 10, 9))
-        assert log.ledger.segments[-1].start == 10
+        assert (log.segment_index.first, log.segment_index.prev_term, log.segment_index.next_index) == (10, 2, 11)
+        assert (list(log.entries.terms), log.segment_index.mark) == ([2], Mark(9, 2, 10, 9))
+        assert log.segment_index.segments[-1].start == 10
 
 
 LAST = record(2)
@@ -235,12 +235,12 @@ def test_a_segment_goes_on_where_the_one_before_ended(begins):
     """D1: the entry and the term before it, both."""
     place = refused(log_of(FIRST, [opening(*begins)]), "the segment goes on with entry")
     assert place == (2, BLOCK)
-    assert recovered(log_of(FIRST, [opening(2, 1)])).ledger.next_index == 2
+    assert recovered(log_of(FIRST, [opening(2, 1)])).segment_index.next_index == 2
 
 
 def test_a_log_without_entries_goes_on_after_the_term_of_its_snapshot():
     anew = encode_mark(Mark(9, 2, 10, 9), How.DISCARD_LOG)
-    assert recovered(log_of([opening(), anew], [opening(10, 2)])).ledger.first == 10
+    assert recovered(log_of([opening(), anew], [opening(10, 2)])).segment_index.first == 10
     refused(log_of([opening(), anew], [opening(10, 1)]), "the segment goes on with entry")
     refused(log_of([opening(), anew, record(10, 1)]), "entry 10 of term 1 after 9 of 2")
 
@@ -250,7 +250,7 @@ def test_the_last_segment_may_be_full_to_its_last_byte():
     room = SEGMENT_BYTES - after(*FIRST) - frames.HEADER_BYTES
     filled = record(2, size=room - frames.HEADER_BYTES - HEADER_BYTES)
     log = recovered(log_of([*FIRST, filled, b""]))
-    assert log.ledger.next_index == 3
+    assert log.segment_index.next_index == 3
     assert refused(
         log_of([*FIRST, record(2, size=room - 10 - HEADER_BYTES) + b"x" * 10]), "cannot be"
     ) == (
@@ -282,13 +282,13 @@ def test_what_was_never_acknowledged_is_dropped_and_its_extent_told():
     files = log_of([*FIRST, LAST])
     place = after(*FIRST)
     log = recovered(torn(files, 1, place, b"\xf5RFr torn"))
-    assert (log.ledger.next_index, log.dropped_bytes) == (2, 9)
+    assert (log.segment_index.next_index, log.dropped_bytes) == (2, 9)
     files = {**log_of(FIRST), segments.name(2): segment_of(2, [b"\xf5RFr", b"torn opening"])}
     log = recovered(files)
-    assert (log.ledger.next_index, log.dropped_bytes) == (2, 16)
+    assert (log.segment_index.next_index, log.dropped_bytes) == (2, 16)
     files = torn(files, 1, after(opening()), b"torn")
     log = recovered(files)
-    assert (log.ledger.next_index, log.dropped_bytes) == (1, 16)
+    assert (log.segment_index.next_index, log.dropped_bytes) == (1, 16)
 
 
 @pytest.mark.parametrize("gap", [1, 8])
@@ -306,7 +306,7 @@ def test_old_frames_behind_the_last_one_prove_nothing():
     name = segments.name(1)
     old = files[name][after(opening()) : after(*FIRST)]
     log = recovered(torn(files, 1, after(*FIRST, LAST), b"torn" + old))
-    assert log.ledger.next_index == 3
+    assert log.segment_index.next_index == 3
 
 
 def test_a_frame_out_of_its_place_is_told_where_it_stands():
@@ -323,7 +323,7 @@ def test_a_frame_out_of_its_place_is_told_where_it_stands():
         return {segments.name(1): segment_of(1, made[:2]), segments.name(2): segment_of(2, again)}
 
     _, sequence, previous = chained(FIRST)
-    assert recovered(followed(sequence, previous)).ledger.next_index == 2
+    assert recovered(followed(sequence, previous)).segment_index.next_index == 2
     assert refused(followed(sequence - 1, previous), "stands where 3 must follow") == (2, BLOCK)
     place = refused(followed(sequence, previous + 1), "frame 3 is damaged")
     assert place == (1, after(*FIRST))
@@ -339,7 +339,7 @@ def test_segments_without_a_frame_are_only_the_newest_one_or_the_first():
     alone = {segments.name(5): segment_of(5, [])}
     assert refused(alone, "first frame is damaged") == (5, BLOCK)
     log = recovered({segments.name(1): empty})
-    assert (log.ledger.next_index, log.ledger.segments[0].number) == (1, 1)
+    assert (log.segment_index.next_index, log.segment_index.segments[0].number) == (1, 1)
     two = {segments.name(number): segment_of(number, []) for number in (1, 2)}
     assert refused(two, "first frame is damaged") == (1, BLOCK)
     behind, _, _ = chained([opening()])
@@ -365,9 +365,9 @@ def test_what_recovery_builds_on_is_on_the_disk_before_anything_follows():
     disk.close(fd)
     disk.rename("early", segments.name(1))
     writer = Recovery(disk, DIRECTORY, SEGMENT_BYTES, 0).run()
-    assert writer.ledger.next_index == 3
+    assert writer.segment_index.next_index == 3
     for _, files in disk.crash_states(len(disk.operations)):
-        assert recovered(files).ledger.next_index == 3
+        assert recovered(files).segment_index.next_index == 3
 
 
 def test_a_recovery_that_fails_leaves_nothing_open():
@@ -417,13 +417,13 @@ def test_what_is_read_back_is_what_was_known_while_it_was_written():
     writer.write([(0, HardState(3), 6, 6, 7, record(6, 3))])
     writer.write_mark(MarkSave(1, 5, 2, True, 2))
 
-    def told(ledger):
-        spans = [(one.first, one.segment.number, one.offset, one.stop) for one in ledger.spans]
-        segments = [(one.number, one.start) for one in ledger.segments]
-        return (spans, segments, ledger.first, ledger.next_index, ledger.mark, ledger.hard_state)
+    def told(segment_index):
+        spans = [(one.first, one.segment.number, one.offset, one.stop) for one in segment_index.spans]
+        segments = [(one.number, one.start) for one in segment_index.segments]
+        return (spans, segments, segment_index.first, segment_index.next_index, segment_index.mark, segment_index.hard_state)
 
-    assert len(writer.ledger.segments) > 1
-    assert told(recovered(writer.files.contents()).ledger) == told(writer.ledger)
+    assert len(writer.segment_index.segments) > 1
+    assert told(recovered(writer.files.contents()).segment_index) == told(writer.segment_index)
 
 
 def test_what_was_half_made_when_the_power_went_is_removed():
@@ -438,5 +438,5 @@ def test_a_log_that_was_recovered_goes_on():
     writer.write([(0, None, None, 2, 3, record(2))])
     writer.write_mark(MarkSave(1, 1, 1, True, 1))
     log = recovered(writer.files.contents())
-    assert (log.ledger.next_index, log.ledger.mark) == (3, Mark(1, 1, 1, 0))
-    assert [segment.start for segment in log.ledger.segments] == [1, 2]
+    assert (log.segment_index.next_index, log.segment_index.mark) == (3, Mark(1, 1, 1, 0))
+    assert [segment.start for segment in log.segment_index.segments] == [1, 2]

@@ -392,14 +392,14 @@ def test_the_snapshot_before_serves_and_is_the_one_that_counts(told):
         snapshot(store, evolve(META, index=index), keep_from=3)
     sound = Node(disk)
     assert sound.open().snapshot.index == 4
-    assert sound.store._writer.ledger.mark == Mark(4, 1, 3, 2)
+    assert sound.store._writer.segment_index.mark == Mark(4, 1, 3, 2)
     node = Node(damaged(disk, 4))
     assert node.open().snapshot.index == 2
-    assert node.store._writer.ledger.mark == Mark(2, 1, 3, 2)
+    assert node.store._writer.segment_index.mark == Mark(2, 1, 3, 2)
     assert told.count("snapshot refused, looking for the one before: {error}") == 1
     node = Node(damaged(disk, 2, 4))
     assert node.open().snapshot is None
-    assert node.store._writer.ledger.mark is None
+    assert node.store._writer.segment_index.mark is None
 
 
 def test_a_gap_between_a_snapshot_and_the_log_is_never_stepped_over():

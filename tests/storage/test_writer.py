@@ -48,7 +48,7 @@ def frames_written(writer, saves):
 
 def found(writer):
     """Return the ledger that recovery reads back from what is on the disk."""
-    return opened(ImaginedDisk.holding(writer.files.contents()), writer.segment_size_bytes).ledger
+    return opened(ImaginedDisk.holding(writer.files.contents()), writer.segment_size_bytes).segment_index
 
 
 @pytest.fixture
@@ -149,24 +149,24 @@ def test_the_log_can_be_emptied_behind_its_snapshot(writer):
     """D2: the first entry there is may go, and the term before it is known."""
     marked(writer).write(entries(50, start=11))
     writer.write([(0, HardState(2), 11, 11, 12, record(11, 50, 2))])
-    ledger = found(writer)
-    assert (ledger.first, ledger.prev_term, ledger.next_index) == (11, 1, 12)
+    segment_index = found(writer)
+    assert (segment_index.first, segment_index.prev_term, segment_index.next_index) == (11, 1, 12)
 
 
 def test_a_mark_names_the_snapshot_before_it(writer):
     """N7: one that is marked again is not its own predecessor; an older mark is none."""
     writer.write(entries(*[50] * 9))
     writer.write_mark(MarkSave(1, 3, 1, True, 0))
-    assert writer.ledger.mark == Mark(3, 1, 1, 0)
+    assert writer.segment_index.mark == Mark(3, 1, 1, 0)
     writer.write_mark(MarkSave(2, 6, 1, True, 5))
-    assert writer.ledger.mark == Mark(6, 1, 5, 3)
+    assert writer.segment_index.mark == Mark(6, 1, 5, 3)
     writer.write_mark(MarkSave(3, 6, 1, True, 6))
-    assert writer.ledger.mark == Mark(6, 1, 6, 3)
+    assert writer.segment_index.mark == Mark(6, 1, 6, 3)
     count = writer.sync_count
     writer.write_mark(MarkSave(4, 5, 1, True, 6))
-    assert (writer.ledger.mark, writer.sync_count) == (Mark(6, 1, 6, 3), count)
+    assert (writer.segment_index.mark, writer.sync_count) == (Mark(6, 1, 6, 3), count)
     writer.write_mark(MarkSave(5, 9, 1, True, 9))
-    assert writer.ledger.mark == found(writer).mark == Mark(9, 1, 9, 6)
+    assert writer.segment_index.mark == found(writer).mark == Mark(9, 1, 9, 6)
 
 
 def test_a_log_is_sealed_once(writer):
@@ -208,11 +208,11 @@ def test_a_segment_says_again_what_must_outlive_those_before_it(writer):
     writer.roll(0)
     while writer.tidy():
         pass
-    assert [segment.number for segment in writer.ledger.segments] == [2]
-    assert (writer.ledger.first, writer.ledger.prev_term) == (11, 3)
-    ledger = found(writer)
-    assert (ledger.hard_state, ledger.mark) == (HardState(4, "b"), Mark(10, 3, 11, 10))
-    assert (ledger.first, ledger.prev_term) == (11, 3)
+    assert [segment.number for segment in writer.segment_index.segments] == [2]
+    assert (writer.segment_index.first, writer.segment_index.prev_term) == (11, 3)
+    segment_index = found(writer)
+    assert (segment_index.hard_state, segment_index.mark) == (HardState(4, "b"), Mark(10, 3, 11, 10))
+    assert (segment_index.first, segment_index.prev_term) == (11, 3)
 
 
 def test_the_next_segment_is_made_ready_in_good_time(writer):
@@ -285,7 +285,7 @@ def test_a_segment_that_went_does_not_come_back_and_takes_no_room(writer):
     """N3: its name is off the disk, and nobody holds it open; the term before the rest is known."""
     for index, term in ((1, 1), (2, 2), (3, 3)):
         writer.write([(0, HardState(term), None, index, index + 1, record(index, 1200, term))])
-    oldest = writer.ledger.segments[0]
+    oldest = writer.segment_index.segments[0]
     writer.roll(0)
     writer.write([(0, HardState(4), None, 4, 5, record(4, 50, 4))])
     while writer.tidy():
@@ -296,7 +296,7 @@ def test_a_segment_that_went_does_not_come_back_and_takes_no_room(writer):
     while writer.tidy():
         pass
     assert (oldest.fd, len(writer.files._open)) == (None, 2)
-    assert (writer.ledger.first, writer.ledger.prev_term) == (4, 3)
+    assert (writer.segment_index.first, writer.segment_index.prev_term) == (4, 3)
     for _, files in writer.files.crash_states(len(writer.files.operations)):
         assert name(1) not in files
 
@@ -304,7 +304,7 @@ def test_a_segment_that_went_does_not_come_back_and_takes_no_room(writer):
 def test_older_segments_are_closed_before_a_want_of_descriptors_is_a_full_disk(writer):
     """D4, sc-P8: what is kept open for readers is given up first; it makes no room on a disk."""
     writer.write(entries(2000, 2000, 2000))
-    older = writer.ledger.segments[0]
+    older = writer.segment_index.segments[0]
     assert writer.reader.read(1, 2, 1)[0] == 2
 
     def fault(made, number):
@@ -333,7 +333,7 @@ def test_a_closed_log_has_nothing_open_and_nothing_half_made(writer):
     assert disk._open == {}
     assert TEMPORARY_NAME not in disk.contents()
     writer = opened(disk)
-    writer.write(entries(2000, 2000, 2000, start=writer.ledger.next_index))
+    writer.write(entries(2000, 2000, 2000, start=writer.segment_index.next_index))
     writer.reader.read(1, 3, 1)
     while writer.tidy():
         pass
@@ -350,7 +350,7 @@ def test_how_the_writing_ended_is_told_by_file_and_kind(writer):
         told = writer.failed(error)
         assert type(told) is StorageFailed
         assert told.args == failure(writer.segment.path, error, "writing the log").args
-    writer.ledger.segments.clear()
+    writer.segment_index.segments.clear()
     assert f"failed: {DIRECTORY}: " in str(writer.failed(OSError(5, "x")))
 
 

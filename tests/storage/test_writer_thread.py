@@ -34,7 +34,7 @@ class FailingWriter:
     full: bool = False
     pressed: bool = False
     untidy: bool = False
-    ledger: Any = None
+    segment_index: Any = None
     wait_for_room: Any = None
 
     def _call(self, name: str) -> None:
@@ -131,7 +131,7 @@ class Desk:
     arrives: list[Any] = Factory(list)
     calls: list[Any] = Factory(list)
     saved: list[int] = Factory(list)
-    ledger: Ledger = Factory(Ledger)
+    segment_index: Ledger = Factory(Ledger)
     snapshots: Snapshots = Factory(Snapshots)
     full: bool = False
     full_because: str = "reason"
@@ -167,7 +167,7 @@ class Desk:
 
     def write_mark(self, mark: MarkSave) -> None:
         self.calls.append(mark)
-        self.ledger.mark = Mark(mark.index, mark.term, mark.keep_from, mark.index - 1)
+        self.segment_index.mark = Mark(mark.index, mark.term, mark.keep_from, mark.index - 1)
 
     def tidy(self) -> bool:
         self.calls.append("tidy")
@@ -326,13 +326,13 @@ def test_what_may_go_goes_from_a_full_disk_at_once(desk: Desk) -> None:
     """D4: that may be what makes room."""
     desk.untidy = desk.becomes_full = True
     desk.turn(save(1))
-    desk.ledger.removable = True
+    desk.segment_index.removable = True
     desk.turn(save(2))
     assert desk.asked() == [[1], "tidy", [2], "tidy"]
     desk.becomes_full, desk.steps = False, [True]
     desk.turn(save(3))
     assert desk.asked() == [[3], "tidy"]
-    desk.ledger.removable = False
+    desk.segment_index.removable = False
     desk.turn(save(4))
     assert desk.asked() == [[4], "tidy"]
 
@@ -427,7 +427,7 @@ def test_a_save_that_needs_a_segment_waits_for_room_until_the_end(
     assert (not failed and saved) if not ends else (isinstance(failed[0], StorageFailed))
     if not ends:
         assert not writer.full
-        assert writer.ledger.next_index == first + 1
+        assert writer.segment_index.next_index == first + 1
 
 
 @pytest.mark.parametrize("trouble", ["", "untidy", "full"])

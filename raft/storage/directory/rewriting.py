@@ -34,7 +34,7 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
     writer.close()
     count, checksum = _rewrite_snapshots(files, directory, incarnation), 0
     try:
-        for segment in writer.ledger.segments:
+        for segment in writer.segment_index.segments:
             checksum = _copy(files, segment, incarnation, checksum)
     except OSError:
         # The copies may have filled the disk.
@@ -47,7 +47,7 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
     files.sync_directory(directory)
     replace_file(files, directory, PENDING_NAME, b"")
     finish(files, directory)
-    return count + len(writer.ledger.segments)
+    return count + len(writer.segment_index.segments)
 
 
 def finish(files: Files, directory: str) -> None:

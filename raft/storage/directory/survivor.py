@@ -140,12 +140,12 @@ def finish(files: Files, directory: str) -> bool:
 def _append(writer: LogWriter, pending: Pending) -> None:
     """Append the records, unless they are there: all of them are one frame."""
     end = pending.start + sum(1 for _ in decode(pending.records))
-    next_index = writer.ledger.next_index
+    next_index = writer.segment_index.next_index
     if next_index == pending.start:
         hard_state = HardState(pending.term)
         writer.write([(1, hard_state, None, pending.start, end, pending.records)])
         writer.seal()
-    elif next_index != end or writer.ledger.hard_state.current_term != pending.term:
+    elif next_index != end or writer.segment_index.hard_state.current_term != pending.term:
         raise InvariantViolated(
             f"{writer.directory}: the log ends at {next_index}, and entries {pending.start} to "
             f"{end - 1} are to be appended"

@@ -244,7 +244,7 @@ def _write(
     """Write term, vote and beginning into the remaining log, unless they are there."""
     writer = Recovery(files, directory, segment_size_bytes, incarnation).run()
     try:
-        next_index, mark = writer.ledger.next_index, writer.ledger.mark
+        next_index, mark = writer.segment_index.next_index, writer.segment_index.mark
         writer.write([(1, repair.hard_state, None, next_index, next_index, b"")])
         index, term = repair.snapshot
         if index and (mark is None or mark.index < index):

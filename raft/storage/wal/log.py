@@ -151,13 +151,13 @@ class WriteAheadLog:
                 path=writer.segment.path,
                 size=recovery.dropped_bytes,
             )
-        ledger, entries = writer.ledger, recovery.entries
+        segment_index, entries = writer.segment_index, recovery.entries
         return Recovered(
-            ledger.hard_state,
+            segment_index.hard_state,
             snapshot,
-            ledger.first,
-            ledger.prev_term,
-            entries.runs(ledger.first),
+            segment_index.first,
+            segment_index.prev_term,
+            entries.runs(segment_index.first),
             tuple(entries.configurations),
             max(entries.times[-1] if entries.times else 0, snapshot.time_us if snapshot else 0),
             self._snapshots.size_bytes(snapshot.index) if snapshot else 0,
@@ -269,12 +269,12 @@ class WriteAheadLog:
     def _recover_snapshot(self, writer: LogWriter, recovery: Recovery) -> SnapshotMeta | None:
         """Return the newest good snapshot that the log confirms and goes on from [RULES N7]."""
         self._snapshots.load()
-        ledger = writer.ledger
-        mark = ledger.mark
+        segment_index = writer.segment_index
+        mark = segment_index.mark
         self._snapshots.retain(mark.previous if mark else 0, mark.index if mark else -1)
         refused: StorageDamaged | None = None
         for index in self._snapshots.indexes():
-            if index + 1 < ledger.first:
+            if index + 1 < segment_index.first:
                 break
             try:
                 meta = self._snapshots.verify(index)
@@ -285,26 +285,26 @@ class WriteAheadLog:
                 continue
             if mark is not None:
                 # The next snapshot must not count on a refused one.
-                ledger.mark = evolve(mark, index=index, term=meta.term)
+                segment_index.mark = evolve(mark, index=index, term=meta.term)
             return meta
-        if ledger.first == 1 and (mark is None or ledger.next_index > mark.index):
-            ledger.mark = None
+        if segment_index.first == 1 and (mark is None or segment_index.next_index > mark.index):
+            segment_index.mark = None
             return None
         if refused is not None:
             raise refused
         raise StorageDamaged(
             self.directory,
             0,
-            f"the log starts at entry {ledger.first} and the snapshot up to "
-            f"{mark.index if mark else ledger.first - 1} is missing; {REMEDY}",
+            f"the log starts at entry {segment_index.first} and the snapshot up to "
+            f"{mark.index if mark else segment_index.first - 1} is missing; {REMEDY}",
         )
 
     def _check_against_log(self, meta: SnapshotMeta, writer: LogWriter, recovery: Recovery) -> None:
-        ledger, path = writer.ledger, self._snapshots.path(meta.index)
-        if meta.index == ledger.first - 1:
-            term = ledger.prev_term
-        elif meta.index < ledger.next_index:
-            term = recovery.entries.terms[meta.index - ledger.first]
+        segment_index, path = writer.segment_index, self._snapshots.path(meta.index)
+        if meta.index == segment_index.first - 1:
+            term = segment_index.prev_term
+        elif meta.index < segment_index.next_index:
+            term = recovery.entries.terms[meta.index - segment_index.first]
         else:
             raise StorageDamaged(path, 0, f"the log ends before this snapshot; {REMEDY}")
         if term != meta.term:

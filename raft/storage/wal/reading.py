@@ -60,7 +60,7 @@ class EntryReader:
     """Reads a ledger's entries. Its caller holds the lock that guards the ledger."""
 
     files: Files
-    ledger: SegmentIndex
+    segment_index: SegmentIndex
     _cursors: dict[int, Cursor] = field(factory=dict)
     """Where the reads that ended before these indexes stopped: the next ones start there."""
     _open: list[Segment] = field(factory=list)
@@ -96,7 +96,7 @@ class EntryReader:
         index = start
         pieces: list[bytes] = []
         size_bytes = 0
-        end = min(end, self.ledger.next_index)
+        end = min(end, self.segment_index.next_index)
         while index < end:
             before = index
             index, size_bytes = self._read_span(index, end, limit_bytes, pieces, size_bytes)
@@ -108,14 +108,14 @@ class EntryReader:
 
     def term_at(self, index: int) -> int:
         """Return the term of entry `index`, or of the one before the first."""
-        if index == self.ledger.first - 1:
-            return self.ledger.prev_term
+        if index == self.segment_index.first - 1:
+            return self.segment_index.prev_term
         return int(HEADER.unpack_from(self.read(index, index + 1, 0)[1])[3])
 
     def _read_span(
         self, index: int, end: int, limit_bytes: int, pieces: list[bytes], size_bytes: int
     ) -> tuple[int, int]:
-        located = self.ledger.locate(index)
+        located = self.segment_index.locate(index)
         if located is None:
             raise KeyError(index)
         span, span_end = located

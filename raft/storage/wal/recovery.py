@@ -93,7 +93,7 @@ class Recovery:
     directory: str
     segment_size_bytes: int
     incarnation: int
-    ledger: SegmentIndex = field(factory=SegmentIndex)
+    segment_index: SegmentIndex = field(factory=SegmentIndex)
     entries: ReplayedEntries = field(factory=ReplayedEntries)
     dropped_bytes: int = 0
     """The size of the torn last frame, at most: 0 if nothing was dropped."""
@@ -120,14 +120,14 @@ class Recovery:
                 self.directory,
                 self.segment_size_bytes,
                 self.incarnation,
-                self.ledger,
+                self.segment_index,
                 spare,
                 self._offset,
                 self._sequence,
                 self._checksum,
                 self._last is None or self._last.body == self._last.end,
             )
-            if self.ledger.segments:
+            if self.segment_index.segments:
                 self._rewrite_last_frame()
             else:
                 writer.roll(0)
@@ -182,7 +182,7 @@ class Recovery:
             if self._replay_segment(segment, content):
                 continue
             self._check_tail(segment, content, HEADER_BLOCK_BYTES)
-            if segment is not self._found[-1] or not (self.ledger.segments or segment.number == 1):
+            if segment is not self._found[-1] or not (self.segment_index.segments or segment.number == 1):
                 raise StorageDamaged(
                     segment.path,
                     HEADER_BLOCK_BYTES,
@@ -191,8 +191,8 @@ class Recovery:
             spare = segment
         # A later segment that goes on without a gap shows that the bytes after the last frame of an
         # earlier one were dropped before: only the newest frames need the search.
-        if self.ledger.segments:
-            self._check_tail(self.ledger.segments[-1], self._last_bytes, self._offset)
+        if self.segment_index.segments:
+            self._check_tail(self.segment_index.segments[-1], self._last_bytes, self._offset)
         return spare
 
     def _replay_segment(self, segment: Segment, content: bytes) -> bool:
@@ -203,7 +203,7 @@ class Recovery:
         while (frame := frames.find(view, offset, segment.id)) is not None:
             self._check_chain(segment, offset, frame, opened)
             if not opened:
-                self.ledger.open_segment(segment)
+                self.segment_index.open_segment(segment)
             self._replay_body(segment, offset, frame, content, not opened)
             opened = True
             self._sequence, self._checksum = frame.sequence, frame.checksum
@@ -215,7 +215,7 @@ class Recovery:
         return opened
 
     def _check_chain(self, segment: Segment, offset: int, frame: Frame, opened: bool) -> None:
-        if not self.ledger.segments:
+        if not self.segment_index.segments:
             return
         if frame.sequence == self._sequence + 1 and frame.previous == self._checksum:
             return
@@ -225,7 +225,7 @@ class Recovery:
                 offset,
                 f"frame {frame.sequence} stands where {self._sequence + 1} must follow; {REMEDY}",
             )
-        before = self.ledger.segments[-1]
+        before = self.segment_index.segments[-1]
         raise StorageDamaged(
             before.path,
             self._offset,
@@ -245,7 +245,7 @@ class Recovery:
         self.dropped_bytes = max(self.dropped_bytes, len(torn))
 
     def _rewrite_last_frame(self) -> None:
-        fd = segments.open_fd(self.files, self.ledger.segments[-1])
+        fd = segments.open_fd(self.files, self.segment_index.segments[-1])
         if self._last is not None:
             content = self._last_bytes[self._last_offset : self._last.end]
             write_all(self.files, fd, [content], self._last_offset)
@@ -269,7 +269,7 @@ class Recovery:
                 position = stop
             if position < frame.end:
                 end = self._replay_entries(content, position, frame.end)
-                self.ledger.append(self.ledger.next_index, end, segment, offset, frame_end)
+                self.segment_index.append(self.segment_index.next_index, end, segment, offset, frame_end)
         except (
             BadRecord,
             NotAuthentic,
@@ -282,45 +282,45 @@ class Recovery:
             ) from error
 
     def _replay_local(self, record: Record, begins: bool) -> None:
-        ledger = self.ledger
+        segment_index = self.segment_index
         if begins != (record.kind == Kind.SEGMENT):
             raise BadRecord(0, f"kind {record.kind} is out of place")
         if record.kind == Kind.SEGMENT:
             self._begin_segment(record)
         elif record.kind == Kind.HARD_STATE:
-            ledger.hard_state = decode_hard_state(record)
+            segment_index.hard_state = decode_hard_state(record)
         elif record.kind == Kind.TRUNCATE:
-            ledger.truncate(record.index, record.term)
-            self.entries.keep(record.index - ledger.first, record.index)
+            segment_index.truncate(record.index, record.term)
+            self.entries.keep(record.index - segment_index.first, record.index)
         elif record.kind == Kind.SNAPSHOT:
             mark, how = decode_mark(record)
             if how is How.REPEATED:
-                ledger.mark = mark
+                segment_index.mark = mark
                 return
-            ledger.set_mark(mark, how is How.KEEP_LOG)
+            segment_index.set_mark(mark, how is How.KEEP_LOG)
             if how is How.DISCARD_LOG:
                 self.entries.keep(0, 0)
         else:
             raise BadRecord(0, f"kind {record.kind} is unknown")
 
     def _begin_segment(self, record: Record) -> None:
-        ledger = self.ledger
-        term = self.entries.terms[-1] if self.entries.terms else ledger.prev_term
-        if len(ledger.segments) == 1:
-            ledger.begin_at(record.index, record.term)
-            ledger.segments[0].start = record.index
-        elif (record.index, record.term) != (ledger.next_index, term):
+        segment_index = self.segment_index
+        term = self.entries.terms[-1] if self.entries.terms else segment_index.prev_term
+        if len(segment_index.segments) == 1:
+            segment_index.begin_at(record.index, record.term)
+            segment_index.segments[0].start = record.index
+        elif (record.index, record.term) != (segment_index.next_index, term):
             raise BadRecord(
                 0,
                 f"the segment goes on with entry {record.index} after term {record.term}, the "
-                f"log before it with entry {ledger.next_index} after term {term}",
+                f"log before it with entry {segment_index.next_index} after term {term}",
             )
 
     def _replay_entries(self, content: bytes, position: int, end: int) -> int:
         """Take the entries at [position, end); return the next index. A restart's hot loop."""
-        index = self.ledger.next_index
+        index = self.segment_index.next_index
         terms, sizes, times = self.entries.terms, self.entries.sizes, self.entries.times
-        last_term = terms[-1] if terms else self.ledger.prev_term
+        last_term = terms[-1] if terms else self.segment_index.prev_term
         unpack = _HEADER.unpack_from
         while position < end:
             if end - position < HEADER_BYTES:
@@ -344,7 +344,7 @@ class Recovery:
             last_term = term
             index += 1
             position = stop
-        if last_term > self.ledger.hard_state.current_term:
+        if last_term > self.segment_index.hard_state.current_term:
             raise BadRecord(
                 position, f"an entry of term {last_term} before that term was saved [RULES E1]"
             )

@@ -117,8 +117,8 @@ class WriterThread:
             if ticket is not None and not self.wait.is_taken(ticket, self.seconds() - began):
                 self.saved(ticket)
             self._tell()
-            if marked and self.writer.ledger.mark is not None:
-                self.snapshots.retain(self.writer.ledger.mark.previous, NEWEST_POSSIBLE)
+            if marked and self.writer.segment_index.mark is not None:
+                self.snapshots.retain(self.writer.segment_index.mark.previous, NEWEST_POSSIBLE)
             if drained[-1] is None:
                 return False
             self._untidy = self.writer.untidy
@@ -142,7 +142,7 @@ class WriterThread:
 
     def _tidy(self) -> None:
         now = self.seconds()
-        if self.writer.full and now < self._retry_at and not self.writer.ledger.removable:
+        if self.writer.full and now < self._retry_at and not self.writer.segment_index.removable:
             self._untidy = False
             return
         self._untidy = self.writer.tidy()

@@ -72,13 +72,13 @@ class _FrameContent:
 
 @define(eq=False)
 class LogWriter:
-    """Lays down frames behind the last one of `ledger`'s newest segment."""
+    """Lays down frames behind the last one of `segment_index`'s newest segment."""
 
     files: Files
     directory: str
     segment_size_bytes: int
     incarnation: int
-    ledger: SegmentIndex
+    segment_index: SegmentIndex
     spare: Segment | None = None
     """The segment that is ready for the next roll."""
     offset: int = HEADER_BLOCK_BYTES
@@ -106,17 +106,17 @@ class LogWriter:
 
     def __attrs_post_init__(self) -> None:
         """Let readers use the same ledger."""
-        self.reader = EntryReader(self.files, self.ledger)
+        self.reader = EntryReader(self.files, self.segment_index)
         writing_id = keys_of(self.files).writing_id
         self.added_bytes = ADDED_BYTES if writing_id else 0
-        if self.ledger.segments and self.segment.key_id != writing_id:
+        if self.segment_index.segments and self.segment.key_id != writing_id:
             # A segment has one key: this one counts as full, and the next frame begins another.
             self.offset = self.segment.size_bytes
 
     @property
     def segment(self) -> Segment:
         """The segment that is being written."""
-        return self.ledger.segments[-1]
+        return self.segment_index.segments[-1]
 
     def write(self, saves: Iterable[Save]) -> None:
         """Make the saves durable: one frame for all that fit together [RULES D1, E1].
@@ -154,17 +154,17 @@ class LogWriter:
     def append(self, save: Save) -> bool:
         """Write a save of entries that just continue the log; return False for any other one."""
         _, hard_state, truncate_from, start, end, records = save
-        ledger = self.ledger
-        if hard_state or truncate_from is not None or not ledger.next_index == start < end:
+        segment_index = self.segment_index
+        if hard_state or truncate_from is not None or not segment_index.next_index == start < end:
             return False
         offset = self._write_frame([records])
         with self.lock:
-            ledger.append(start, end, ledger.segments[-1], offset, self.offset)
+            segment_index.append(start, end, segment_index.segments[-1], offset, self.offset)
         return True
 
     def write_mark(self, save: MarkSave) -> None:
         """Make a snapshot's mark durable, in a frame of its own."""
-        before = self.ledger.mark
+        before = self.segment_index.mark
         if before is not None and save.index < before.index:
             return
         if not save.keep_log:
@@ -174,15 +174,15 @@ class LogWriter:
             if before is not None:
                 previous = before.index if before.index < save.index else before.previous
             mark = Mark(save.index, save.term, max(save.keep_from, 1), previous)
-        if save.keep_log and save.index >= self.ledger.next_index:
+        if save.keep_log and save.index >= self.segment_index.next_index:
             raise InvariantViolated(
                 f"the mark of snapshot {save.index} keeps a log that ends at "
-                f"{self.ledger.next_index}"
+                f"{self.segment_index.next_index}"
             )
         how = How.KEEP_LOG if save.keep_log else How.DISCARD_LOG
         self._write_frame([encode_mark(mark, how)])
         with self.lock:
-            self.ledger.set_mark(mark, save.keep_log)
+            self.segment_index.set_mark(mark, save.keep_log)
 
     def seal(self) -> None:
         """Write an empty frame: it proves to a recovery that the last one is durable."""
@@ -197,7 +197,7 @@ class LogWriter:
         Returns whether there is more to do at once. A full disk is no error in here: it sets
         `full`, and a later call tries again [RULES D4].
         """
-        removes = self.ledger.removable
+        removes = self.segment_index.removable
         try:
             if removes:
                 self._remove_oldest()
@@ -224,12 +224,12 @@ class LogWriter:
     @property
     def untidy(self) -> bool:
         """Whether `tidy` has something to do."""
-        return self.spare is None or self.ledger.removable
+        return self.spare is None or self.segment_index.removable
 
     @property
     def pressed(self) -> bool:
         """Whether tidying cannot wait for an idle moment: half of the segment is used."""
-        return self.offset > self.segment.size_bytes // 2 or self.ledger.removable
+        return self.offset > self.segment.size_bytes // 2 or self.segment_index.removable
 
     def term_at(self, index: int) -> int:
         """Return the term of durable entry `index`, or of the one before the first."""
@@ -247,19 +247,19 @@ class LogWriter:
                 self._found_full(error)
                 if not self.wait_for_room():
                     raise
-        term = self.term_at(self.ledger.next_index - 1)
+        term = self.term_at(self.segment_index.next_index - 1)
         opening = [
-            encode_segment(self.ledger.next_index, term),
-            encode_hard_state(self.ledger.hard_state),
+            encode_segment(self.segment_index.next_index, term),
+            encode_hard_state(self.segment_index.hard_state),
         ]
-        if self.ledger.mark is not None:
-            opening.append(encode_mark(self.ledger.mark, How.REPEATED))
+        if self.segment_index.mark is not None:
+            opening.append(encode_mark(self.segment_index.mark, How.REPEATED))
         needed = HEADER_BLOCK_BYTES + sum(map(len, opening)) + self.added_bytes + size_bytes
         segments.extend(self.files, self.spare, needed + 2 * frames.HEADER_BYTES)
         with self.lock:
-            if self.ledger.segments:
+            if self.segment_index.segments:
                 self.reader.retire(self.segment)
-            self.ledger.open_segment(self.spare)
+            self.segment_index.open_segment(self.spare)
         self.spare = None
         self.offset = HEADER_BLOCK_BYTES
         self._write_frame(opening)
@@ -269,7 +269,7 @@ class LogWriter:
         if self._preparing is not None:
             self._preparing.close()
         with self.lock:
-            for segment in self.ledger.segments:
+            for segment in self.segment_index.segments:
                 self.reader.close(segment)
             if self.spare is not None:
                 segments.close_fd(self.files, self.spare)
@@ -278,23 +278,23 @@ class LogWriter:
         """Return the error to tell the node when `error` ended the writing."""
         if not isinstance(error, OSError):
             return error
-        path = self.ledger.segments[-1].path if self.ledger.segments else self.directory
+        path = self.segment_index.segments[-1].path if self.segment_index.segments else self.directory
         told = failure(path, error, "writing the log")
         return told if isinstance(told, StorageFailed) else StorageFailed(*told.args)
 
     def _batch(self) -> _FrameContent:
-        return _FrameContent(self.ledger.next_index, self.ledger.next_index)
+        return _FrameContent(self.segment_index.next_index, self.segment_index.next_index)
 
     def _flush(self, batch: _FrameContent) -> None:
         body: list[bytes] = []
         hard_state, truncate_from = batch.hard_state, batch.truncate_from
         term = 0
-        if hard_state is not None and hard_state != self.ledger.hard_state:
+        if hard_state is not None and hard_state != self.segment_index.hard_state:
             body.append(encode_hard_state(hard_state))
         if truncate_from is not None:
-            if truncate_from < self.ledger.first:
+            if truncate_from < self.segment_index.first:
                 raise InvariantViolated(
-                    f"truncation from {truncate_from}, but the log starts at {self.ledger.first}"
+                    f"truncation from {truncate_from}, but the log starts at {self.segment_index.first}"
                 )
             term = self.term_at(truncate_from - 1)
             body.append(encode_truncate(truncate_from, term))
@@ -304,18 +304,18 @@ class LogWriter:
         offset = self._write_frame(body)
         with self.lock:
             if hard_state is not None:
-                self.ledger.hard_state = hard_state
+                self.segment_index.hard_state = hard_state
             if truncate_from is not None:
-                self.ledger.truncate(truncate_from, term)
+                self.segment_index.truncate(truncate_from, term)
             if batch.records:
-                self.ledger.append(batch.start, batch.end, self.segment, offset, self.offset)
+                self.segment_index.append(batch.start, batch.end, self.segment, offset, self.offset)
 
     def _write_frame(self, body: list[bytes]) -> int:
         """Write and sync one frame; return its offset in the newest segment."""
         size_bytes = frames.HEADER_BYTES + sum(map(len, body)) + (self.added_bytes if body else 0)
-        if self.offset + size_bytes > self.ledger.segments[-1].size_bytes:
+        if self.offset + size_bytes > self.segment_index.segments[-1].size_bytes:
             self.roll(size_bytes)
-        segment, offset = self.ledger.segments[-1], self.offset
+        segment, offset = self.segment_index.segments[-1], self.offset
         if segment.cipher is not None and body:
             body = [segment.cipher.encrypt(self.sequence + 1, b"".join(body))]
         header, checksum = frames.encode_header(segment.id, self.sequence + 1, self.checksum, body)
@@ -337,7 +337,7 @@ class LogWriter:
             self._preparing = segments.prepare(
                 self.files,
                 self.directory,
-                self.segment.number + 1 if self.ledger.segments else 1,
+                self.segment.number + 1 if self.segment_index.segments else 1,
                 self.segment_size_bytes,
                 self.incarnation,
                 self.frame_bytes < LARGE_FRAME_BYTES,
@@ -355,10 +355,10 @@ class LogWriter:
     def _remove_oldest(self) -> None:
         if self._owes_sync:
             self._sync_removal()
-        oldest, kept = self.ledger.segments[:2]
-        term = self.term_at(max(kept.start, self.ledger.first) - 1)
+        oldest, kept = self.segment_index.segments[:2]
+        term = self.term_at(max(kept.start, self.segment_index.first) - 1)
         with self.lock:
-            self.ledger.drop_segment(term)
+            self.segment_index.drop_segment(term)
             self.reader.close(oldest)
         # One name at a time, oldest first: a crash must never leave a gap between segments.
         self.files.unlink(oldest.path)
