@@ -221,7 +221,7 @@ def _follow_members(
     node.changes = Changes(context, node.pending.core, node.waiters, node.members.found)
     node.slowness = SlownessWatch(context, node.serving, node.turn.log.saves.waiting)
     node.slow_calls = SlowCalls(context, network, node.slowness)
-    node.self_check = SelfCheck(node.turn, network, node.slow_calls, node.hand_over)
+    node.self_check = SelfCheck(node.turn, network, node.slow_calls, node.transfer_leadership)
     machine = IChecksummedStateMachine(node.replica.machine, None)
     if machine is not None and context.settings.reports:
         rows = RowChecks(context, node.turn, machine, node.self_check.reports, node.divergence)
@@ -293,7 +293,7 @@ def _watch_service(node: Components) -> None:
     has_expired = bool if tls is None else tls.has_expired
     outages = Outages(context, node.pending, node.self_check.reports, client_port, has_expired)
     node.self_check.outages = outages
-    node.unfit_leader = UnfitLeader(context, outages.own_fault, outages.can_lead, node.hand_over)
+    node.unfit_leader = UnfitLeader(context, outages.own_fault, outages.can_lead, node.transfer_leadership)
 
 
 def _identity_for_clients(node: Components, identity: Identity) -> Identity:

@@ -39,7 +39,7 @@ from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
-from raft.node.members.transfer import hand_over
+from raft.node.members.transfer import transfer_leadership
 from raft.node.members.upgrades import Upgrades
 from raft.node.recovery.backups import Backups
 from raft.node.recovery.restorations import Restorations
@@ -177,12 +177,12 @@ class Components:
         if self.listener.unflushed:
             self.listener.flush()
 
-    def hand_over(
-        self, target: str | None, seconds: float, heirs: Sequence[str] = ()
+    def transfer_leadership(
+        self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
     ) -> Deferred[str]:
-        """Transfer the leadership to `target`, or to the best of `heirs` or of all voters."""
+        """Transfer the leadership to `target`, or to the best of `transfer_targets` or of all voters."""
         core = self.pending.core
-        return hand_over(self.context, core, self.waiters, target, seconds, heirs)
+        return transfer_leadership(self.context, core, self.waiters, target, seconds, transfer_targets)
 
     def note_peers(self, peers: PeerLives) -> None:
         """Note durably what was seen of other servers' starts."""

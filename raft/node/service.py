@@ -562,7 +562,7 @@ class RaftService(Service):
         """
         self.serving.check_thread()
         return (
-            self.components.hand_over(target, timeout)
+            self.components.transfer_leadership(target, timeout)
             if self.components.turns.is_open
             else fail(self.not_running())
         )
@@ -839,14 +839,14 @@ class RaftService(Service):
 
     async def _stop(self) -> None:
         server = self.context.server
-        heirs = [
+        transfer_targets = [
             peer
             for peer in server.configuration.voters
             if self.components.network.is_connected(peer)
         ]
-        if self.components.turns.is_open and server.role is out.Role.LEADER and heirs:
+        if self.components.turns.is_open and server.role is out.Role.LEADER and transfer_targets:
             try:
-                await self.components.hand_over(None, STOP_SECONDS, heirs)
+                await self.components.transfer_leadership(None, STOP_SECONDS, transfer_targets)
             except RaftError as error:
                 _log.info("{id} stops without a successor: {error}", id=self.id, error=error)
         if self.components.turns.is_open:

@@ -54,7 +54,7 @@ def follower(cluster: Any) -> str:
     return next(id for id in cluster.nodes if id != cluster.leader)
 
 
-def hand_over(cluster: Any, to: str) -> None:
+def transfer_leadership(cluster: Any, to: str) -> None:
     cluster.run(cluster.nodes[cluster.leader].transfer_leadership(to))
 
 
@@ -104,11 +104,11 @@ def singletons(cluster: Any, stop_seconds: float, **named: Any) -> tuple[list[An
 def time_not_faster(cluster: Any, audit: Audit) -> bool:
     door, first = cluster.coordination(), cluster.leader
     cluster.advance(10)
-    hand_over(cluster, follower(cluster))
+    transfer_leadership(cluster, follower(cluster))
     begun = cluster.seconds
     cluster.run(door.set("k", 1))
     time = audit.last.head.time
-    hand_over(cluster, first)
+    transfer_leadership(cluster, first)
     cluster.run(door.set("k", 2))
     return audit.last.head.time - time <= cluster.seconds - begun
 

@@ -171,9 +171,9 @@ def lose_the_majority(page: Any, cluster: ProcessCluster, own: str, client: Bloc
     leader = client.transfer_leadership() if leader == own else leader
     cluster.kill(leader)
     client.write(["set", "b", 1])
-    heir, _ = client.leader()
-    sees(page, "#fact-leader", heir)
-    sees(page, "#events", f"{heir} elected leader")
+    transfer_target, _ = client.leader()
+    sees(page, "#fact-leader", transfer_target)
+    sees(page, "#events", f"{transfer_target} elected leader")
     (last,) = set(cluster.running) - {own}
     # Its connections stay open: only its missing reports tell.
     cluster.pause(last)

@@ -297,15 +297,15 @@ async def test_the_leadership_goes_where_it_is_sent(nodes: Nodes) -> None:
     """M10."""
     await nodes.found()
     leader = await nodes.leader()
-    heir = nodes.others(leader)[0]
-    assert isinstance(await outcome(heir.transfer_leadership()), NotLeader)
+    transfer_target = nodes.others(leader)[0]
+    assert isinstance(await outcome(transfer_target.transfer_leadership()), NotLeader)
     refused = await outcome(leader.transfer_leadership("x"))
     assert isinstance(refused, BadConfiguration)
     assert "'x' is no voter of this cluster; those are a, b, c" in str(refused)
     assert await leader.transfer_leadership(leader.id) == leader.id
-    assert await leader.transfer_leadership(heir.id) == heir.id
-    assert await nodes.leader() is heir
-    await heir.write(["set", "k", 1])
+    assert await leader.transfer_leadership(transfer_target.id) == transfer_target.id
+    assert await nodes.leader() is transfer_target
+    await transfer_target.write(["set", "k", 1])
 
 
 @pytest_twisted.ensureDeferred

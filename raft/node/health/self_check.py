@@ -52,7 +52,7 @@ class SelfCheck:
         turn: Turn,
         network: PeerNetwork,
         slow_calls: SlowCalls,
-        hand_over: Callable[[str, float], Deferred[str]],
+        transfer_leadership: Callable[[str, float], Deferred[str]],
     ) -> None:
         """Start nothing."""
         self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
@@ -63,7 +63,7 @@ class SelfCheck:
         self.reports = Reports(context, network)
         self.memory = Memory(context, turn.pending, self.reports.quotas)
         slow_calls.own_report = lambda: self.reports.newest.get(context.id)
-        self.slow_leader = SlowLeader(context, self.figures, self.reports, hand_over)
+        self.slow_leader = SlowLeader(context, self.figures, self.reports, transfer_leadership)
         self.rows: RowChecks | None = None
         self.election_count = 0
         self.due = math.inf

@@ -47,7 +47,7 @@ class SlowLeader:
     context: NodeContext
     figures: Figures
     reports: Reports
-    hand_over: Callable[[str, float], Deferred[str]]
+    transfer_leadership: Callable[[str, float], Deferred[str]]
     counts: dict[str, int] = Factory(lambda: dict.fromkeys(REASONS, 0))
     last_reason: str = ""
     _leads: bool = False
@@ -80,11 +80,11 @@ class SlowLeader:
             self._slow_index = 0
             return
         self._slow_index = self._slow_index or self.context.replica.last_applied
-        if heir := self._heir(self._slow_index if kind == "slow-reactor" else 0):
+        if transfer_target := self._transfer_target(self._slow_index if kind == "slow-reactor" else 0):
             self._not_before = now + WINDOW
-            Deferred.fromCoroutine(self._hand_over(kind, heir))
+            Deferred.fromCoroutine(self._transfer_leadership(kind, transfer_target))
 
-    def _heir(self, index: int) -> str | None:
+    def _transfer_target(self, index: int) -> str | None:
         """Return a voter that is still well after entry `index`, which was slow here."""
         server, reports = self.context.server, self.reports
         fit = [
@@ -95,15 +95,15 @@ class SlowLeader:
         ]
         return max(fit, key=server.match_index, default=None)
 
-    async def _hand_over(self, kind: str, heir: str) -> None:
+    async def _transfer_leadership(self, kind: str, transfer_target: str) -> None:
         id, recent = (
             self.context.id,
             self.figures.disk if kind == "slow-disk" else self.figures.reactor,
         )
         reason = REASONS[kind].format(seconds=usual(recent))
-        _log.warn("{id} hands the lead to {heir}: {reason}", id=id, heir=heir, reason=reason)
+        _log.warn("{id} hands the lead to {transfer_target}: {reason}", id=id, transfer_target=transfer_target, reason=reason)
         try:
-            await self.hand_over(heir, HANDOVER_SECONDS)
+            await self.transfer_leadership(transfer_target, HANDOVER_SECONDS)
         except RaftError as error:
             _log.info("{id} has found no successor: {error}", id=id, error=error)
             return

@@ -91,7 +91,7 @@ class Saves:
             records,
         )
 
-    def hand_over(self, waits: bool) -> int:
+    def transfer_leadership(self, waits: bool) -> int:
         """Give the storage what was prepared.
 
         Returns the core's ticket if it is durable already, which may be so only if it `waits`.

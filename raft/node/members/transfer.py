@@ -15,17 +15,17 @@ from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 
 
-def hand_over(
+def transfer_leadership(
     context: NodeContext,
     core: CoreRequests,
     waiters: Waiters,
     target: str | None,
     timeout_seconds: float,
-    heirs: Sequence[str] = (),
+    transfer_targets: Sequence[str] = (),
 ) -> Deferred[str]:
     """Hand the leadership to `target`, or the best voter; fires with the new leader's id.
 
-    With `heirs` it is given up as soon as none of these servers is connected any more: if a
+    With `transfer_targets` it is given up as soon as none of these servers is connected any more: if a
     whole cluster stops, nobody is left to take over.
 
     Raises:
@@ -56,7 +56,7 @@ def hand_over(
             return refusal(server, ended[0].reason)
         if ended and server.role is Role.LEADER:
             return Timeout(False, "the target did not take over; this node leads on")
-        if heirs and not any(map(context.network.is_connected, heirs)):
+        if transfer_targets and not any(map(context.network.is_connected, transfer_targets)):
             return NotAppended("no other voter is left to take over")
         return None
 

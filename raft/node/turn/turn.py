@@ -299,7 +299,7 @@ class Turn:
             self._sending.carry_out(outputs.send)
         if save is not None:
             # The followers save what was sent at the same time [D 10.2.1].
-            saved = self.log.saves.hand_over(waits)
+            saved = self.log.saves.transfer_leadership(waits)
         if outputs.accepted or outputs.confirmed or outputs.rejected or outputs.lost:
             self.pending.answered(outputs)
         for start in outputs.start_snapshots:

@@ -217,10 +217,10 @@ async def test_after_a_change_of_the_leader_a_command_has_its_old_result(nodes: 
     calls = [numbering.next() for _ in range(3)]
     results = [await leader.write(["append", "n", 1], session=call) for call in calls]
     await leader.transfer_leadership()
-    heir = await nodes.leader()
-    assert heir is not leader
+    transfer_target = await nodes.leader()
+    assert transfer_target is not leader
     calls.append(numbering.next())
-    again = [heir.write(["append", "n", 1], session=call) for call in calls]
+    again = [transfer_target.write(["append", "n", 1], session=call) for call in calls]
     assert [await each for each in again] == [*results, 4]
     assert isinstance(await outcome(leader.write([], session=calls[0])), NotLeader)
 

@@ -12,7 +12,7 @@ from twisted.internet.defer import gatherResults
 from raft.core import messages as ms
 from raft.errors import NotAppended, Timeout
 from raft.node import service
-from raft.node.members.transfer import hand_over
+from raft.node.members.transfer import transfer_leadership
 from tests.node.running import Nodes, outcome
 
 LONG_SECONDS = 20.0
@@ -31,11 +31,11 @@ async def test_a_second_transfer_is_refused_at_once_and_the_first_goes_on(nodes:
     """M10."""
     await nodes.found()
     leader = await nodes.leader()
-    heir, other = (node.id for node in nodes.others(leader))
-    first = leader.transfer_leadership(heir, LONG_SECONDS)
+    transfer_target, other = (node.id for node in nodes.others(leader))
+    first = leader.transfer_leadership(transfer_target, LONG_SECONDS)
     second = leader.transfer_leadership(other, LONG_SECONDS)
     assert isinstance(await outcome(second), NotAppended)
-    assert await first == heir
+    assert await first == transfer_target
     assert leader.pending.core.transfers == {}
 
 
@@ -44,14 +44,14 @@ async def test_a_transfer_that_is_given_up_fails_when_it_is(nodes: Nodes) -> Non
     """M10: after an election timeout the leader leads on, and says so."""
     await nodes.found()
     leader = await nodes.leader()
-    heir = nodes.others(leader)[0]
+    transfer_target = nodes.others(leader)[0]
     send = leader.network.send
 
     def lossy(peer: str, message: ms.Message, *beside: object) -> bool:
         return not isinstance(message, ms.TimeoutNow) and send(peer, message, *beside)
 
     leader.network.send = lossy
-    error = await outcome(leader.transfer_leadership(heir.id, LONG_SECONDS))
+    error = await outcome(leader.transfer_leadership(transfer_target.id, LONG_SECONDS))
     assert isinstance(error, Timeout)
     assert "leads on" in str(error)
     assert leader.leader() == leader.id
@@ -77,9 +77,9 @@ async def test_without_any_heir_left_a_transfer_is_given_up_at_once(nodes: Nodes
     """M10."""
     await nodes.found()
     leader = await nodes.leader()
-    heirs = [node.id for node in nodes.others(leader)]
-    nodes.cut |= {(leader.id, heir) for heir in heirs}
-    gone = hand_over(
+    transfer_targets = [node.id for node in nodes.others(leader)]
+    nodes.cut |= {(leader.id, transfer_target) for transfer_target in transfer_targets}
+    gone = transfer_leadership(
         leader.context, leader.pending.core, leader.waiters, None, LONG_SECONDS, ["nobody"]
     )
     assert isinstance(await outcome(gone), NotAppended)

@@ -110,13 +110,13 @@ def test_the_age_counts_from_a_word_whose_entries_are_applied() -> None:
 
 def test_a_new_leaders_word_counts_once_an_entry_of_its_term_is_applied() -> None:
     """R1, R10: before, its commit index may lag behind what its predecessor acknowledged."""
-    world, wire, leader, (heir, other) = led()
+    world, wire, leader, (transfer_target, other) = led()
     wire.drop = lambda _s, _r, m: isinstance(m, ms.AppendEntries) and bool(m.entries.runs)
     wire.isolate(leader.id)
-    world.run(5.0, lambda: heir.leads or other.leads)
+    world.run(5.0, lambda: transfer_target.leads or other.leads)
     began = world.seconds()
     world.run(1.0)
-    for node in (heir, other):
+    for node in (transfer_target, other):
         told = node.read_indexed([], consistency="local")
         world.run()
         assert told.value.age_seconds > world.seconds() - began

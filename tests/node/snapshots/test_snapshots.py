@@ -239,25 +239,25 @@ def test_the_beginning_of_a_snapshot_that_nobody_goes_on_with_is_dropped() -> No
         world.run(0.02)
         receiving = behind.snapshots.receiving
         assert receiving.received_bytes(leader.id)
-        heir = leader_of(wire, [each.id for each in others(wire, behind)], 10.0)
-        caught_up(world, behind, heir, 10.0)
+        transfer_target = leader_of(wire, [each.id for each in others(wire, behind)], 10.0)
+        caught_up(world, behind, transfer_target, 10.0)
     assert len(aborted) == 1
     assert not receiving.received_bytes(leader.id)
 
 
 def test_another_leader_sends_its_own_snapshot_when_the_first_is_gone() -> None:
     world, wire, leader, behind = compacted()
-    heir = next(each for each in others(wire, leader) if each is not behind)
-    taken = Outcome(heir.snapshots.take())
+    transfer_target = next(each for each in others(wire, leader) if each is not behind)
+    taken = Outcome(transfer_target.snapshots.take())
     world.run(0.1)
     assert taken.fired
     chunks = Chunks(wire)
     chunks.lose = lambda count: count == 8 and leader.stop() is None
     wire.heal()
     world.run(1.0, lambda: not leader.context.turns.is_open)
-    new = leader_of(wire, [heir.id, behind.id], 10.0)
-    assert new is heir
-    caught_up(world, behind, heir, 10.0)
+    new = leader_of(wire, [transfer_target.id, behind.id], 10.0)
+    assert new is transfer_target
+    caught_up(world, behind, transfer_target, 10.0)
 
 
 def test_an_answer_to_an_earlier_transfer_does_not_move_a_later_one() -> None:

@@ -576,7 +576,7 @@ def test_a_leader_with_a_full_disk_passes_over_a_voter_that_does_not_take_over()
         leader.context,
         lambda: "its disk is full",
         bool,
-        lambda heir, _: asked.append(heir) or fail(Timeout(False)),
+        lambda transfer_target, _: asked.append(transfer_target) or fail(Timeout(False)),
     )
     leader.storage.full = True
     while len(asked) < 2:
