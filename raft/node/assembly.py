@@ -368,7 +368,7 @@ class PeerEvents:
         self.digest_received = node.divergence.heard
         self.report_received = node.self_check.report_received
         self._node = node
-        self.foreign_node_refused = node.founding.met_stranger
+        self.foreign_node_refused = node.founding.met_foreign_node
         self.outlived = node.founding.outlived
 
     def connected(self, peer: str) -> None:

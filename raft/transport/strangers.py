@@ -23,13 +23,13 @@ def pace_accepts(port: Any) -> None:
         limit_accepts(port, ACCEPTS)
 
 
-def surplus_stranger(hosts: Mapping[Connection, str], most: int) -> Connection | None:
+def surplus_unauthenticated(hosts: Mapping[Connection, str], most: int) -> Connection | None:
     """Return the stranger that makes room for one more, or None while there are fewer than `most`.
 
     `hosts` has the oldest connection first. The oldest stranger of the host with the most goes.
     """
-    strangers = [each for each in hosts if each.is_open and not (each.has_handshake or each.is_proven)]
-    if len(strangers) < most:
+    unauthenticated = [each for each in hosts if each.is_open and not (each.has_handshake or each.is_proven)]
+    if len(unauthenticated) < most:
         return None
-    ((busiest, _),) = Counter(map(hosts.__getitem__, strangers)).most_common(1)
-    return next(each for each in strangers if hosts[each] == busiest)
+    ((busiest, _),) = Counter(map(hosts.__getitem__, unauthenticated)).most_common(1)
+    return next(each for each in unauthenticated if hosts[each] == busiest)

@@ -410,7 +410,7 @@ QUICK = PeerLimits(
     handshake_seconds=0.1,
     box_seconds=0.1,
     stall_seconds=0.1,
-    strangers=3,
+    unauthenticated=3,
 )
 
 
@@ -439,12 +439,12 @@ async def test_silent_strangers_do_not_keep_a_member_out(nodes: Any, until: Any)
     """SECURITY 12, sc-N19: the oldest stranger goes when one more arrives."""
     limits = evolve(QUICK, handshake_seconds=60.0)
     a, b = await nodes("a"), await nodes("b", limits)
-    strangers = [await connect_raw(b) for _ in range(5)]
+    unauthenticated = [await connect_raw(b) for _ in range(5)]
     await a.reach(b)
-    await until(lambda: sum(each.lost for each in strangers) >= 2)
-    assert strangers[0].lost
+    await until(lambda: sum(each.lost for each in unauthenticated) >= 2)
+    assert unauthenticated[0].lost
     assert sum(not each.has_handshake for each in b.network._incoming) <= 3
-    for each in strangers:
+    for each in unauthenticated:
         each.transport.abortConnection()
 
 

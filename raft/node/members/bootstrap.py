@@ -134,7 +134,7 @@ class FoundingWatch:
             self.standing = Standing.LATE
             self._tell()
 
-    def met_stranger(self, handshake: Handshake) -> None:
+    def met_foreign_node(self, handshake: Handshake) -> None:
         """Wait for no first member with another file, if it has no data that could be lost."""
         if handshake.is_new:
             self.answered(handshake.server_id)

@@ -33,7 +33,7 @@ class Connections:
     context: NodeContext
     network: PeerNetwork
     said: dict[str, str] = Factory(dict)
-    strangers: dict[str, str] = Factory(dict)
+    foreign_nodes: dict[str, str] = Factory(dict)
     addresses: dict[str, str] = Factory(dict)
     _detour: dict[str, str] = Factory(dict)
     """Where a server is dialled that did not answer at its address."""
@@ -48,16 +48,16 @@ class Connections:
             if not is_member:
                 # A server that founds or grows a cluster speaks first; the answer needs a way
                 # back. It may have joined after the configuration that this node has come to.
-                self.strangers[handshake.server_id] = handshake.address
+                self.foreign_nodes[handshake.server_id] = handshake.address
 
     def follow(self, members: Mapping[str, str], beside: frozenset[str]) -> None:
         """Dial `members` at their addresses, and others that are needed if they are known."""
-        known = self.said | self.strangers | self.addresses
+        known = self.said | self.foreign_nodes | self.addresses
         self.addresses = {**members, **{peer: known[peer] for peer in beside if peer in known}}
         self._dial()
 
     def _dial(self) -> None:
-        addresses = self.addresses or self.strangers
+        addresses = self.addresses or self.foreign_nodes
         detour = {id: address for id, address in self._detour.items() if id in addresses}
         self.network.set_peers(_dialable(addresses | detour))
 
@@ -75,7 +75,7 @@ class Connections:
             return
         self._looks_at = now + DETOUR_SECONDS / 4
         turned = False
-        for id, address in (self.addresses or self.strangers).items():
+        for id, address in (self.addresses or self.foreign_nodes).items():
             if id == self.context.id or self.network.is_connected(id):
                 self._unreached_since.pop(id, None)
                 continue

@@ -27,7 +27,7 @@ from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, Incoming
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
 from raft.transport.peer.stalled_writes import StalledWrites
-from raft.transport.strangers import pace_accepts, surplus_stranger
+from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 from raft.transport.tls.node_side import NodeTls
 from raft.transport.wire import SnapshotChunk, StateDigest
 
@@ -61,7 +61,7 @@ class PeerLimits:
     stall_seconds: float = 10.0
     unacknowledged_seconds: float = 2.0
     redial_seconds: float = 1.0
-    strangers: int = 64
+    unauthenticated: int = 64
     connections: int = 256
 
     @property
@@ -340,7 +340,7 @@ class PeerNetwork:
         Members must not be kept out: not by silent connections, of which the oldest one of the
         host with the most goes, and not by servers that are no members.
         """
-        if (oldest := surplus_stranger(self._incoming, self.limits.strangers)) is not None:
+        if (oldest := surplus_unauthenticated(self._incoming, self.limits.unauthenticated)) is not None:
             self._send_away(oldest, "too many connections without a handshake")
         elif len(self._incoming) >= self.limits.connections:
             for each in self._incoming:

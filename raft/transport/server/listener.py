@@ -26,7 +26,7 @@ from raft.transport.handshake import Identity
 from raft.transport.server.authorization import AuthorizingServer
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import NodeTurns, ReadingTurns
-from raft.transport.strangers import pace_accepts, surplus_stranger
+from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 from raft.transport.tls.node_side import NodeTls
 
 __all__ = ["OTHER_FILES", "ClientLimits", "ClientListener", "most_connections"]
@@ -88,7 +88,7 @@ class ClientListener:
         self._tick_seconds = min(1.0, self.limits.first_seconds / 4, self.limits.stall_seconds / 4)
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
         self._tls = tls
-        self._strangers: dict[ClientServer, str] = {}
+        self._unauthenticated: dict[ClientServer, str] = {}
         if tls is not None:
             tls.reviews.append(self._review)
 
@@ -126,8 +126,8 @@ class ClientListener:
     def admit(self, host: str) -> ClientServer | None:
         """Return the protocol for one more connection from `host`, or None to close it."""
         limits = self.limits
-        if len(self._strangers) >= limits.strangers:
-            self._bound_strangers()
+        if len(self._unauthenticated) >= limits.unauthenticated:
+            self._limit_unauthenticated()
         if len(self._connections) >= limits.connections:
             self._make_room()
         if (
@@ -148,7 +148,7 @@ class ClientListener:
         )
         self._connections[connection] = host
         if self._tls is not None:
-            self._strangers[connection] = host
+            self._unauthenticated[connection] = host
         self._addresses[host] += 1
         self.counters.accepted += 1
         connection.closed.addCallback(self._lost, connection)
@@ -156,10 +156,10 @@ class ClientListener:
         self._sweep.wake()
         return connection
 
-    def _bound_strangers(self) -> None:
-        for known in [each for each in self._strangers if each.has_handshake]:
-            del self._strangers[known]
-        surplus = surplus_stranger(self._strangers, self.limits.strangers)
+    def _limit_unauthenticated(self) -> None:
+        for known in [each for each in self._unauthenticated if each.has_handshake]:
+            del self._unauthenticated[known]
+        surplus = surplus_unauthenticated(self._unauthenticated, self.limits.unauthenticated)
         if surplus is not None:
             self.counters.refused += 1
             surplus.abandon("too many connections without a handshake")
@@ -182,7 +182,7 @@ class ClientListener:
         return text
 
     def _forget(self, connection: ClientServer) -> None:
-        self._strangers.pop(connection, None)
+        self._unauthenticated.pop(connection, None)
         host = self._connections.pop(connection, None)
         if host is not None:
             self._addresses[host] -= 1

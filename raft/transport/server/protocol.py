@@ -87,7 +87,7 @@ class ClientLimits:
     connections: int = 4096
     connections_of_address: int = 2048
     timeout_seconds: float = REQUEST_TIMEOUT_SECONDS
-    strangers: int = 256
+    unauthenticated: int = 256
 
 
 class ClientServer(PatientConnection):
