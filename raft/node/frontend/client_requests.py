@@ -18,7 +18,7 @@ from raft.node.frontend.joined_boxes import JoinedReads, JoinedWrites
 from raft.node.frontend.named_callers import NamedCaller
 from raft.node.frontend.withheld_results import WithheldResults
 from raft.node.requests.answers import TOO_LARGE, Answered, Outcome, nobody, pack_outcomes
-from raft.node.requests.batches import Batch, Place
+from raft.node.requests.batches import Batch, SequenceRange
 from raft.node.requests.outcome_collector import Gathering, outcome_of
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
@@ -61,7 +61,7 @@ def _numbered(
 
 def places_of(
     parts: list[list[bytes]], count: int, refused: dict[int, Outcome], session: SessionCall
-) -> Iterator[Place]:
+) -> Iterator[SequenceRange]:
     """Yield the place of each part of a box of `count` commands in `session`.
 
     Numbers of commands that are refused belong to the part before them, or to the first one.
@@ -72,7 +72,7 @@ def places_of(
         reached += len(part)
         end = accepted[reached] if reached < len(accepted) else count
         whole = end - begin == len(part)
-        yield Place(
+        yield SequenceRange(
             session.id, session.sequence + begin, session.sequence + end, session.low_mark, whole
         )
         begin = end
@@ -189,11 +189,11 @@ class ClientRequests:
             return False
         return True
 
-    def _write_in_session(self, batches: list[Batch], places: Iterable[Place]) -> None:
+    def _write_in_session(self, batches: list[Batch], places: Iterable[SequenceRange]) -> None:
         """Write the parts of a box in their order; behind one that is refused none goes."""
         refused = False
-        for batch, place in zip(batches, places, strict=True):
-            batch.kind, batch.place = Kind.SESSION_COMMAND, place
+        for batch, sequence_range in zip(batches, places, strict=True):
+            batch.kind, batch.sequence_range = Kind.SESSION_COMMAND, sequence_range
             if refused:
                 batch.finish(NotAppended("what comes before it was refused"))
             else:

@@ -26,7 +26,7 @@ from raft.node.context import NodeContext
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.joined_boxes import JoinedWrites
 from raft.node.requests.answers import NOTHING, Outcome, error_of, nobody
-from raft.node.requests.batches import BATCH_BYTES, Batch, Place
+from raft.node.requests.batches import BATCH_BYTES, Batch, SequenceRange
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
 from raft.numbering import SessionCall
@@ -137,7 +137,7 @@ class LocalWrites:
             raise overloaded
         if batch is None or begins:
             batch = self._begin(open_for)
-            batch.place = Place(session.id, session.sequence, session.sequence, session.low_mark)
+            batch.sequence_range = SequenceRange(session.id, session.sequence, session.sequence, session.low_mark)
         else:
             self.pending.take_room(size_bytes)
         waiting = self._waiting
@@ -145,8 +145,8 @@ class LocalWrites:
         batch.payloads.append(payload)
         waiting.append(deferred)
         self._open_bytes += size_bytes
-        if batch.place is not None:
-            batch.place.lengthen()
+        if batch.sequence_range is not None:
+            batch.sequence_range.lengthen()
         if begins:
             self.pending.write(batch)
         return deferred
@@ -170,10 +170,10 @@ class LocalWrites:
             answer(overloaded)
         else:
             id, first, low_mark = session.id, session.sequence, session.low_mark
-            place = Place(id, first, first + len(commands), low_mark)
+            sequence_range = SequenceRange(id, first, first + len(commands), low_mark)
             payloads = session_payloads(id, first, low_mark, commands)
             deadline = self.context.clock() + seconds
-            self.pending.write(Batch(payloads, deadline, answer, Kind.SESSION_COMMAND, place))
+            self.pending.write(Batch(payloads, deadline, answer, Kind.SESSION_COMMAND, sequence_range))
         return written
 
     def _begin(self, open_for: tuple[float, bool, bytes]) -> Batch:
@@ -188,23 +188,23 @@ class LocalWrites:
 
     def _cancel(self, batch: Batch, waiting: list[Deferred[Any]], deferred: Deferred[Any]) -> None:
         """Before the batch is taken nothing is appended; later the outcome is unknown."""
-        place = batch.place
+        sequence_range = batch.sequence_range
         if batch.taken or batch.answered:
             deferred.errback(OutcomeUnknown("cancelled after it was handed to the log"))
             return
-        if place is not None and (place.is_copy or place.copies):
+        if sequence_range is not None and (sequence_range.is_copy or sequence_range.copies):
             deferred.errback(OutcomeUnknown("cancelled while a copy is on its way"))
             return
         at = waiting.index(deferred)
-        if place is not None and place.is_early:
+        if sequence_range is not None and sequence_range.is_early:
             # It is alone in its batch, and counts as queued nowhere.
             batch.finish(NotAppended("cancelled"))
             return
         self.pending.writes.queued_bytes -= len(batch.payloads[at]) + HEADER_BYTES
         del waiting[at], batch.payloads[at]
-        if place is not None:
+        if sequence_range is not None:
             # The number counts as answered: those behind it keep their turn.
-            place.whole = False
+            sequence_range.whole = False
         deferred.errback(NotAppended("cancelled"))
 
     def forward(
@@ -242,11 +242,11 @@ class LocalWrites:
 
 def _goes_on(batch: Batch, session: SessionCall) -> bool:
     """Tell whether the next number of `batch`, which is queued, is that of `session`."""
-    place = batch.place
+    sequence_range = batch.sequence_range
     return (
-        place is not None
-        and not (batch.taken or batch.answered or place.is_early or place.is_copy)
-        and place.end == session.sequence
+        sequence_range is not None
+        and not (batch.taken or batch.answered or sequence_range.is_early or sequence_range.is_copy)
+        and sequence_range.end == session.sequence
     )
 
 

@@ -18,16 +18,16 @@ GROUP_BYTES: Final = 64 << 10
 
 
 class Queue(Protocol):
-    """What is on its way of one session (`raft.node.requests.session_order.Line`)."""
+    """What is on its way of one session (`raft.node.requests.session_order.PendingSession`)."""
 
     end: int
 
-    def closed(self, batch: Batch, place: Place) -> None:
+    def closed(self, batch: Batch, sequence_range: SequenceRange) -> None:
         """Forget a batch: it is answered."""
 
 
 @define(eq=False)
-class Place:
+class SequenceRange:
     """Which numbers of which session a batch has.
 
     Attributes:
@@ -65,10 +65,10 @@ class Place:
             self.line.end = max(self.line.end, self.end)
 
 
-def too_early(place: Place) -> NotAppended:
+def too_early(sequence_range: SequenceRange) -> NotAppended:
     """Return the answer to a batch that came before its turn, and waited in vain."""
     return NotAppended(
-        f"number {place.first} of the session came early: send the numbers before it first"
+        f"number {sequence_range.first} of the session came early: send the numbers before it first"
     )
 
 
@@ -85,7 +85,7 @@ class Batch:
     answer: Answered
     kind: int = COMMAND
     """Of its entries, as their records say; all of one kind."""
-    place: Place | None = None
+    sequence_range: SequenceRange | None = None
     """Its numbers, if its commands are those of a session."""
     frees_log: bool = False
     """The log can be compacted only behind it: it is appended on a full disk too [RULES D4]."""
@@ -118,8 +118,8 @@ class Batch:
 
     def close(self) -> Answered:
         """Count as answered, keep nothing more, and return what takes the answer."""
-        if self.place is not None:
-            self.place.closed(self)
+        if self.sequence_range is not None:
+            self.sequence_range.closed(self)
         answer, self.answer, self.answered = self.answer, nobody, True
         self.payloads, self.outcomes = [], []
         return answer

@@ -84,7 +84,7 @@ class PendingRequests:
             batch.finish(NodeStopped())
         elif (overloaded := self._overload(batch.size_bytes, len(batch.payloads))) is not None:
             batch.finish(overloaded)
-        elif batch.place is None:
+        elif batch.sequence_range is None:
             self.writes.queue(batch)
             self.context.turns.schedule()
         elif server.role is not out.Role.LEADER:
@@ -92,7 +92,7 @@ class PendingRequests:
             self.writes.refused_count += len(batch.payloads)
             batch.finish(refusal(server, out.Refusal.NOT_LEADER))
         else:
-            self.order.write(batch.place, batch)
+            self.order.write(batch.sequence_range, batch)
             if not batch.lingers:
                 self.context.turns.schedule()
             elif self._lingering is None:

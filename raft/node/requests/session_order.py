@@ -26,7 +26,7 @@ from attrs import Factory, define
 from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout
 from raft.node.bounds import Bounds
 from raft.node.requests.answers import Answered, Outcome
-from raft.node.requests.batches import Batch, Place, Queue, too_early
+from raft.node.requests.batches import Batch, SequenceRange, Queue, too_early
 from raft.node.requests.outcome_collector import Gathering
 from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
@@ -40,7 +40,7 @@ COPIES: Final = 16
 
 
 @define(eq=False)
-class Line:
+class PendingSession:
     """What is on its way of one session.
 
     Attributes:
@@ -52,43 +52,43 @@ class Line:
     session: bytes
     owner: SessionOrder
     end: int = 0
-    pending: dict[Place, Batch] = Factory(dict)
-    early: dict[Place, Batch] = Factory(dict)
+    pending: dict[SequenceRange, Batch] = Factory(dict)
+    early: dict[SequenceRange, Batch] = Factory(dict)
 
-    def covering(self, place: Place) -> list[tuple[Place, Batch, int, int]]:
-        """Return what has the numbers of `place`, all of them, or nothing.
+    def covering(self, sequence_range: SequenceRange) -> list[tuple[SequenceRange, Batch, int, int]]:
+        """Return what has the numbers of `sequence_range`, all of them, or nothing.
 
         Each with the range of its commands, from 0, that are meant.
         """
-        found: list[tuple[Place, Batch, int, int]] = []
-        at = place.first
+        found: list[tuple[SequenceRange, Batch, int, int]] = []
+        at = sequence_range.first
         for own, batch in self.pending.items():
             if own.whole and own.first <= at < own.end and own.copies < COPIES:
-                upto = min(own.end, place.end)
+                upto = min(own.end, sequence_range.end)
                 found.append((own, batch, at - own.first, upto - own.first))
                 at = upto
-                if at == place.end:
+                if at == sequence_range.end:
                     return found
         return []
 
-    def closed(self, batch: Batch, place: Place) -> None:
+    def closed(self, batch: Batch, sequence_range: SequenceRange) -> None:
         """Forget `batch`; if it was refused, what comes behind it has lost its turn."""
-        if place.is_early:
-            self.leave_early(place)
+        if sequence_range.is_early:
+            self.leave_early(sequence_range)
         else:
             if batch.payloads:
                 # It was never appended. What is queued behind it finds that out by this end,
                 # which only falls: those before it may have lost their turn themselves.
-                before = takewhile(lambda own: own is not place, self.pending)
+                before = takewhile(lambda own: own is not sequence_range, self.pending)
                 self.end = min(self.end, max((own.end for own in before), default=0))
-            del self.pending[place]
+            del self.pending[sequence_range]
         self.owner.leave(self)
 
-    def leave_early(self, place: Place) -> Batch:
+    def leave_early(self, sequence_range: SequenceRange) -> Batch:
         """Let a batch wait no more."""
-        batch = self.early.pop(place)
+        batch = self.early.pop(sequence_range)
         self.owner.early_bytes -= _early_bytes(batch)
-        place.line, place.is_early = None, False
+        sequence_range.session, sequence_range.is_early = None, False
         return batch
 
 
@@ -110,41 +110,41 @@ class SessionOrder:
     applied_end: Callable[[bytes], int]
     clock: Callable[[], float]
     bounds: Bounds = Bounds()
-    lines: dict[bytes, Line] = Factory(dict)
+    sessions: dict[bytes, PendingSession] = Factory(dict)
     early_bytes: int = 0
     joined_count: int = 0
 
-    def write(self, place: Place, batch: Batch) -> None:
+    def write(self, sequence_range: SequenceRange, batch: Batch) -> None:
         """Queue a batch, let it join others or wait for them, or refuse it."""
-        line = self.lines.get(place.session)
-        if line is None:
-            line = self.lines[place.session] = Line(place.session, self)
-        if place.whole and place.first < line.end:
-            covering = line.covering(place)
+        session = self.sessions.get(sequence_range.session)
+        if session is None:
+            session = self.sessions[sequence_range.session] = PendingSession(sequence_range.session, self)
+        if sequence_range.whole and sequence_range.first < session.end:
+            covering = session.covering(sequence_range)
             if covering:
-                self._join(batch, place, covering)
+                self._join(batch, sequence_range, covering)
                 return
-        if not self._is_next(place, line):
-            self._hold(batch, place, line)
+        if not self._is_next(sequence_range, session):
+            self._hold(batch, sequence_range, session)
             return
-        if len(line.pending) >= self.bounds.session_batches:
+        if len(session.pending) >= self.bounds.session_batches:
             batch.finish(Overloaded("too many boxes of the session have no answer yet"))
             return
-        place.line = line
-        line.pending[place] = batch
-        line.end = max(line.end, place.end)
+        sequence_range.session = session
+        session.pending[sequence_range] = batch
+        session.end = max(session.end, sequence_range.end)
         self.writes.queue(batch)
-        if line.early:
-            self._release(line)
+        if session.early:
+            self._release(session)
 
-    def _is_next(self, place: Place, line: Queue) -> bool:
-        first = place.first
+    def _is_next(self, sequence_range: SequenceRange, session: Queue) -> bool:
+        first = sequence_range.first
         return (
-            first <= line.end or first <= place.low_mark or first <= self.applied_end(place.session)
+            first <= session.end or first <= sequence_range.low_mark or first <= self.applied_end(sequence_range.session)
         )
 
     def _join(
-        self, batch: Batch, place: Place, covering: list[tuple[Place, Batch, int, int]]
+        self, batch: Batch, sequence_range: SequenceRange, covering: list[tuple[SequenceRange, Batch, int, int]]
     ) -> None:
         """Let `batch` get the outcomes of those that have its numbers [RULES S8]."""
         answers, count = self.writes.answers, len(batch.payloads)
@@ -153,76 +153,76 @@ class SessionOrder:
         for taker, (own, first, begin, end) in zip(takers, covering, strict=True):
             own.copies += 1
             first.answer = _telling(first, first.answer, batch, count, taker, begin, end)
-        place.is_copy = True
+        sequence_range.is_copy = True
         batch.payloads = []
         self.joined_count += 1
         self.writes.deadlines.add(batch.deadline, batch)
 
-    def _hold(self, batch: Batch, place: Place, line: Line) -> None:
+    def _hold(self, batch: Batch, sequence_range: SequenceRange, session: PendingSession) -> None:
         """Let a batch wait for the numbers before it, if there is room [RULES S9]."""
         size_bytes = _early_bytes(batch)
         bounds = self.bounds
         is_full = is_too_much(self.early_bytes, size_bytes, bounds.early_bytes)
-        if is_full or len(line.early) >= bounds.early_batches:
-            self.leave(line)
-            batch.finish(too_early(place))
+        if is_full or len(session.early) >= bounds.early_batches:
+            self.leave(session)
+            batch.finish(too_early(sequence_range))
             return
-        place.line, place.is_early = line, True
-        line.early[place] = batch
+        sequence_range.session, sequence_range.is_early = session, True
+        session.early[sequence_range] = batch
         self.early_bytes += size_bytes
         self.writes.deadlines.add(min(batch.deadline, self.clock() + EARLY_SECONDS), batch)
 
-    def _release(self, line: Line) -> None:
+    def _release(self, session: PendingSession) -> None:
         """Queue those early ones whose turn has come."""
-        for place in sorted(line.early, key=lambda each: each.first):
-            if place.is_early and self._is_next(place, line):
-                self.write(place, line.leave_early(place))
+        for sequence_range in sorted(session.early, key=lambda each: each.first):
+            if sequence_range.is_early and self._is_next(sequence_range, session):
+                self.write(sequence_range, session.leave_early(sequence_range))
 
     def release(self) -> bool:
         """Queue the early ones whose turn has come because others were applied; tell if any."""
         before = self.early_bytes
-        for line in [line for line in self.lines.values() if line.early]:
-            self._release(line)
+        for session in [session for session in self.sessions.values() if session.early]:
+            self._release(session)
         return self.early_bytes < before
 
     def in_order(self, batches: list[Batch]) -> list[Batch]:
         """Return those of `batches`, about to be proposed, that are still next in their line."""
         return [
-            batch for batch in batches if batch.place is None or self._may_go(batch.place, batch)
+            batch for batch in batches if batch.sequence_range is None or self._may_go(batch.sequence_range, batch)
         ]
 
-    def _may_go(self, place: Place, batch: Batch) -> bool:
+    def _may_go(self, sequence_range: SequenceRange, batch: Batch) -> bool:
         """Tell whether the batch, which is about to be proposed, still has its turn.
 
         It has not if one before it was refused since it was queued; it is refused then.
         """
-        line = place.line
-        if line is None:
+        session = sequence_range.session
+        if session is None:
             self.writes.answers.put(batch, NotAppended("the leadership has changed"))
             return False
-        if not self._is_next(place, line):
+        if not self._is_next(sequence_range, session):
             self.writes.answers.put(batch, NotAppended("what comes before it was refused"))
             return False
-        line.end = max(line.end, place.end)
+        session.end = max(session.end, sequence_range.end)
         return True
 
-    def leave(self, line: Line) -> None:
+    def leave(self, session: PendingSession) -> None:
         """Keep nothing of a line in which nothing is."""
-        if not line.pending and not line.early and self.lines.get(line.session) is line:
-            del self.lines[line.session]
+        if not session.pending and not session.early and self.sessions.get(session.session) is session:
+            del self.sessions[session.session]
 
     def forget(self, error: RaftError) -> None:
         """Leadership is lost, or the node ends: what waits for others is refused with `error`.
 
         What is appended is answered as ever, and so are the copies that joined it.
         """
-        lines, self.lines = self.lines, {}
+        sessions, self.sessions = self.sessions, {}
         self.early_bytes = 0
-        for line in lines.values():
-            for place in line.pending:
-                place.line = None
-            for place, batch in line.early.items():
-                place.line = None
+        for session in sessions.values():
+            for sequence_range in session.pending:
+                sequence_range.session = None
+            for sequence_range, batch in session.early.items():
+                sequence_range.session = None
                 self.writes.answers.put(batch, error)
 
 

@@ -206,11 +206,11 @@ class Writes:
     def expire(self, now: float) -> None:
         """Answer what is past its deadline. An appended batch keeps its place, unanswered."""
         for batch in self.deadlines.due(now):
-            place = batch.place
-            if place is None or batch.deadline <= now:
+            sequence_range = batch.sequence_range
+            if sequence_range is None or batch.deadline <= now:
                 # Of a copy somebody else's entries are under way.
-                under_way = bool(batch.end) or (place is not None and place.is_copy)
+                under_way = bool(batch.end) or (sequence_range is not None and sequence_range.is_copy)
                 cause = NOT_COMMITTED if under_way else NOT_APPENDED
                 self.answers.put(batch, Timeout(under_way, cause).after(None, "write"))
-            elif place.is_early:
-                self.answers.put(batch, too_early(place))
+            elif sequence_range.is_early:
+                self.answers.put(batch, too_early(sequence_range))

@@ -18,7 +18,7 @@ from raft.formats.records import (
     session_id,
     session_payloads,
 )
-from raft.node.requests.batches import Batch, Place
+from raft.node.requests.batches import Batch, SequenceRange
 from raft.numbering import Numbering, OpenedSession, SessionCall
 from tests.node.test_chaos import Storm
 from tests.node.world import Node, Told, leader_of
@@ -77,7 +77,7 @@ class Client:
                 node.clock() + self.chance.choice([0.05, 0.3, 2.0]),
                 box.answers.append,
                 Kind.SESSION_COMMAND,
-                Place(call.id, numbers.start, numbers.stop, call.low_mark),
+                SequenceRange(call.id, numbers.start, numbers.stop, call.low_mark),
             )
             node.pending.write(batch)
 

@@ -14,8 +14,8 @@ from raft.formats.records import Kind, session_payloads
 from raft.node.bounds import Bounds
 from raft.node.requests import session_order
 from raft.node.requests.answers import Answers, nobody
-from raft.node.requests.batches import Batch, Place
-from raft.node.requests.session_order import Line, SessionOrder
+from raft.node.requests.batches import Batch, SequenceRange
+from raft.node.requests.session_order import PendingSession, SessionOrder
 from raft.node.requests.writes import Writes
 
 SESSION = bytes(range(16))
@@ -66,8 +66,8 @@ class Leader:
     def write(self, first: int, count: int, seconds: float) -> None:
         sent = Sent(len(self.sent), first, count, self.now + seconds)
         if not sent.numbers:
-            place = Place(SESSION, first, first + count, self.low_mark, False)
-            self.sequences.write(place, Batch([], sent.deadline, nobody, place=place))
+            sequence_range = SequenceRange(SESSION, first, first + count, self.low_mark, False)
+            self.sequences.write(sequence_range, Batch([], sent.deadline, nobody, sequence_range=sequence_range))
             return
         self.sent.append(sent)
         payloads = session_payloads(
@@ -75,18 +75,18 @@ class Leader:
         )
         payloads = [each for each in payloads if _numbers_of(each)[0] not in BAD]
         whole = len(payloads) == count
-        place = Place(SESSION, first, first + count, self.low_mark, whole)
-        batch = Batch(payloads, sent.deadline, sent.answers.append, Kind.SESSION_COMMAND, place)
+        sequence_range = SequenceRange(SESSION, first, first + count, self.low_mark, whole)
+        batch = Batch(payloads, sent.deadline, sent.answers.append, Kind.SESSION_COMMAND, sequence_range)
         covered = self.covered() if whole else set()
-        self.sequences.write(place, batch)
+        self.sequences.write(sequence_range, batch)
         # S8: what is wholly on its way is joined; nothing else can be.
-        if place.is_copy:
+        if sequence_range.is_copy:
             assert set(sent.numbers) <= covered
 
     def covered(self) -> set[int]:
-        line = self.sequences.lines.get(SESSION)
-        pending = line.pending if line is not None else {}
-        return {n for place in pending if place.whole for n in range(place.first, place.end)}
+        session = self.sequences.sessions.get(SESSION)
+        pending = session.pending if session is not None else {}
+        return {n for sequence_range in pending if sequence_range.whole for n in range(sequence_range.first, sequence_range.end)}
 
     def turn(self, taken: int) -> None:
         """Expire, propose, append; what comes behind the first `taken` batches is refused."""
@@ -167,23 +167,23 @@ class Leader:
                 ):
                     # Definite: nothing of this copy is in the log.
                     assert sent.tag not in {tag for _, _, tag in self.log}
-        line = self.sequences.lines.get(SESSION)
-        if line is not None:
-            assert line.pending or line.early
-            assert len(line.early) <= Bounds().early_batches
-            for place in line.early:
-                self.check_early(place, line)
+        session = self.sequences.sessions.get(SESSION)
+        if session is not None:
+            assert session.pending or session.early
+            assert len(session.early) <= Bounds().early_batches
+            for sequence_range in session.early:
+                self.check_early(sequence_range, session)
         held = sum(
             batch.size_bytes + session_order.EARLY_COST_BYTES
-            for batch in (line.early.values() if line else ())
+            for batch in (session.early.values() if session else ())
         )
         assert self.sequences.early_bytes == held
 
-    def check_early(self, place: Place, line: Line) -> None:
+    def check_early(self, sequence_range: SequenceRange, session: PendingSession) -> None:
         """Nobody waits for numbers that are all on their way."""
-        found = {n for own in line.pending for n in range(own.first, own.end)}
+        found = {n for own in session.pending for n in range(own.first, own.end)}
         found |= set(self.kept)
-        assert any(each not in found for each in range(place.low_mark, place.first))
+        assert any(each not in found for each in range(sequence_range.low_mark, sequence_range.first))
 
     def check_outcomes(self, sent: Sent, outcomes: list[Any]) -> None:
         assert len(outcomes) == len(sent.numbers)
@@ -201,7 +201,7 @@ class Leader:
         self.turn(99)
         self.check()
         assert all(len(sent.answers) == 1 for sent in self.sent)
-        assert not self.sequences.lines
+        assert not self.sequences.sessions
         assert not self.sequences.early_bytes
 
 

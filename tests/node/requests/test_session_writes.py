@@ -21,7 +21,7 @@ from raft.errors import (
 from raft.formats.records import Kind, encode_registration, session_id, session_payloads
 from raft.node.bounds import Bounds
 from raft.node.requests import session_order
-from raft.node.requests.batches import Batch, Place
+from raft.node.requests.batches import Batch, SequenceRange
 from raft.numbering import SessionCall
 from tests.node.world import Node, Outcome, Told, cluster, leader_of, others
 
@@ -45,9 +45,9 @@ def box(session: bytes, first: int, count: int = 1, low_mark: int = 1, **more: A
     told = Told()
     commands = [PLAIN.encode(["add", first + at]) for at in range(count)]
     payloads = session_payloads(session, first, low_mark, commands)
-    place = Place(session, first, first + count, low_mark)
+    sequence_range = SequenceRange(session, first, first + count, low_mark)
     batch = Batch(payloads, more.get("deadline", 99.0), told.answers.append)
-    batch.kind, batch.place = Kind.SESSION_COMMAND, place
+    batch.kind, batch.sequence_range = Kind.SESSION_COMMAND, sequence_range
     return batch, told
 
 
