@@ -46,7 +46,7 @@ ENDED: Final = "the session ended before there was an answer"
 
 
 @define(eq=False)
-class Account:
+class ClientSession:
     """The client's account of one session.
 
     Attributes:
@@ -111,7 +111,7 @@ class SessionWriteQueue(WriteQueue):
     def __init__(self, limit_bytes: int, hooks: Hooks, open_session: Callable[[Any], None]):
         """`open_session` is called with a link, again and again until there is a session."""
         super().__init__(limit_bytes, hooks)
-        self.account: Account | None = None
+        self.client_session: ClientSession | None = None
         self.answered_at = 0.0
         self.wants_session = False
         self._open_session = open_session
@@ -121,7 +121,7 @@ class SessionWriteQueue(WriteQueue):
     @property
     def wanted(self) -> bool:
         """Whether a command or a caller waits for a connection."""
-        return (self.wants_session and self.account is None) or super().wanted
+        return (self.wants_session and self.client_session is None) or super().wanted
 
     @property
     def is_idle(self) -> bool:
@@ -131,7 +131,7 @@ class SessionWriteQueue(WriteQueue):
     @property
     def repeats(self) -> bool:
         """Whether the application may have sent the waiting commands before its restart."""
-        return self.account is not None and self.account.in_doubt
+        return self.client_session is not None and self.client_session.in_doubt
 
     @property
     def has_unnumbered(self) -> bool:
@@ -142,16 +142,16 @@ class SessionWriteQueue(WriteQueue):
         """Send returned batches and then waiting ones, if order and the session allow."""
         self._is_told = False
         self._settle()
-        account = self.account
-        if account is None:
+        client_session = self.client_session
+        if client_session is None:
             if self.wanted:
                 self._open_session(link)
-        elif not account.ended:
+        elif not client_session.ended:
             if link is not self._used:
                 self._recall(link)
                 self._used = link
-            if self._send_again(link, account):
-                self._send_new(link, account)
+            if self._send_again(link, client_session):
+                self._send_new(link, client_session)
 
     def _recall(self, link: BatchLink) -> None:
         """Give up batches that are under way elsewhere: they go to `link`, before later ones."""
@@ -159,7 +159,7 @@ class SessionWriteQueue(WriteQueue):
             if batch.link is not link and batch.request is not None:
                 batch.request.cancel()
 
-    def _send_again(self, link: BatchLink, account: Account) -> bool:
+    def _send_again(self, link: BatchLink, client_session: ClientSession) -> bool:
         """Send returned batches, in the order of their numbers; tell whether all were sent."""
         for batch in self._in_order():
             if self.returned.get(batch.number) is not batch:
@@ -171,13 +171,13 @@ class SessionWriteQueue(WriteQueue):
                 self._time_out(batch, batch.in_doubt)
                 continue
             if all(request.called for request in batch.requests) and (
-                batch.sequence <= account.numbering.low_mark
+                batch.sequence <= client_session.numbering.low_mark
             ):
                 del self.returned[batch.number]
                 self._drop(batch)
                 batch.take()
                 continue
-            if not link.usable or not account.may_send(batch.sequence):
+            if not link.usable or not client_session.may_send(batch.sequence):
                 return False
             del self.returned[batch.number]
             self._put(link, batch, now)
@@ -186,7 +186,7 @@ class SessionWriteQueue(WriteQueue):
                 return False
         return not self.returned
 
-    def _send_new(self, link: BatchLink, account: Account) -> None:
+    def _send_new(self, link: BatchLink, client_session: ClientSession) -> None:
         waiting = self.waiting
         while waiting and link.usable and not self.returned:
             batch = waiting[0]
@@ -195,13 +195,13 @@ class SessionWriteQueue(WriteQueue):
                 batch.take()
                 continue
             now = self._seconds()
-            if not account.in_doubt and self._is_too_late(batch, now):
+            if not client_session.in_doubt and self._is_too_late(batch, now):
                 waiting.popleft()
                 self._time_out(batch, sent=False)
                 continue
-            if self.window.is_full or not account.may_send(account.numbering.next_sequence):
+            if self.window.is_full or not client_session.may_send(client_session.numbering.next_sequence):
                 return
-            count = account.fitting(len(batch.requests))
+            count = client_session.fitting(len(batch.requests))
             if not count:
                 return
             if count < len(batch.requests):
@@ -209,26 +209,26 @@ class SessionWriteQueue(WriteQueue):
             else:
                 waiting.popleft()
             # Commands that may have been sent before a restart are in doubt at once.
-            batch.in_doubt = account.in_doubt
-            if account.in_doubt and (
+            batch.in_doubt = client_session.in_doubt
+            if client_session.in_doubt and (
                 now >= batch.deadline or all(request.called for request in batch.requests)
             ):
                 # It has the number from before the restart: no other command may get that.
-                account.call(batch)
+                client_session.call(batch)
                 self._time_out(batch, sent=True)
                 continue
             self._put(link, batch, now)
 
     def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
         """Tell whether a waiting batch may be sent as it is: the others are for `send`."""
-        account = self.account
-        if account is None or account.ended or account.in_doubt or link is not self._used:
+        client_session = self.client_session
+        if client_session is None or client_session.ended or client_session.in_doubt or link is not self._used:
             return False
         count = len(batch.requests)
         return (
             count > 0
-            and account.may_send(account.numbering.next_sequence)
-            and account.fitting(count) == count
+            and client_session.may_send(client_session.numbering.next_sequence)
+            and client_session.fitting(count) == count
         )
 
     def _in_order(self) -> list[RequestBatch]:
@@ -236,13 +236,13 @@ class SessionWriteQueue(WriteQueue):
 
     def _settle(self) -> None:
         """After the end of a session, go on with a new one once nothing is under way."""
-        account = self.account
-        if account is None or not account.ended or self.sent:
+        client_session = self.client_session
+        if client_session is None or not client_session.ended or self.sent:
             return
-        self.account = None
+        self.client_session = None
         came_back = self._in_order()
         self.returned.clear()
-        lost = [batch for batch in came_back if batch.in_doubt or account.resumed]
+        lost = [batch for batch in came_back if batch.in_doubt or client_session.resumed]
         for batch in reversed([batch for batch in came_back if batch not in lost]):
             batch.sequence = 0
             batch.keep([at for at, request in enumerate(batch.requests) if not request.called])
@@ -252,23 +252,23 @@ class SessionWriteQueue(WriteQueue):
 
     # -- Sessions --------------------------------------------------------------------------
 
-    def begin(self, account: Account) -> None:
+    def begin(self, client_session: ClientSession) -> None:
         """Use a session from now on."""
-        self.account = account
+        self.client_session = client_session
         self.answered_at = self._seconds()
         self.wants_session = False
         self._hooks.wake()
 
     def end_session(self) -> None:
         """Go on with a new session: the present one is gone."""
-        account = self.account
-        if account is None:
+        client_session = self.client_session
+        if client_session is None:
             return
-        account.ended = True
+        client_session.ended = True
         self._hooks.wake()
-        if account.in_doubt:
+        if client_session.in_doubt:
             # Commands that are repeated after a restart may have been applied before it.
-            account.in_doubt = False
+            client_session.in_doubt = False
             self.refuse_all(OutcomeUnknown(ENDED))
 
     def refuse_all(self, error: BaseException) -> None:
@@ -289,11 +289,11 @@ class SessionWriteQueue(WriteQueue):
     # -- Answers ---------------------------------------------------------------------------
 
     def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
-        account = self.account
-        if account is None:
+        client_session = self.client_session
+        if client_session is None:
             raise ValueError("there is no session")
         return link.connection.write_batch(
-            batch.payloads, timeout_ms, batch.options is not None, account.call(batch)
+            batch.payloads, timeout_ms, batch.options is not None, client_session.call(batch)
         )
 
     def _answered(self, results: Results, batch: RequestBatch, link: BatchLink) -> None:
@@ -315,9 +315,9 @@ class SessionWriteQueue(WriteQueue):
                 self._deliver_part(batch, results, failed, link)
             else:
                 tell_all(*self._taken(batch, results, failed))
-        account = self.account
-        if account is not None and account.in_doubt and self.is_idle:
-            account.in_doubt = False
+        client_session = self.client_session
+        if client_session is not None and client_session.in_doubt and self.is_idle:
+            client_session.in_doubt = False
         self._released()
 
     def _open_places(self, batch: RequestBatch, results: Results, failed: list[int]) -> list[int]:
@@ -359,8 +359,8 @@ class SessionWriteQueue(WriteQueue):
 
     def _trim(self, batch: RequestBatch, begin: int, end: int) -> None:
         """Keep the requests from `begin` to `end`; the numbers of the others are answered."""
-        if self.account is not None:
-            numbering, sequence = self.account.numbering, batch.sequence
+        if self.client_session is not None:
+            numbering, sequence = self.client_session.numbering, batch.sequence
             if begin:
                 numbering.answered(sequence, begin)
             if end < len(batch.requests):
@@ -409,8 +409,8 @@ class SessionWriteQueue(WriteQueue):
         answer_all(batch.take(), error)
 
     def _drop(self, batch: RequestBatch) -> None:
-        if batch.sequence and self.account is not None:
-            self.account.dropped(batch)
+        if batch.sequence and self.client_session is not None:
+            self.client_session.dropped(batch)
 
     def expire(self, batch: RequestBatch) -> None:
         """End a batch whose deadline has passed; one that repeats keeps its place and number."""
@@ -426,12 +426,12 @@ class SessionWriteQueue(WriteQueue):
         super()._time_out(batch, sent)
 
     def _finished(self, batch: RequestBatch) -> None:
-        account = self.account
-        if account is not None:
-            account.answered(batch)
+        client_session = self.client_session
+        if client_session is not None:
+            client_session.answered(batch)
 
     def _released(self) -> None:
         """Send batches that waited for room, or for an earlier command."""
-        account = self.account
-        if self.returned or self.waiting or (account is not None and account.ended):
+        client_session = self.client_session
+        if self.returned or self.waiting or (client_session is not None and client_session.ended):
             self._hooks.wake()

@@ -38,8 +38,8 @@ from raft.client.read_balancing import ReadBalancer
 from raft.client.recording import Recording, Target
 from raft.client.results import ClientCodec
 from raft.client.search import OF_ITSELF, NodeSearch
-from raft.client.session import SavedSession, SessionLife
-from raft.client.waits import FIND_SECONDS, Lookout
+from raft.client.session import SavedSession, SessionKeeper
+from raft.client.waits import FIND_SECONDS, QueryWaiter
 from raft.codec import PLAIN, Codec
 from raft.errors import (
     BadConfiguration,
@@ -181,23 +181,23 @@ class RaftClient:
     ) -> None:
         self._numbers = count()
         self._probes = Probes(self._reactor, self._links, self._search, self._is_needed, self._run)
-        self._lookouts: dict[bool, Lookout] = {}
+        self._query_waiters: dict[bool, QueryWaiter] = {}
         self._twins: list[RaftClient] = []
         hooks = self._hooks()
         self._reads = ReadQueue(limit_bytes, hooks)
-        self._life: SessionLife | None = None
+        self._session_keeper: SessionKeeper | None = None
         self._writes = WriteQueue(limit_bytes, hooks)
         if sessions:
-            self._life = SessionLife(
+            self._session_keeper = SessionKeeper(
                 self._reactor, hooks, self._search, self._timeout_seconds, limit_bytes, self._run
             )
-            self._writes = self._life.queue
+            self._writes = self._session_keeper.queue
         if session is not None:
-            if self._life is None:
+            if self._session_keeper is None:
                 raise BadConfiguration("session: it goes with sessions=True")
-            self._life.resume(session)
+            self._session_keeper.resume(session)
         if isinstance(dial, OneCluster):
-            self._search.reach_leader = FirstRequests(self._links, dial, self._life).reach
+            self._search.reach_leader = FirstRequests(self._links, dial, self._session_keeper).reach
 
     def _make_spread(self, limit_bytes: int, addresses: list[str]) -> ReadBalancer:
         return ReadBalancer(
@@ -378,9 +378,9 @@ class RaftClient:
             payload, seconds = self._codec.encode(query), checked_wait(timeout, min_index)
         except RaftError as error:
             return fail(error)
-        if anywhere not in self._lookouts:
+        if anywhere not in self._query_waiters:
             find = partial(self._start, FIND_SECONDS, self._node_to_wait_at, anywhere)
-            self._lookouts[anywhere] = Lookout(
+            self._query_waiters[anywhere] = QueryWaiter(
                 self._reactor,
                 self._links,
                 find,
@@ -388,10 +388,10 @@ class RaftClient:
                 lambda: self._closed,
                 self._probes.start,
             )
-        lookout = self._lookouts[anywhere]
+        query_waiter = self._query_waiters[anywhere]
         if not anywhere:
-            lookout.prefer(self._links.kept)
-        answer = lookout.wait((payload, self._seconds() + seconds, min_index))
+            query_waiter.prefer(self._links.kept)
+        answer = query_waiter.wait((payload, self._seconds() + seconds, min_index))
         return answer.addCallback(self._codec.read) if self._codec.is_typed else answer
 
     async def _node_to_wait_at(self, remaining: Remaining, anywhere: bool) -> NodeLink:
@@ -620,12 +620,12 @@ class RaftClient:
         None if there is no session yet, or if commands wait that have no number, so
         that the next one is not certain.
         """
-        return self._life.saved if self._life is not None else None
+        return self._session_keeper.saved if self._session_keeper is not None else None
 
     @property
     def has_sessions(self) -> bool:
         """Whether it writes within sessions."""
-        return self._life is not None
+        return self._session_keeper is not None
 
     @property
     def is_closed(self) -> bool:
@@ -667,9 +667,9 @@ class RaftClient:
             Overloaded: writes wait already, so that the next number is not certain.
             BadConfiguration: the client has `sessions=False`.
         """
-        if self._life is None:
+        if self._session_keeper is None:
             return fail(BadConfiguration("sessions: there are none with sessions=False"))
-        return self._start(timeout, self._life.open)
+        return self._start(timeout, self._session_keeper.open)
 
     def close(self, keep_session: bool = False) -> Deferred[None]:
         """End everything: fire when all connections are closed; calls afterwards fail.
@@ -696,8 +696,8 @@ class RaftClient:
             if self._recording is not None:
                 self._recording.close()
             self._ended: Deferred[None] = succeed(None)
-            if self._life is not None:
-                self._ended = self._life.close(self._links.kept, keep_session)
+            if self._session_keeper is not None:
+                self._ended = self._session_keeper.close(self._links.kept, keep_session)
         twins = [twin.close() for twin in self._twins]
         closed: Deferred[None] = Deferred()
 
@@ -776,7 +776,7 @@ class RaftClient:
         return batch
 
     def _last_error(self) -> RaftError | None:
-        return self._search.last_error or (self._life.last_error if self._life is not None else None)
+        return self._search.last_error or (self._session_keeper.last_error if self._session_keeper is not None else None)
 
     def _split(self, batch: RequestBatch, count: int) -> RequestBatch:
         rest = batch.split(count, next(self._numbers))
@@ -834,13 +834,13 @@ class RaftClient:
     @property
     def _owes(self) -> bool:
         """Whether an answer is missing for which the connection must be watched."""
-        if self._reads.sent or (self._life is not None and self._writes.sent):
+        if self._reads.sent or (self._session_keeper is not None and self._writes.sent):
             return True
         return self._spread is not None and bool(self._spread.queue.sent)
 
     def _is_needed(self, link: NodeLink) -> bool:
         """Tell whether `link` carries a write that cannot be repeated elsewhere."""
-        return self._life is None and any(each.link is link for each in self._writes.sent.values())
+        return self._session_keeper is None and any(each.link is link for each in self._writes.sent.values())
 
     @property
     def _is_wanted(self) -> bool:

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from raft.client.connections import NodeLink, NodeLinks
 from raft.client.route import FoundCluster
-from raft.client.session import SessionLife
+from raft.client.session import SessionKeeper
 from raft.errors import PeerRefused
 from raft.runtime.name_resolver import with_rotating_names
 from raft.transport import commands
@@ -69,7 +69,7 @@ class FirstRequests:
 
     links: NodeLinks
     cluster: OneCluster
-    life: SessionLife | None
+    life: SessionKeeper | None
 
     async def reach(self, address: str, seconds: float) -> NodeLink:
         """Do as `NodeLinks.reach`; a new connection has its first answers on the way."""

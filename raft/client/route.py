@@ -111,7 +111,7 @@ class FoundCluster:
         """Know none yet."""
         self._found = ""
         # Whether the cluster was recovered, and when, if it says so.
-        self._life = False, 0
+        self._session_keeper = False, 0
 
     def meet(self, theirs: str, recovered_at: int) -> bool:
         """Take a node's cluster id; return whether the client moves on to a recovered cluster.
@@ -125,7 +125,7 @@ class FoundCluster:
         life = "+" in theirs, recovered_at
         if reason := self._rejection_reason(theirs, life):
             raise PeerRefused(reason)
-        before, self._found, self._life = self._found, theirs, life
+        before, self._found, self._session_keeper = self._found, theirs, life
         return bool(before)
 
     def _rejection_reason(self, theirs: str, life: tuple[bool, int]) -> str:
@@ -137,7 +137,7 @@ class FoundCluster:
                 f"the node belongs to cluster {theirs}, and this client found {found} before; make "
                 "a new client for another cluster"
             )
-        if life < self._life:
+        if life < self._session_keeper:
             return (
                 f"the node was left behind in {theirs}, when the cluster was recovered as {found}"
             )

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
 
 from raft.batching.request_queues import Hooks
-from raft.batching.session_writes import Account, SessionWriteQueue
+from raft.batching.session_writes import ClientSession, SessionWriteQueue
 from raft.client.connections import NodeLink
 from raft.client.links import Link
 from raft.client.search import NodeSearch
@@ -35,7 +35,7 @@ CLOSE_SECONDS: Final = 1.0
 """The longest time that closing waits for the cluster to end the session."""
 
 
-class SessionLife:
+class SessionKeeper:
     """Opens sessions for a queue of writes, keeps them while it is idle, closes the last one."""
 
     def __init__(
@@ -69,9 +69,9 @@ class SessionLife:
     def saved(self) -> SavedSession | None:
         """The session to save at this moment; None if the next number is not certain."""
         queue = self.queue
-        if queue.account is None or queue.account.ended or queue.has_unnumbered:
+        if queue.client_session is None or queue.client_session.ended or queue.has_unnumbered:
             return None
-        numbering = queue.account.numbering
+        numbering = queue.client_session.numbering
         opened = numbering.opened
         return SavedSession(
             opened.id, numbering.next_sequence, opened.results, opened.timeout_seconds
@@ -80,7 +80,7 @@ class SessionLife:
     def resume(self, saved: SavedSession) -> None:
         """Go on with a session from before the application's restart."""
         opened = OpenedSession(saved.id, saved.timeout_seconds, saved.results, 0)
-        self._begin(Account(Numbering(opened, saved.next_sequence), True, True))
+        self._begin(ClientSession(Numbering(opened, saved.next_sequence), True, True))
 
     # -- Opening -----------------------------------------------------------------------------
 
@@ -91,8 +91,8 @@ class SessionLife:
             Timeout: there was none in time.
             Overloaded: the next number is not certain.
         """
-        account = self.queue.account
-        if account is None or account.ended:
+        client_session = self.queue.client_session
+        if client_session is None or client_session.ended:
             self.queue.wants_session = True
             self._hooks.wake()
             await self._opened_within(remaining())
@@ -124,13 +124,13 @@ class SessionLife:
 
     def ask_early(self, connection: ClientConnection) -> None:
         """Ask for a session behind the greeting, if one is needed; `take_early` follows."""
-        if self.queue.account is None and self.queue.wanted and not self._asked:
+        if self.queue.client_session is None and self.queue.wanted and not self._asked:
             connection.early[commands.OpenSession] = self._send_request(connection)
 
     def take_early(self, link: NodeLink) -> None:
         """Use the answer to `ask_early`: the node has shown that it is of the right cluster."""
         asked = link.connection.early.pop(commands.OpenSession, None)
-        if asked is not None and self.queue.account is None:
+        if asked is not None and self.queue.client_session is None:
             self._await(link, asked)
         elif asked is not None:
             asked.addErrback(lambda _: None)
@@ -147,13 +147,13 @@ class SessionLife:
     def _opened(self, opened: OpenedSession, link: NodeLink) -> None:
         self._asked.discard(link)
         link.answered(self._seconds())
-        if self.queue.closed is None and self.queue.account is None:
+        if self.queue.closed is None and self.queue.client_session is None:
             self.last_error = None
             self._hooks.delivered()
-            self._begin(Account(Numbering(opened)))
+            self._begin(ClientSession(Numbering(opened)))
 
-    def _begin(self, account: Account) -> None:
-        self.queue.begin(account)
+    def _begin(self, client_session: ClientSession) -> None:
+        self.queue.begin(client_session)
         self._kept_at = self._seconds()
         self._arm()
         self._tell(None)
@@ -162,7 +162,7 @@ class SessionLife:
         self._asked.discard(link)
         link.failed(failure, self._seconds())
         error: BaseException = failure.value  # type: ignore[assignment]
-        if self.queue.closed is not None or self.queue.account is not None:
+        if self.queue.closed is not None or self.queue.client_session is not None:
             return
         if isinstance(error, RaftError) and meaning(error) is not Meaning.FINAL:
             self.last_error = error
@@ -178,9 +178,9 @@ class SessionLife:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        account = self.queue.account
-        if account is not None and self.queue.closed is None:
-            interval = account.numbering.opened.timeout_seconds / KEEP_PARTS
+        client_session = self.queue.client_session
+        if client_session is not None and self.queue.closed is None:
+            interval = client_session.numbering.opened.timeout_seconds / KEEP_PARTS
             wait = max(interval - self._idle_seconds(), interval / 10)
             self._timer = self._reactor.callLater(wait, self._fired)
 
@@ -189,20 +189,20 @@ class SessionLife:
 
     def _fired(self) -> None:
         self._timer = None
-        account = self.queue.account
-        if account is None or account.ended:
+        client_session = self.queue.client_session
+        if client_session is None or client_session.ended:
             # Opening the next session arms it.
             return
-        if self._idle_seconds() < account.numbering.opened.timeout_seconds / KEEP_PARTS:
+        if self._idle_seconds() < client_session.numbering.opened.timeout_seconds / KEEP_PARTS:
             self._arm()
         else:
-            self._run(self._keep(account)).addBoth(lambda _: self._arm())
+            self._run(self._keep(client_session)).addBoth(lambda _: self._arm())
 
-    async def _keep(self, account: Account) -> None:
+    async def _keep(self, client_session: ClientSession) -> None:
         deadline = self._seconds() + min(
-            KEEP_SECONDS, account.numbering.opened.timeout_seconds / KEEP_PARTS
+            KEEP_SECONDS, client_session.numbering.opened.timeout_seconds / KEEP_PARTS
         )
-        packed = pack_sessions([account.numbering.opened.id])
+        packed = pack_sessions([client_session.numbering.opened.id])
 
         async def ask(link: Link, seconds: float) -> bool:
             answer = await link.request(
@@ -217,7 +217,7 @@ class SessionLife:
             return
         if is_there:
             self._kept_at = self._seconds()
-        elif self.queue.account is account and not (account.in_doubt and self.queue.is_idle):
+        elif self.queue.client_session is client_session and not (client_session.in_doubt and self.queue.is_idle):
             # Commands from before a restart may still have to be repeated. Until then the session
             # is not given up: in a new one they would be carried out again.
             self.queue.end_session()
@@ -232,13 +232,13 @@ class SessionLife:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        account = self.queue.account
-        if keep or link is None or not link.usable or account is None or account.ended:
+        client_session = self.queue.client_session
+        if keep or link is None or not link.usable or client_session is None or client_session.ended:
             return succeed(None)
         asked = link.request(
             "CloseSessions",
             CLOSE_SECONDS,
-            sessions=pack_sessions([account.numbering.opened.id]),
+            sessions=pack_sessions([client_session.numbering.opened.id]),
             timeout_ms=node_timeout_ms(CLOSE_SECONDS),
         )
         link.connection.flush()

@@ -42,7 +42,7 @@ def _count_down(result: Any, link: NodeLink) -> Any:
 
 
 @define(eq=False)
-class Lookout:
+class QueryWaiter:
     """The node at which queries wait.
 
     Attributes:

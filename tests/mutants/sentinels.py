@@ -975,8 +975,8 @@ SENTINELS = (
         "a write in doubt is repeated in the next session",
         "S7",
         "raft.batching.session_writes",
-        "if batch.in_doubt or account.resumed]",
-        "if account.resumed]",
+        "if batch.in_doubt or client_session.resumed]",
+        "if client_session.resumed]",
         "tests/node/frontend/test_write_once.py::test_what_the_last_copy_came_to_says_nothing_of_those_before",
     ),
     Sentinel(

@@ -22,7 +22,7 @@ from raft.batching.batches import BatchDeadlines, RequestBatch
 from raft.batching.iterators import BulkWrite, Wait
 from raft.batching.pipeline import Pipeline
 from raft.batching.request_queues import Hooks, RequestQueue
-from raft.batching.session_writes import Account, SessionWriteQueue
+from raft.batching.session_writes import ClientSession, SessionWriteQueue
 from raft.batching.slots import Slots
 from raft.codec import Codec
 from raft.core.outputs import Refusal
@@ -175,7 +175,7 @@ class WriteOnce:
     def _open_session(self, _link: object) -> None:
         def opened(session: OpenedSession) -> None:
             self._is_opening = False
-            self._queue.begin(Account(Numbering(session)))
+            self._queue.begin(ClientSession(Numbering(session)))
 
         def failed(failure: Failure) -> None:
             self._is_opening, error = False, failure.value
