@@ -18,7 +18,7 @@ import tempfile
 from collections import defaultdict
 from pathlib import Path
 
-from systems import SYSTEMS, CannotRun, Figures, Shape, Span, System
+from systems import SYSTEMS, CannotRun, Measurements, Shape, Span, System
 
 from raft.tools.bench import facts
 
@@ -35,7 +35,7 @@ SHAPES = (
     Shape("W5", 8, value_bytes=1 << 20),
 )
 LATENCIES = ("p50_ms", "p99_ms")
-Found = dict[str, list[Figures]]
+Found = dict[str, list[Measurements]]
 
 
 def main() -> None:
@@ -104,7 +104,7 @@ def tell(shape: Shape, found: Found, machine: dict[str, object] | None) -> None:
         if not runs:
             continue
         rates = [run["ops_per_second"] for run in runs]
-        row: Figures = {
+        row: Measurements = {
             "workload": shape.workload,
             "outstanding": shape.outstanding,
             "value_bytes": shape.value_bytes,

@@ -28,7 +28,7 @@ START_SECONDS = 30.0
 ANSWER_SECONDS = 60.0
 HOST = "127.0.0.1"
 
-Figures = dict[str, Any]
+Measurements = dict[str, Any]
 
 
 @frozen
@@ -82,7 +82,7 @@ class System(Protocol):
     def missing(self) -> str:
         """Say what is not there, and how to get it; nothing where all is."""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape on a fresh cluster whose files go into `place`."""
 
 
@@ -108,7 +108,7 @@ def started(
         process.communicate()
 
 
-def first_line(process: subprocess.Popen[str], place: Path, seconds: float) -> Figures:
+def first_line(process: subprocess.Popen[str], place: Path, seconds: float) -> Measurements:
     """Return the first object that a process prints."""
     try:
         out, _ = process.communicate(timeout=seconds)
@@ -118,7 +118,7 @@ def first_line(process: subprocess.Popen[str], place: Path, seconds: float) -> F
     if not lines:
         raise CannotRun((place / "errors.log").read_text()[-300:].strip() or "no figures")
     try:
-        found: Figures = json.loads(lines[0])
+        found: Measurements = json.loads(lines[0])
     except ValueError:
         raise CannotRun(f"it told no figures, but {lines[0][:200]!r}") from None
     return found
@@ -144,7 +144,7 @@ class Ours:
         """Nothing can be."""
         return ""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape."""
         words = [shape.workload, "--json", "--runs", "1", "--directory", str(place)]
         words += ["--seconds", str(span.seconds), "--warm-up", str(span.warm_up)]
@@ -169,7 +169,7 @@ class Etcd:
         self._load, why = built("etcd_load", "golang-etcd-server-dev, or go.etcd.io/etcd 3.4")
         return why
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape."""
         with ExitStack() as stack:
             leader = start_etcd(stack, place)
@@ -222,7 +222,7 @@ class HashicorpRaft:
         self._node, why = built("hashicorp_node", packages)
         return why
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape."""
         addresses = ",".join(f"{HOST}:{port}" for port in free_ports(3))
         common = [str(self._node), "--addresses", addresses, "--directory", str(place)]
@@ -256,7 +256,7 @@ class Ra:
         ended = subprocess.run(compiling, capture_output=True, text=True, timeout=60, check=False)
         return f"ra_load.erl does not compile: {ended.stdout[-200:]}" if ended.returncode else ""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape."""
         (port,) = free_ports(1)
         own = {"ERL_EPMD_PORT": str(port), "ERL_EPMD_ADDRESS": HOST}
@@ -286,7 +286,7 @@ class PySyncObj:
         """Say what is not there."""
         return "" if find_spec("pysyncobj") else "pip install pysyncobj"
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape."""
         ports = ",".join(map(str, free_ports(3)))
         words = [ports, str(place), str(shape.outstanding), str(shape.value_bytes)]
@@ -317,7 +317,7 @@ class Pipe:
         """Nothing can be."""
         return ""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Figures:
+    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
         """Measure one shape."""
         words = [str(shape.value_bytes), str(shape.outstanding), str(span.warm_up)]
         words += [str(span.seconds), str(place)]

@@ -17,7 +17,7 @@ NAME_CHARACTERS = 8
 
 
 @frozen
-class Lives:
+class StartHistory:
     """The starts of one directory; `count` is 0 if nothing is known of them.
 
     Attributes:
@@ -28,16 +28,16 @@ class Lives:
     count: int = 0
     names: tuple[str, ...] = ()
 
-    def begin(self, name: str) -> Lives:
+    def begin(self, name: str) -> StartHistory:
         """Return the lives with one more, called `name`."""
-        return Lives(self.count + 1, (name, *self.names)[:KEPT])
+        return StartHistory(self.count + 1, (name, *self.names)[:KEPT])
 
     @property
-    def last(self) -> Lives:
+    def last(self) -> StartHistory:
         """The last start alone: `go_on_from` needs no more of the known lives."""
-        return Lives(self.count, self.names[:1])
+        return StartHistory(self.count, self.names[:1])
 
-    def go_on_from(self, known: Lives) -> bool:
+    def go_on_from(self, known: StartHistory) -> bool:
         """Tell whether these may be of the directory that was last seen with the lives `known`.
 
         If too many starts lie between to tell, they may.

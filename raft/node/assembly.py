@@ -27,7 +27,7 @@ from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.copied_state import CopiedState
-from raft.node.health.divergence import DivergenceWatch, Judgement
+from raft.node.health.divergence import DivergenceWatch, DivergenceFound
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.row_checks import RowChecks
@@ -55,7 +55,7 @@ from raft.release import VERSION
 from raft.replica import digest, schemas
 from raft.replica.checksums import IChecksummedStateMachine
 from raft.storage.directory.data_directory import DataDirectory
-from raft.storage.directory.starts import PeerLives
+from raft.storage.directory.starts import PeerStartHistories
 from raft.storage.repair.plan import recover
 from raft.transport.handshake import Handshake, Identity
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
@@ -82,7 +82,7 @@ class Assembly:
     api: NodeApi
     date: Callable[[], float]
     failed: Callable[[BaseException], None]
-    diverged: Callable[[Judgement], None]
+    diverged: Callable[[DivergenceFound], None]
 
     def build(self) -> Recovered:
         """Recover the log and make all components; nothing runs yet."""
@@ -90,7 +90,7 @@ class Assembly:
         node.storage = self.make_storage(node.settings, directory.identity.incarnation)
         recovered = _recover(node, directory)
         # In this order: the start syncs the directory, and so what is read here is durable.
-        noted = directory.peer_lives()
+        noted = directory.peer_start_histories()
         identity = _identity(node, directory)
         rng = random.Random(secrets.randbits(128))
         node.network = PeerNetwork(node.reactor, identity, limits=peer_limits(), rng=rng)
@@ -195,7 +195,7 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
 
 
 def _follow_members(
-    node: Components, noted: PeerLives, diverged: Callable[[Judgement], None]
+    node: Components, noted: PeerStartHistories, diverged: Callable[[DivergenceFound], None]
 ) -> None:
     """Make the components that know the other servers."""
     context, network = node.context, node.network

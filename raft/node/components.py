@@ -56,7 +56,7 @@ from raft.node.watchdog.calls import MachineCalls, Watchdog
 from raft.replica import Replica
 from raft.runtime.monotonic_reactor import MonotonicReactor
 from raft.storage.directory.data_directory import DataDirectory
-from raft.storage.directory.starts import PeerLives
+from raft.storage.directory.starts import PeerStartHistories
 from raft.transport.peer.network import PeerNetwork
 from raft.transport.server.listener import ClientListener
 from raft.transport.tls.node_side import NodeTls
@@ -184,7 +184,7 @@ class Components:
         core = self.pending.core
         return transfer_leadership(self.context, core, self.waiters, target, seconds, transfer_targets)
 
-    def note_peers(self, peers: PeerLives) -> None:
+    def note_peers(self, peers: PeerStartHistories) -> None:
         """Note durably what was seen of other servers' starts."""
         if self.directory is not None:
             self.directory.note_peers(peers)

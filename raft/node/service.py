@@ -38,7 +38,7 @@ from raft.node.assembly import Assembly, StorageFactory
 from raft.node.components import Components
 from raft.node.context import NodeContext
 from raft.node.frontend.http_calls import HttpCalls
-from raft.node.health.divergence import Judgement
+from raft.node.health.divergence import DivergenceFound
 from raft.node.health.observers import Observer, ServingEnded
 from raft.node.health.status import status_of, stopped_status
 from raft.node.log.entries import entry_at
@@ -56,7 +56,7 @@ from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.divergence import Divergence
-from raft.storage.directory.starts import PeerLives
+from raft.storage.directory.starts import PeerStartHistories
 from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
 from raft.storage.wal.log import WriteAheadLog
@@ -696,7 +696,7 @@ class RaftService(Service):
     @property
     def histograms(self) -> Mapping[str, Histogram]:
         """What the node has measured since its start, by the name of the metric."""
-        return self.components.self_check.figures.histograms if self._has_run else {}
+        return self.components.self_check.measurements.histograms if self._has_run else {}
 
     def entry(self, index: int) -> dict[str, object]:
         """Return the committed entry at `index` as a dict of plain values.
@@ -885,7 +885,7 @@ class RaftService(Service):
             closed.addCallback(lambda _: self._end(error))
         self.components.observers.tell(ServingEnded(error))
 
-    def _set_aside(self, found: Judgement) -> None:
+    def _set_aside(self, found: DivergenceFound) -> None:
         """This server's state has diverged: mark its directory, and serve no more [sc-SM4]."""
         self.components.network.flush()
         ours, theirs = f"{found.value:016x}", f"{found.majority_value:016x}"
@@ -935,7 +935,7 @@ class RaftService(Service):
         """Take encoded queries."""
         self.components.read_batch(batch)
 
-    def note_peers(self, peers: PeerLives) -> None:
+    def note_peers(self, peers: PeerStartHistories) -> None:
         """Note durably what was seen of other servers' starts."""
         self.components.note_peers(peers)
 

@@ -14,7 +14,7 @@ from typing import Final
 from attrs import Factory, frozen
 
 from raft.errors import PeerRefused
-from raft.formats.start_history import KEPT, Lives
+from raft.formats.start_history import KEPT, StartHistory
 from raft.transport.arguments import describe_error
 from raft.transport.boxes import Box, encode_box
 from raft.transport.commands import PROTOCOL_VERSION
@@ -32,7 +32,7 @@ class Identity:
     """This server's identity; `cluster_id` is empty until it belongs to a cluster.
 
     `address` is where peers dial it: a server that knows no members yet answers there.
-    `versions` are the oldest and the newest version that its machine has. `lives` are the starts
+    `versions` are the oldest and the newest version that its machine has. `start_history` are the starts
     of its data directory. `term` is the last one that is durable, or 0 if that is not told.
     `digests` is the format of the digests that it compares, or 0. `committed` tells that a leader
     of its cluster has committed an entry, as far as it knows. `member_index` is that of the
@@ -48,7 +48,7 @@ class Identity:
     incarnation: str
     address: str = ""
     versions: tuple[int, int] = (1, 1)
-    lives: Lives = Lives()
+    start_history: StartHistory = StartHistory()
     term: int = 0
     digests: int = 0
     committed: bool = False
@@ -75,7 +75,7 @@ class Handshake:
 
     `role` is `peer` or `client`. `target` is the server that it wants to reach, or empty.
     `address` is where it can be dialled, or empty. `versions` are the oldest and the newest version
-    that its machine has. `lives` are the starts of its data directory. `excluded_index` is that of
+    that its machine has. `start_history` are the starts of its data directory. `excluded_index` is that of
     a committed configuration without the other side, in the answer to it; else 0.
     `term` and all after it are as in `Identity`.
     """
@@ -88,7 +88,7 @@ class Handshake:
     target: str = ""
     address: str = ""
     versions: tuple[int, int] = (1, 1)
-    lives: Lives = Lives()
+    start_history: StartHistory = StartHistory()
     excluded_index: int = 0
     term: int = 0
     digests: int = 0
@@ -115,7 +115,7 @@ def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> 
             (b"target", target.encode()),
             (b"address", identity.address.encode()),
             *_versions(identity),
-            *_lives(identity),
+            *_start_history(identity),
             *_term(identity),
             *_committed(identity),
         ]
@@ -124,7 +124,7 @@ def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> 
 
 def encode_answer(identity: Identity, ask: bytes, excluded_index: int = 0) -> bytes:
     """Return the box that answers a `Hello` asked under the tag `ask`."""
-    pairs = [(b"_answer", ask), *_names(identity), *_versions(identity), *_lives(identity)]
+    pairs = [(b"_answer", ask), *_names(identity), *_versions(identity), *_start_history(identity)]
     pairs += _term(identity)
     if excluded_index:
         pairs.append((b"excluded_index", b"%d" % excluded_index))
@@ -181,12 +181,12 @@ def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
     return [*pairs, (b"oldest_machine", b"%d" % oldest), (b"newest_machine", b"%d" % newest)]
 
 
-def _lives(identity: Identity) -> list[tuple[bytes, bytes]]:
+def _start_history(identity: Identity) -> list[tuple[bytes, bytes]]:
     """Return the pairs of the directory's starts: none if they are unknown."""
-    lives = identity.lives
-    if not lives.count:
+    start_history = identity.start_history
+    if not start_history.count:
         return []
-    return [(b"life_count", b"%d" % lives.count), (b"lives", " ".join(lives.names).encode())]
+    return [(b"life_count", b"%d" % start_history.count), (b"lives", " ".join(start_history.names).encode())]
 
 
 def _term(identity: Identity) -> list[tuple[bytes, bytes]]:
@@ -222,7 +222,7 @@ def read_handshake(box: Box) -> Handshake:
         _text(box, b"target") if b"target" in box else "",
         _text(box, b"address", ADDRESS_BYTES) if b"address" in box else "",
         versions,
-        _read_lives(box),
+        _read_start_history(box),
         _number(box, b"excluded_index", TERM_DIGITS) if b"excluded_index" in box else 0,
         _number(box, b"term", TERM_DIGITS) if b"term" in box else 0,
         _number(box, b"digests") if b"digests" in box else 0,
@@ -239,13 +239,13 @@ def read_handshake(box: Box) -> Handshake:
     )
 
 
-def _read_lives(box: Box) -> Lives:
+def _read_start_history(box: Box) -> StartHistory:
     if b"life_count" not in box:
-        return Lives()
-    lives = Lives(_number(box, b"life_count"), tuple(_text(box, b"lives").split(" ")))
-    if not 0 < len(lives.names) <= min(KEPT, lives.count):
-        raise BadMessage(f"Hello: {len(lives.names)} names for {lives.count} lives")
-    return lives
+        return StartHistory()
+    start_history = StartHistory(_number(box, b"life_count"), tuple(_text(box, b"lives").split(" ")))
+    if not 0 < len(start_history.names) <= min(KEPT, start_history.count):
+        raise BadMessage(f"Hello: {len(start_history.names)} names for {start_history.count} lives")
+    return start_history
 
 
 def _number(box: Box, key: bytes, most_digits: int = 10) -> int:

@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raft.formats.start_history import KEPT, Lives
+from raft.formats.start_history import KEPT, StartHistory
 
 
 def test_each_start_is_one_more_name_and_the_oldest_are_forgotten() -> None:
-    lives = Lives()
+    start_history = StartHistory()
     for number in range(KEPT + 3):
-        lives = lives.begin(str(number))
-    assert lives.count == KEPT + 3
-    assert lives.names == tuple(str(number) for number in range(KEPT + 2, 2, -1))
+        start_history = start_history.begin(str(number))
+    assert start_history.count == KEPT + 3
+    assert start_history.names == tuple(str(number) for number in range(KEPT + 2, 2, -1))
 
 
 @given(common=st.integers(0, 2 * KEPT), seen=st.integers(0, 2 * KEPT), own=st.integers(0, 2 * KEPT))
@@ -22,7 +22,7 @@ def test_an_old_copy_never_passes_for_what_was_seen_unless_too_long_ago(
     common: int, seen: int, own: int
 ) -> None:
     """L5, M9: `common` starts, then a copy is made: one goes on `seen` times, the other `own`."""
-    before = Lives()
+    before = StartHistory()
     for number in range(common):
         before = before.begin(f"common {number}")
     known = copy = before
@@ -42,8 +42,8 @@ def test_an_old_copy_never_passes_for_what_was_seen_unless_too_long_ago(
     assert copy.go_on_from(known) is expected
 
 
-@pytest.mark.parametrize("lives", [Lives(), Lives(3, ("c", "b", "a"))])
-def test_nothing_is_judged_by_what_is_not_known(lives: Lives) -> None:
+@pytest.mark.parametrize("start_history", [StartHistory(), StartHistory(3, ("c", "b", "a"))])
+def test_nothing_is_judged_by_what_is_not_known(start_history: StartHistory) -> None:
     """A program that tells no lives, or a directory from before there were any."""
-    assert lives.go_on_from(Lives())
-    assert Lives().go_on_from(lives)
+    assert start_history.go_on_from(StartHistory())
+    assert StartHistory().go_on_from(start_history)

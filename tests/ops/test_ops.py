@@ -19,7 +19,7 @@ from twisted.internet.protocol import Protocol
 from raft.core.configuration import Member
 from raft.errors import BadConfiguration, StorageFailed
 from raft.machines.kv import KeyValueStore
-from raft.node.health.divergence import Judgement
+from raft.node.health.divergence import DivergenceFound
 from raft.node.health.status import KEYS as STATUS_KEYS
 from raft.node.log.entries import KEYS as ENTRY_KEYS
 from raft.node.service import RaftService
@@ -237,7 +237,7 @@ async def test_a_node_whose_state_has_diverged_says_so(node: RaftService) -> Non
     told = samples(await fetch(node, "/metrics"))
     assert told["raft_compared_index", ""] >= 0
     assert told["raft_disputed_index", ""] == 0
-    node._set_aside(Judgement(5, True, 6, 1, 2, ("n2", "n3")))
+    node._set_aside(DivergenceFound(5, True, 6, 1, 2, ("n2", "n3")))
     told = samples(await fetch(node, "/metrics"))
     assert told["raft_failed", ""] == 1
     assert told["raft_diverged_index", "n1"] == 5

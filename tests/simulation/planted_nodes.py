@@ -357,11 +357,11 @@ def a_restored_store_lacks_a_key(patch: pytest.MonkeyPatch) -> None:
 def a_server_that_started_twice_finds_no_room(patch: pytest.MonkeyPatch) -> None:
     """[D4]: a full disk that is never believed to have room again."""
     load: Any = DataDirectory.load
-    lives: dict[Any, int] = {}
+    start_history: dict[Any, int] = {}
 
     def full(path: str, id: str, cluster: str, files: Any) -> DataDirectory:
-        lives[files.disk] = lives.get(files.disk, 0) + 1
-        if lives[files.disk] > 2:
+        start_history[files.disk] = start_history.get(files.disk, 0) + 1
+        if start_history[files.disk] > 2:
             raise StorageFull("there is no room")
         return load(path, id, cluster, files)  # type: ignore[no-any-return]
 

@@ -20,7 +20,7 @@ from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.errors import RaftError
 from raft.formats.records import Kind, decode, encode
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.interfaces import SnapshotMeta
 from raft.storage.directory.data_directory import (
     DirectoryIdentity,
@@ -28,10 +28,10 @@ from raft.storage.directory.data_directory import (
     encode_identity,
 )
 from raft.storage.directory.starts import (
-    LIVES_NAME,
-    PEER_LIVES_NAME,
+    START_HISTORY_NAME,
+    PEER_START_HISTORY_NAME,
     begin_life,
-    decode_lives,
+    decode_start_history,
     decode_peers,
     write_peers,
 )
@@ -294,14 +294,14 @@ def bootstraps(script):
     )
     script.promise("identity", decode_identity)
     begin_life(script.disk, DIRECTORY)
-    script.promise(LIVES_NAME, decode_lives)
+    script.promise(START_HISTORY_NAME, decode_start_history)
     script.vote(1, None)
     script.append(1, 120)
     identity = DirectoryIdentity("a", "00aa", "cluster")
     replace_file(script.disk, DIRECTORY, "identity", encode_identity(identity))
     script.promise("identity", lambda content, name: belongs(content, name, "cluster"))
-    write_peers(script.disk, DIRECTORY, {"b": ("00bb", Lives(1, ("b" * 8,)))})
-    script.promise(PEER_LIVES_NAME, decode_peers)
+    write_peers(script.disk, DIRECTORY, {"b": ("00bb", StartHistory(1, ("b" * 8,)))})
+    script.promise(PEER_START_HISTORY_NAME, decode_peers)
     script.vote(1)
     script.append(2, 60)
 
@@ -317,7 +317,7 @@ def upgrades_and_restores(script):
     script.writer.close()
     script.open()
     begin_life(script.disk, DIRECTORY)
-    script.promise(LIVES_NAME, decode_lives)
+    script.promise(START_HISTORY_NAME, decode_start_history)
     script.vote(2)
     script.append(1, 3, Kind.VERSION)
     for _ in range(4):

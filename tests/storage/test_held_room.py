@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raft.errors import StorageFull
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.storage.directory.reserved_space import ROOM_NAME
 from raft.storage.directory.starts import begin_life, read_peers, write_peers
 from raft.storage.files import RealFiles
@@ -59,10 +59,10 @@ def test_the_starts_of_others_are_noted_on_a_full_disk(tmp_path: Path) -> None:
     """D4, M9: who restarts beside a server with a full disk is let in."""
     disk = SmallDisk(20)
     begin_life(disk, str(tmp_path))
-    write_peers(disk, str(tmp_path), {"b": ("00bb", Lives(1, ("b" * 8,)))})
+    write_peers(disk, str(tmp_path), {"b": ("00bb", StartHistory(1, ("b" * 8,)))})
     disk.free = 0
     for count in range(2, 6):
-        seen = {"b": ("00bb", Lives(count, (f"{count:08}",)))}
+        seen = {"b": ("00bb", StartHistory(count, (f"{count:08}",)))}
         write_peers(disk, str(tmp_path), seen)
         assert read_peers(disk, str(tmp_path)) == seen
 

@@ -12,7 +12,7 @@ from raft.core.configuration import Configuration, Member
 from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.records import Kind, encode, encode_configuration
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import write_peers
 from raft.storage.files import RealFiles
@@ -263,7 +263,7 @@ def test_without_its_configuration_a_server_must_have_heard_others():
 def with_peers(files):
     """Return the files of a server that has heard another one."""
     disk = ImaginedDisk.holding(files)
-    write_peers(disk, DIRECTORY, {"b": ("00bb", Lives(1, ("b" * 8,)))})
+    write_peers(disk, DIRECTORY, {"b": ("00bb", StartHistory(1, ("b" * 8,)))})
     return disk.contents()
 
 

@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from raft.errors import BadConfiguration, StorageDamaged, StorageFailed, StorageFull
-from raft.formats.start_history import KEPT, Lives
+from raft.formats.start_history import KEPT, StartHistory
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import (
-    LIVES_NAME,
-    PEER_LIVES_NAME,
+    START_HISTORY_NAME,
+    PEER_START_HISTORY_NAME,
     begin_life,
-    decode_lives,
+    decode_start_history,
     decode_peers,
-    encode_lives,
+    encode_start_history,
     encode_peers,
     read_peers,
     write_peers,
@@ -38,7 +38,7 @@ GOLDEN = b"""{
 }
 """
 
-PEERS = {"a": ("0123456789abcdef", Lives(3, ("0123abcd",))), "ä": ("i", Lives(1, ("ef456789",)))}
+PEERS = {"a": ("0123456789abcdef", StartHistory(3, ("0123abcd",))), "ä": ("i", StartHistory(1, ("ef456789",)))}
 GOLDEN_PEERS = """{
   "format_version": 1,
   "servers": {
@@ -70,10 +70,10 @@ def failing(name: str, number: int) -> Callable[[str, int], None]:
 
 
 def test_the_form_never_changes() -> None:
-    lives = Lives(17, ("0123abcd", "ef456789"))
+    start_history = StartHistory(17, ("0123abcd", "ef456789"))
     golden = GOLDEN % b"06ebf3c3"
-    assert encode_lives(lives) == golden
-    assert decode_lives(golden, "lives") == lives
+    assert encode_start_history(start_history) == golden
+    assert decode_start_history(golden, "lives") == start_history
 
 
 def test_each_start_goes_on_from_the_one_before(tmp_path: Path) -> None:
@@ -81,10 +81,10 @@ def test_each_start_goes_on_from_the_one_before(tmp_path: Path) -> None:
     directory = DataDirectory.open(str(tmp_path / "data"), "a")
     seen = [directory.begin_life() for _ in range(KEPT + 2)]
     directory.release()
-    assert [lives.count for lives in seen] == list(range(1, KEPT + 3))
+    assert [start_history.count for start_history in seen] == list(range(1, KEPT + 3))
     assert all(after.go_on_from(before) for before, after in pairwise(seen))
-    assert len({lives.names[0] for lives in seen}) == KEPT + 2
-    assert decode_lives((tmp_path / "data" / LIVES_NAME).read_bytes(), "") == seen[-1]
+    assert len({start_history.names[0] for start_history in seen}) == KEPT + 2
+    assert decode_start_history((tmp_path / "data" / START_HISTORY_NAME).read_bytes(), "") == seen[-1]
 
 
 @pytest.mark.parametrize(
@@ -95,17 +95,17 @@ def test_each_start_goes_on_from_the_one_before(tmp_path: Path) -> None:
         b"\xff",
         b"[" * 5000,
         GOLDEN % b"00000000",
-        encode_lives(Lives(1, ("a", "b"))),
-        encode_lives(Lives(0, ())),
-        encode_lives(Lives(99, ("a",) * (KEPT + 1))),
+        encode_start_history(StartHistory(1, ("a", "b"))),
+        encode_start_history(StartHistory(0, ())),
+        encode_start_history(StartHistory(99, ("a",) * (KEPT + 1))),
     ],
 )
 def test_what_cannot_be_read_is_damage_with_a_remedy(tmp_path: Path, content: bytes) -> None:
     """M9: to begin anew would let an old copy pass."""
-    (tmp_path / LIVES_NAME).write_bytes(content)
+    (tmp_path / START_HISTORY_NAME).write_bytes(content)
     with pytest.raises(StorageDamaged, match="add it again with an empty directory"):
         begin_life(RealFiles(), str(tmp_path))
-    assert (tmp_path / LIVES_NAME).read_bytes() == content
+    assert (tmp_path / START_HISTORY_NAME).read_bytes() == content
 
 
 def test_a_start_that_cannot_be_noted_is_none(tmp_path: Path) -> None:
@@ -123,7 +123,7 @@ def test_the_form_of_what_is_noted_of_others_never_changes() -> None:
     golden = (GOLDEN_PEERS % GOLDEN_PEERS_CHECKSUM).encode()
     assert encode_peers(PEERS) == golden
     assert decode_peers(golden, "") == PEERS
-    more = {"a": ("0123456789abcdef", Lives(3, ("0123abcd", "before"))), "ä": PEERS["ä"]}
+    more = {"a": ("0123456789abcdef", StartHistory(3, ("0123abcd", "before"))), "ä": PEERS["ä"]}
     assert encode_peers(more) == golden, "the last name alone is asked for"
     assert decode_peers(encode_peers({}), "") == {}
 
@@ -136,22 +136,22 @@ def test_the_form_of_what_is_noted_of_others_never_changes() -> None:
         b"\xff",
         b"[" * 5000,
         (GOLDEN_PEERS % "00000000").encode(),
-        encode_peers({"a": ("i", Lives(0, ("x",)))}),
+        encode_peers({"a": ("i", StartHistory(0, ("x",)))}),
     ],
 )
 def test_damage_to_what_is_noted_of_others_is_told_with_a_remedy(
     tmp_path: Path, content: bytes
 ) -> None:
     """M9: to forget it in silence would let an old copy in."""
-    (tmp_path / PEER_LIVES_NAME).write_bytes(content)
+    (tmp_path / PEER_START_HISTORY_NAME).write_bytes(content)
     with pytest.raises(StorageDamaged, match="remove this file and start again"):
         read_peers(RealFiles(), str(tmp_path))
-    assert (tmp_path / PEER_LIVES_NAME).read_bytes() == content
+    assert (tmp_path / PEER_START_HISTORY_NAME).read_bytes() == content
 
 
 def test_files_of_a_newer_program_are_not_called_damaged(tmp_path: Path) -> None:
     """The remedy for damage, to begin anew, would be the wrong one for them."""
-    for name in (LIVES_NAME, PEER_LIVES_NAME):
+    for name in (START_HISTORY_NAME, PEER_START_HISTORY_NAME):
         (tmp_path / name).write_bytes(b'{"format_version": 2, "more": []}')
     with pytest.raises(BadConfiguration, match="newer version"):
         begin_life(RealFiles(), str(tmp_path))
@@ -164,7 +164,7 @@ def test_what_is_noted_of_others_outlives_every_crash() -> None:
     disk, noted = ImaginedDisk(), [{}]
     done = [0]
     for count in range(1, 4):
-        noted.append({"a": ("i", Lives(count, (str(count),))), "b": ("j", Lives(1, ("b",)))})
+        noted.append({"a": ("i", StartHistory(count, (str(count),))), "b": ("j", StartHistory(1, ("b",)))})
         write_peers(disk, "/imagined", noted[-1])
         done.append(len(disk.operations))
     for at, files in disk.crash_states():
@@ -180,7 +180,7 @@ def test_what_is_noted_of_others_outlives_every_crash() -> None:
 def test_what_was_read_of_others_is_durable_once_the_start_is_noted() -> None:
     """M9: a name may be visible after a crash and not on the disk; nobody writes it again."""
     disk = ImaginedDisk()
-    old, new = ({"a": ("i", Lives(count, (str(count),)))} for count in (1, 2))
+    old, new = ({"a": ("i", StartHistory(count, (str(count),)))} for count in (1, 2))
     write_peers(disk, "/imagined", old)
     disk.fault = failing("sync_directory", errno.EIO)
     with pytest.raises(StorageFailed):

@@ -12,7 +12,7 @@ from twisted.internet.testing import StringTransport
 
 from raft.core import messages as m
 from raft.core.configuration import Configuration, Member
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.numbering import SessionCall
 from raft.transport import boxes, commands, wire
 from raft.transport.client.protocol import ClientConnection
@@ -26,7 +26,7 @@ GOLDEN = HERE / "golden_boxes.txt"
 APPEND = m.AppendEntries(3, 7, 2, m.Entries(8), 6, 41)
 IDENTITY = Identity("cluster", "a", "i-a", "tcp:10.0.0.1:7000")
 VERSIONED = evolve(IDENTITY, versions=(2, 3))
-STARTED = evolve(IDENTITY, lives=Lives(17, ("0123abcd", "ef456789")))
+STARTED = evolve(IDENTITY, start_history=StartHistory(17, ("0123abcd", "ef456789")))
 
 SESSION = bytes(range(16))
 

@@ -61,7 +61,7 @@ class DigestNetwork(Protocol):
 
 
 @frozen
-class Judgement:
+class DivergenceFound:
     """That this server has diverged.
 
     Attributes:
@@ -106,7 +106,7 @@ class Narrowing:
     `is_known` tells whether they are known to be the same at `low`.
     """
 
-    judgement: Judgement
+    divergence_found: DivergenceFound
     low: int
     high: int
     is_known: bool
@@ -130,7 +130,7 @@ class DivergenceWatch:
 
     context: NodeContext
     network: DigestNetwork
-    set_aside: Callable[[Judgement], None]
+    set_aside: Callable[[DivergenceFound], None]
     """Is told that this server has diverged."""
     agreed_index: int = 0
     due_index: int = 0
@@ -221,7 +221,7 @@ class DivergenceWatch:
             return
         narrowing = self.narrowing
         if narrowing is not None:
-            if sender in narrowing.judgement.majority and message.index == narrowing.asked:
+            if sender in narrowing.divergence_found.majority and message.index == narrowing.asked:
                 self._narrow(narrowing, message)
             return
         if message.value is not None:
@@ -397,8 +397,8 @@ class DivergenceWatch:
         if low < oldest:
             # The entry before the first one has the same digest everywhere.
             low, is_known = oldest, oldest == 0
-        judgement = Judgement(index, False, index, mine, right, tuple(peers))
-        narrowing = Narrowing(judgement, min(low, index - 1), index, is_known)
+        divergence_found = DivergenceFound(index, False, index, mine, right, tuple(peers))
+        narrowing = Narrowing(divergence_found, min(low, index - 1), index, is_known)
         self.narrowing = narrowing
         self.context.replica.is_diverged = True
         narrowing.deadline = self.context.reactor.callLater(NARROWING_SECONDS, self._narrowed)
@@ -418,7 +418,7 @@ class DivergenceWatch:
         value, narrowing.asked = digest.at(index), index
         message = StateDigest(index, value, digest.origin, asks=True)
         # The first answer will do: one of them may be gone.
-        majority = narrowing.judgement.majority
+        majority = narrowing.divergence_found.majority
         sent = [self.network.send_digest(peer, message) for peer in majority]
         if not any(sent):
             self._narrowed()
@@ -443,9 +443,9 @@ class DivergenceWatch:
             return
         if narrowing.deadline.active():
             narrowing.deadline.cancel()
-        found = narrowing.judgement
+        found = narrowing.divergence_found
         is_exact = narrowing.is_known and narrowing.high - narrowing.low <= 1
-        found = Judgement(
+        found = DivergenceFound(
             index=narrowing.high,
             is_exact=is_exact,
             compared_index=found.compared_index,

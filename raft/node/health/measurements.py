@@ -26,7 +26,7 @@ class Load(msgspec.Struct, frozen=True):
 
 
 @define(eq=False)
-class Figures:
+class Measurements:
     """Empties, once a second, the queues that the turns and the disk's thread fill.
 
     Attributes:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from raft.core.outputs import Role, RoleChanged
-from raft.node.health.measurements import Figures, usual
+from raft.node.health.measurements import Measurements, usual
 from raft.node.health.memory import Memory
 from raft.node.health.outages import Outages
 from raft.node.health.reports import Condition, NodeReport, Reports
@@ -59,11 +59,11 @@ class SelfCheck:
         self._context = context = turn.context
         # An application's own storage may measure nothing.
         syncs: Callable[[], Any] = partial(getattr, context.storage, "sync_seconds", deque())
-        self.figures = Figures(turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes)
+        self.measurements = Measurements(turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes)
         self.reports = Reports(context, network)
         self.memory = Memory(context, turn.pending, self.reports.quotas)
         slow_calls.own_report = lambda: self.reports.newest.get(context.id)
-        self.slow_leader = SlowLeader(context, self.figures, self.reports, transfer_leadership)
+        self.slow_leader = SlowLeader(context, self.measurements, self.reports, transfer_leadership)
         self.rows: RowChecks | None = None
         self.election_count = 0
         self.due = math.inf
@@ -166,7 +166,7 @@ class SelfCheck:
             is_settled = self._report(now, seconds, stalled, lag, unsaved) and not is_new
             self._seen, self._reports_at = seen, reports.ticks + (IDLE_CHECKS if is_settled else 1)
         else:
-            self.figures.rest(stalled)
+            self.measurements.rest(stalled)
         if self.rows is not None:
             self.rows.check(now)
         if reports.is_news:
@@ -181,7 +181,7 @@ class SelfCheck:
         uncommitted_bytes = server.log.size_bytes(
             server.commit_index + 1, server.log.last_index + 1
         )
-        load = self.figures.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
+        load = self.measurements.take(seconds, stalled, lag, unsaved, uncommitted_bytes)
         self.memory.check()
         self.outages.check(now, load.write_p50_seconds)
         is_fit = not self.slow_leader.slowness(times=2) and not self._own_unreadiness()
@@ -208,8 +208,8 @@ class SelfCheck:
     def _condition(self, now: float) -> Condition:
         context, snapshots, log = self._context, self._turn.snapshots, self._context.server.log
         return Condition(
-            sync_seconds=usual(self.figures.disk),
-            stall_seconds=usual(self.figures.reactor),
+            sync_seconds=usual(self.measurements.disk),
+            stall_seconds=usual(self.measurements.reactor),
             slow=self.slow_leader.slowness(),
             log_bytes=log.size_bytes(log.first_index, log.last_index + 1),
             snapshot_index=context.server.snapshot_index,

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from raft.core.outputs import Role, RoleChanged
 from raft.errors import RaftError
 from raft.node.context import NodeContext
-from raft.node.health.measurements import WINDOW, Figures, usual
+from raft.node.health.measurements import WINDOW, Measurements, usual
 from raft.node.health.reports import Reports
 from raft.node.health.slowness import SLOW
 
@@ -45,7 +45,7 @@ class SlowLeader:
     """
 
     context: NodeContext
-    figures: Figures
+    measurements: Measurements
     reports: Reports
     transfer_leadership: Callable[[str, float], Deferred[str]]
     counts: dict[str, int] = Factory(lambda: dict.fromkeys(REASONS, 0))
@@ -61,8 +61,8 @@ class SlowLeader:
         settings = self.context.settings
         # A process that stands still also holds up the thread that measures the disk.
         for kind, recent, limit in (
-            ("slow-reactor", self.figures.reactor, settings.slow_reactor_seconds),
-            ("slow-disk", self.figures.disk, settings.slow_disk_seconds),
+            ("slow-reactor", self.measurements.reactor, settings.slow_reactor_seconds),
+            ("slow-disk", self.measurements.disk, settings.slow_disk_seconds),
         ):
             limit = SLOW * settings.options.election_timeout_seconds if limit is None else limit
             if limit and sum((each or 0) > limit for each in recent) >= times:
@@ -98,7 +98,7 @@ class SlowLeader:
     async def _transfer_leadership(self, kind: str, transfer_target: str) -> None:
         id, recent = (
             self.context.id,
-            self.figures.disk if kind == "slow-disk" else self.figures.reactor,
+            self.measurements.disk if kind == "slow-disk" else self.measurements.reactor,
         )
         reason = REASONS[kind].format(seconds=usual(recent))
         _log.warn("{id} hands the lead to {transfer_target}: {reason}", id=id, transfer_target=transfer_target, reason=reason)

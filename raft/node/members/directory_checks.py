@@ -18,9 +18,9 @@ from twisted.logger import Logger
 from raft.core.messages import Message, PreVote, PreVoteResult
 from raft.core.server import Server
 from raft.errors import StorageFailed, StorageFull
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.node.context import NodeContext
-from raft.storage.directory.starts import PeerLives
+from raft.storage.directory.starts import PeerStartHistories
 from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
@@ -95,8 +95,8 @@ class ClonedDirectories:
         return (
             answering is not None
             and answering.incarnation == handshake.incarnation
-            and bool(answering.lives.names and handshake.lives.names)
-            and answering.lives.names[0] != handshake.lives.names[0]
+            and bool(answering.start_history.names and handshake.start_history.names)
+            and answering.start_history.names[0] != handshake.start_history.names[0]
         )
 
     def _look_again(self, handshake: Handshake) -> None:
@@ -106,7 +106,7 @@ class ClonedDirectories:
         it would cut the connections of the first one for ever. But once for each of its starts: a
         machine may lose power twice in a minute.
         """
-        id, start = handshake.server_id, handshake.lives.names[0]
+        id, start = handshake.server_id, handshake.start_history.names[0]
         now, answering = self.clock(), self.network.handshake_of(id)
         _, since, looked = self._looked_for.get(id, (None, -math.inf, ""))
         if answering is not None and (start != looked or now - since >= REDIAL_SECONDS):
@@ -129,26 +129,26 @@ class KnownStarts:
     """
 
     context: NodeContext
-    noted: PeerLives
-    seen: dict[str, tuple[str, Lives]]
-    _write: Callable[[PeerLives], None]
+    noted: PeerStartHistories
+    seen: dict[str, tuple[str, StartHistory]]
+    _write: Callable[[PeerStartHistories], None]
 
     def rejection_reason(self, handshake: Handshake) -> str | None:
         """Return why this cannot be the directory that was seen last, or None."""
-        incarnation, known = self.seen.get(handshake.server_id, ("", Lives()))
-        if incarnation != handshake.incarnation or handshake.lives.go_on_from(known):
+        incarnation, known = self.seen.get(handshake.server_id, ("", StartHistory()))
+        if incarnation != handshake.incarnation or handshake.start_history.go_on_from(known):
             return None
         return (
             f"server {handshake.server_id!r} was last seen at start {known.count} of its data "
-            f"directory ({known.names[0]}), and this is start {handshake.lives.count} of one that "
+            f"directory ({known.names[0]}), and this is start {handshake.start_history.count} of one that "
             f"does not know of it: an old copy was put back, or a copy runs twice; {REJOIN}"
         )
 
     def see(self, handshake: Handshake) -> bool:
         """Remember a start, and note it before its server is answered; False if that fails."""
-        if not handshake.lives.count:
+        if not handshake.start_history.count:
             return True
-        self.seen[handshake.server_id] = handshake.incarnation, handshake.lives
+        self.seen[handshake.server_id] = handshake.incarnation, handshake.start_history
         return self.note()
 
     def note(self) -> bool:

@@ -37,12 +37,12 @@ from twisted.logger import Logger
 
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.checkpoint import Checkpoint
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.storage.directory import rewriting, survivor
 from raft.storage.directory.bootstrap import forget_founding, is_derived
 from raft.storage.directory.checkpoint import read_checkpoint, write_checkpoint
 from raft.storage.directory.divergence import Divergence, read_divergence, write_divergence
-from raft.storage.directory.starts import PeerLives, begin_life, read_peers, write_peers
+from raft.storage.directory.starts import PeerStartHistories, begin_life, read_peers, write_peers
 from raft.storage.files import Files, RealFiles, failure, read_all, replace_file
 
 _log = Logger(namespace="raft.storage")
@@ -242,7 +242,7 @@ class DataDirectory:
             raise failure(self.path, error, "writing the identity") from error
         self.identity = identity
 
-    def begin_life(self) -> Lives:
+    def begin_life(self) -> StartHistory:
         """Note durably that a server starts from here once more; return all its starts. Blocks.
 
         Raises:
@@ -251,11 +251,11 @@ class DataDirectory:
         """
         return begin_life(self._files, self.path)
 
-    def peer_lives(self) -> dict[str, tuple[str, Lives]]:
+    def peer_start_histories(self) -> dict[str, tuple[str, StartHistory]]:
         """Return what was seen of other servers' starts. Blocks."""
         return read_peers(self._files, self.path)
 
-    def note_peers(self, peers: PeerLives) -> None:
+    def note_peers(self, peers: PeerStartHistories) -> None:
         """Note durably what was seen of other servers' starts. Blocks.
 
         Raises:

@@ -1,17 +1,17 @@
 """The start history, in files: a directory's own starts, and the last of each of its peers.
 
-Each start adds one name to the file `lives`. `peer-lives` has the last start that was seen of every
+Each start adds one name to the file `start_history`. `peer-start_history` has the last start that was seen of every
 other member: a server that forgot it in a restart of its own would let an old copy of that member's
 directory in [RULES M9].
 
-`lives` is one JSON object:
+`start_history` is one JSON object:
 
     format_version  1
     count           how often the server was started
     names           of each of the last 16 starts 8 random hexadecimal digits, the newest first
     checksum        CRC-32 of count and names, joined by zero bytes, as 8 hexadecimal digits
 
-`peer-lives` has `format_version` (1), `servers` and `checksum`. `servers` maps the id of a server
+`peer-start_history` has `format_version` (1), `servers` and `checksum`. `servers` maps the id of a server
 to its `incarnation` and to `count` and `name` of its last start. The checksum is made in the same
 way of id, incarnation, count and name of each server, in the order of their ids.
 """
@@ -26,16 +26,16 @@ from zlib import crc32
 import msgspec
 
 from raft.errors import BadConfiguration, StorageDamaged
-from raft.formats.start_history import KEPT, NAME_CHARACTERS, Lives
+from raft.formats.start_history import KEPT, NAME_CHARACTERS, StartHistory
 from raft.storage.directory.reserved_space import replace_in_reserved_space
 from raft.storage.files import Files, failure, read_all
 
-LIVES_NAME = "lives"
-PEER_LIVES_NAME = "peer-lives"
+START_HISTORY_NAME = "lives"
+PEER_START_HISTORY_NAME = "peer-lives"
 
 FORMAT_VERSION = 1
 
-PeerLives = Mapping[str, tuple[str, Lives]]
+PeerStartHistories = Mapping[str, tuple[str, StartHistory]]
 """Server id -> incarnation, and its lives as last seen; the file keeps only the last name."""
 
 
@@ -43,7 +43,7 @@ class _VersionForm(msgspec.Struct):
     format_version: int
 
 
-class _LivesForm(msgspec.Struct, forbid_unknown_fields=True):
+class _StartHistoryForm(msgspec.Struct, forbid_unknown_fields=True):
     format_version: int
     count: int
     names: tuple[str, ...]
@@ -62,30 +62,30 @@ class _PeersForm(msgspec.Struct, forbid_unknown_fields=True):
     checksum: str
 
 
-def encode_lives(lives: Lives) -> bytes:
+def encode_start_history(start_history: StartHistory) -> bytes:
     """Return the file's bytes: one JSON object."""
-    form = _LivesForm(FORMAT_VERSION, lives.count, lives.names, _checksum(lives))
+    form = _StartHistoryForm(FORMAT_VERSION, start_history.count, start_history.names, _checksum(start_history))
     return msgspec.json.format(msgspec.json.encode(form), indent=2) + b"\n"
 
 
-def decode_lives(content: bytes, path: str) -> Lives:
+def decode_start_history(content: bytes, path: str) -> StartHistory:
     """Return the lives in a file's bytes.
 
     Raises BadConfiguration for a newer format, StorageDamaged for anything else.
     """
     try:
         _check_version(content, path)
-        form = msgspec.json.decode(content, type=_LivesForm)
+        form = msgspec.json.decode(content, type=_StartHistoryForm)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise _damaged(path, str(error)) from error
-    lives = Lives(form.count, form.names)
+    start_history = StartHistory(form.count, form.names)
     fits = 0 < len(form.names) <= KEPT and form.count >= len(form.names)
-    if not fits or form.checksum != _checksum(lives):
+    if not fits or form.checksum != _checksum(start_history):
         raise _damaged(path, "its checksum or its numbers do not match its content")
-    return lives
+    return start_history
 
 
-def begin_life(files: Files, path: str) -> Lives:
+def begin_life(files: Files, path: str) -> StartHistory:
     """Write one more life into the directory `path`, durably, and return all. Blocks.
 
     Call it with the directory locked, before the server sends any message.
@@ -95,29 +95,29 @@ def begin_life(files: Files, path: str) -> Lives:
         StorageFailed, StorageFull: the disk refused.
     """
     try:
-        content = _content(files, path, LIVES_NAME)
-        before = Lives()
+        content = _content(files, path, START_HISTORY_NAME)
+        before = StartHistory()
         if content is not None:
-            before = decode_lives(content, os.path.join(path, LIVES_NAME))
-        lives = before.begin(secrets.token_hex(NAME_CHARACTERS // 2))
-        replace_in_reserved_space(files, path, LIVES_NAME, encode_lives(lives))
+            before = decode_start_history(content, os.path.join(path, START_HISTORY_NAME))
+        start_history = before.begin(secrets.token_hex(NAME_CHARACTERS // 2))
+        replace_in_reserved_space(files, path, START_HISTORY_NAME, encode_start_history(start_history))
     except OSError as error:
         raise failure(path, error, "noting the start") from error
-    return lives
+    return start_history
 
 
-def encode_peers(peers: PeerLives) -> bytes:
+def encode_peers(peers: PeerStartHistories) -> bytes:
     """Return the file's bytes: one JSON object, the servers in the order of their ids."""
     servers = {
-        id: _PeerForm(incarnation, lives.count, lives.names[0])
-        for id, (incarnation, lives) in sorted(peers.items())
+        id: _PeerForm(incarnation, start_history.count, start_history.names[0])
+        for id, (incarnation, start_history) in sorted(peers.items())
     }
     form = _PeersForm(FORMAT_VERSION, servers, _peers_checksum(servers))
     return msgspec.json.format(msgspec.json.encode(form), indent=2) + b"\n"
 
 
-def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, Lives]]:
-    """Return the other servers' starts in a file's bytes; raises as `decode_lives` does."""
+def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, StartHistory]]:
+    """Return the other servers' starts in a file's bytes; raises as `decode_start_history` does."""
     try:
         _check_version(content, path)
         form = msgspec.json.decode(content, type=_PeersForm)
@@ -127,11 +127,11 @@ def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, Lives]]:
     if not fits or form.checksum != _peers_checksum(form.servers):
         raise _unusable(path, "its checksum or its numbers do not match its content")
     return {
-        id: (peer.incarnation, Lives(peer.count, (peer.name,))) for id, peer in form.servers.items()
+        id: (peer.incarnation, StartHistory(peer.count, (peer.name,))) for id, peer in form.servers.items()
     }
 
 
-def read_peers(files: Files, path: str) -> dict[str, tuple[str, Lives]]:
+def read_peers(files: Files, path: str) -> dict[str, tuple[str, StartHistory]]:
     """Return the noted starts of other servers; nothing if there is no file. Blocks.
 
     The file may not be on the disk yet: `begin_life` after it syncs the directory.
@@ -141,22 +141,22 @@ def read_peers(files: Files, path: str) -> dict[str, tuple[str, Lives]]:
         StorageFailed: the disk refused.
     """
     try:
-        content = _content(files, path, PEER_LIVES_NAME)
+        content = _content(files, path, PEER_START_HISTORY_NAME)
     except OSError as error:
         raise failure(path, error, "reading the starts of other servers") from error
     if content is None:
         return {}
-    return decode_peers(content, os.path.join(path, PEER_LIVES_NAME))
+    return decode_peers(content, os.path.join(path, PEER_START_HISTORY_NAME))
 
 
-def write_peers(files: Files, path: str, peers: PeerLives) -> None:
+def write_peers(files: Files, path: str, peers: PeerStartHistories) -> None:
     """Replace the noted starts of other servers in the directory `path`, durably. Blocks.
 
     Raises:
         StorageFailed, StorageFull: the disk refused.
     """
     try:
-        replace_in_reserved_space(files, path, PEER_LIVES_NAME, encode_peers(peers))
+        replace_in_reserved_space(files, path, PEER_START_HISTORY_NAME, encode_peers(peers))
     except OSError as error:
         raise failure(path, error, "noting the start of another server") from error
 
@@ -182,8 +182,8 @@ def _check_version(content: bytes, path: str) -> None:
         )
 
 
-def _checksum(lives: Lives) -> str:
-    return _crc(str(lives.count), *lives.names)
+def _checksum(start_history: StartHistory) -> str:
+    return _crc(str(start_history.count), *start_history.names)
 
 
 def _peers_checksum(servers: Mapping[str, _PeerForm]) -> str:

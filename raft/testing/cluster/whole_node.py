@@ -20,7 +20,7 @@ from raft.interfaces import ReadTerms, Recovered
 from raft.node.bounds import Bounds
 from raft.node.context import NodeContext, TurnQueue
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
-from raft.node.health.divergence import DivergenceWatch, Judgement
+from raft.node.health.divergence import DivergenceWatch, DivergenceFound
 from raft.node.settings import NodeSettings
 from raft.node.turn.ticks import Ticks
 from raft.node.turn.turn import Turn
@@ -141,7 +141,7 @@ class WholeNode:
         if self.divergence is not None:
             self.divergence.turned()
 
-    def _set_aside(self, found: Judgement) -> None:
+    def _set_aside(self, found: DivergenceFound) -> None:
         self.turn.fail(Diverged(found.index, found.is_exact))
 
     @property

@@ -36,7 +36,7 @@ Statuses = Mapping[str, Mapping[str, object] | None]
 
 
 @frozen
-class Figures:
+class Measurements:
     """What every process has used so far, and what every node has counted, by name."""
 
     usages: Mapping[str, Usage]
@@ -223,7 +223,7 @@ class Loaded(ABC):
             )
         return row | self.told(before, after, taken, row["ops_per_second"])
 
-    def told(self, before: Figures, after: Figures, seconds: float, rate: float) -> Row:
+    def told(self, before: Measurements, after: Measurements, seconds: float, rate: float) -> Row:
         """Return what processes used and nodes counted between two moments.
 
         `rate` is how many operations a second were answered, or 0 if that has no meaning.
@@ -240,7 +240,7 @@ class Loaded(ABC):
             "nodes": synced(before.counts, after.counts, seconds, begun),
         }
 
-    async def figures(self, used_here: Mapping[str, Usage] | None = None) -> Figures:
+    async def figures(self, used_here: Mapping[str, Usage] | None = None) -> Measurements:
         """Return how much was used and counted so far; what runs here is read last, or given."""
         statuses = await self.statuses()
         # One that has stopped or was set aside tells little more than that.
@@ -261,7 +261,7 @@ class Loaded(ABC):
             for id, status in answered.items()
             if "cpu_seconds" in status and "resident_bytes" in status
         }
-        return Figures({**told, **(used_here or self._used_here())}, counts)
+        return Measurements({**told, **(used_here or self._used_here())}, counts)
 
     @property
     def _outside(self) -> list[Loader]:

@@ -16,7 +16,7 @@ from raft.errors import Diverged, NodeFailed, NotApplied, StorageDamaged, Storag
 from raft.interfaces import Context, Value
 from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
-from raft.node.health.divergence import Judgement
+from raft.node.health.divergence import DivergenceFound
 from raft.node.service import RaftService
 from raft.storage.directory.data_directory import DataDirectory
 from raft.transport.client.dialling import dial
@@ -338,7 +338,7 @@ async def test_a_mark_that_cannot_be_read_or_written_is_told(
         raise StorageFull("no room")
 
     monkeypatch.setattr(DataDirectory, "note_divergence", full)
-    again._set_aside(Judgement(5, True, 6, 1, 2, ("b", "c")))
+    again._set_aside(DivergenceFound(5, True, 6, 1, 2, ("b", "c")))
     assert again.is_set_aside
     assert any("cannot be marked" in line for line in critical(events))
 

@@ -254,7 +254,7 @@ def test_whoever_of_the_majority_answers_is_believed_where_one_is_gone() -> None
     world.run(3.0, lambda: guard_of(wrong).narrowing)
     narrowing = guard_of(wrong).narrowing
     assert narrowing is not None
-    wire.cut |= {(wrong.id, narrowing.judgement.majority[0])}
+    wire.cut |= {(wrong.id, narrowing.divergence_found.majority[0])}
     world.run(1.0, lambda: judged(wrong))
     found = judged(wrong)
     assert found is not None

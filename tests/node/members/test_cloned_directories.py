@@ -15,12 +15,12 @@ from raft.core.messages import PreVote, PreVoteResult, RequestVoteResult
 from raft.core.outputs import Role
 from raft.core.server import Options
 from raft.errors import RaftError, StorageFailed, StorageFull
-from raft.formats.start_history import Lives
+from raft.formats.start_history import StartHistory
 from raft.node.members import connections
 from raft.node.members import directory_checks as cloned_directories
 from raft.node.members.directory_checks import durable_term
 from raft.node.service import RaftService
-from raft.storage.directory.starts import PEER_LIVES_NAME, read_peers
+from raft.storage.directory.starts import PEER_START_HISTORY_NAME, read_peers
 from raft.storage.files import RealFiles
 from raft.transport.handshake import Handshake
 from raft.transport.ports import address_of
@@ -42,7 +42,7 @@ def nodes(tmp_path: Path) -> Any:
 def handshake_of(node: RaftService, **changes: Any) -> Handshake:
     identity = node.identity
     found = Handshake(1, identity.cluster_id, identity.server_id, identity.incarnation)
-    return evolve(found, target="dialled", lives=identity.lives, **changes)
+    return evolve(found, target="dialled", start_history=identity.start_history, **changes)
 
 
 def answer_of(node: RaftService) -> Handshake:
@@ -127,7 +127,7 @@ async def test_servers_that_were_restarted_themselves_still_know_an_old_copy(
     witnesses = [nodes.all["a"], nodes.all["c"]]
     for each in witnesses:
         await until(
-            lambda each=each: each.members.starts.seen["b"][1].names == later.identity.lives.names
+            lambda each=each: each.members.starts.seen["b"][1].names == later.identity.start_history.names
         )
     for id in "bac":
         await stop_one(nodes, id)
@@ -161,19 +161,19 @@ async def test_of_members_alone_the_starts_are_noted_and_of_newcomers_once_they_
         return sorted(read_peers(RealFiles(), str(directory)))
 
     assert noted() == [other.id]
-    stranger = Handshake(1, leader.identity.cluster_id, "x", "i", lives=Lives(1, ("first",)))
+    stranger = Handshake(1, leader.identity.cluster_id, "x", "i", start_history=StartHistory(1, ("first",)))
     stranger = evolve(stranger, versions=leader.identity.versions)
-    before = (directory / PEER_LIVES_NAME).stat().st_ino
+    before = (directory / PEER_START_HISTORY_NAME).stat().st_ino
     assert leader.members.check_handshake(stranger) is None
     assert leader.members.check_handshake(answer_of(other)) is None
-    assert (directory / PEER_LIVES_NAME).stat().st_ino == before, "it was written for nothing"
+    assert (directory / PEER_START_HISTORY_NAME).stat().st_ino == before, "it was written for nothing"
     node = nodes.start("c")
     await leader.add_learner(nodes.member(node))
     await until(lambda: noted() == sorted([other.id, "c"]))
     newcomers = tmp_path / "c"
     await until(lambda: len(read_peers(RealFiles(), str(newcomers))) == 2)
     await leader.remove("c")
-    again = evolve(answer_of(other), lives=other.identity.lives.begin("again"))
+    again = evolve(answer_of(other), start_history=other.identity.start_history.begin("again"))
     assert leader.members.check_handshake(again) is None
     assert noted() == [other.id]
     await nodes.stop()
@@ -193,7 +193,7 @@ async def test_a_disk_that_refuses_a_note_is_told_and_a_full_one_does_no_harm(
         raise errors[0]
 
     monkeypatch.setattr(leader.members.starts, "_write", refuse)
-    second = evolve(answer_of(other), lives=other.identity.lives.begin("second"))
+    second = evolve(answer_of(other), start_history=other.identity.start_history.begin("second"))
     assert leader.members.check_handshake(second) is None
     assert "does not know of it" in str(leader.members.check_handshake(answer_of(other)))
     assert leader.serves
@@ -226,7 +226,7 @@ async def test_a_copied_directory_is_refused_while_the_first_one_answers(
         await until(lambda node=node: node.network.is_connected(first.id))
         answering = node.network.handshake_of(first.id)
         assert answering is not None
-        assert answering.lives == first.identity.lives
+        assert answering.start_history == first.identity.start_history
     # It was looked once who answers, and not with every attempt.
     reason = other.members.check_handshake(handshake_of(copied))
     assert reason is not None
@@ -251,7 +251,7 @@ async def test_who_answers_is_looked_up_again_where_another_life_greets(
     leader = await nodes.leader()
     (other,) = nodes.others(leader)
     await until(lambda: leader.network.is_connected(other.id))
-    again = evolve(handshake_of(other), lives=other.identity.lives.begin("another1"))
+    again = evolve(handshake_of(other), start_history=other.identity.start_history.begin("another1"))
     assert "started again just now" in str(leader.members.check_handshake(again))
     assert not leader.network.is_connected(other.id)
     # Until it is known who answers, nobody else is let in; for a while.
@@ -262,7 +262,7 @@ async def test_who_answers_is_looked_up_again_where_another_life_greets(
     await until(lambda: leader.network.is_connected(other.id))
     assert leader.members.check_handshake(again) is not None
     assert leader.network.is_connected(other.id), "it looks once in a while only"
-    third = evolve(again, lives=again.lives.begin("another2"))
+    third = evolve(again, start_history=again.start_history.begin("another2"))
     assert leader.members.check_handshake(third) is not None
     assert not leader.network.is_connected(other.id), "power may be lost twice in a minute"
     await until(lambda: leader.network.is_connected(other.id))
@@ -307,11 +307,11 @@ async def test_a_greeting_from_before_a_server_was_a_member_is_noted_once_it_is(
 ) -> None:
     """M9: its connection stands, and it need not greet again."""
     (node,) = await nodes.found("a")
-    lives = Lives(3, ("third",))
-    stranger = Handshake(1, node.identity.cluster_id, "x", "i", lives=lives, versions=(1, 2))
+    start_history = StartHistory(3, ("third",))
+    stranger = Handshake(1, node.identity.cluster_id, "x", "i", start_history=start_history, versions=(1, 2))
     assert node.members.check_handshake(stranger) is None
     await node.set_configuration([Member("x", "i", "tcp:127.0.0.1:1", voter=False)], 8.0)
-    assert read_peers(RealFiles(), str(tmp_path / "a")) == {"x": ("i", lives)}
+    assert read_peers(RealFiles(), str(tmp_path / "a")) == {"x": ("i", start_history)}
     await nodes.stop()
 
 
