@@ -19,7 +19,7 @@ from raft.node.frontend.named_callers import NamedCaller
 from raft.node.frontend.withheld_results import WithheldResults
 from raft.node.requests.answers import TOO_LARGE, Answered, Outcome, nobody, pack_outcomes
 from raft.node.requests.batches import Batch, SequenceRange
-from raft.node.requests.outcome_collector import Gathering, outcome_of
+from raft.node.requests.outcome_collector import OutcomeCollector, outcome_of
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
 from raft.numbering import SessionCall
@@ -276,5 +276,5 @@ def gathered(
     """Return what takes the result of each part, so that `answer` gets one for all of them."""
     if len(parts) == 1 and not refused:
         return [answer]
-    gathering = Gathering(answer, refused)
-    return [gathering.part(len(part)) for part in parts]
+    collector = OutcomeCollector(answer, refused)
+    return [collector.part(len(part)) for part in parts]

@@ -15,7 +15,7 @@ def outcome_of(error: RaftError) -> Outcome:
 
 
 @define(eq=False)
-class Gathering:
+class OutcomeCollector:
     """Puts the outcomes of parts, and of what was refused before, into one answer.
 
     If every part failed as a whole and alike, with nothing refused before, that error is the

@@ -27,7 +27,7 @@ from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Time
 from raft.node.bounds import Bounds
 from raft.node.requests.answers import Answered, Outcome
 from raft.node.requests.batches import Batch, SequenceRange, Queue, too_early
-from raft.node.requests.outcome_collector import Gathering
+from raft.node.requests.outcome_collector import OutcomeCollector
 from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
 
@@ -148,8 +148,8 @@ class SessionOrder:
     ) -> None:
         """Let `batch` get the outcomes of those that have its numbers [RULES S8]."""
         answers, count = self.writes.answers, len(batch.payloads)
-        gathering = Gathering(lambda result: answers.put(batch, result), {})
-        takers = [gathering.part(end - begin) for _, _, begin, end in covering]
+        collector = OutcomeCollector(lambda result: answers.put(batch, result), {})
+        takers = [collector.part(end - begin) for _, _, begin, end in covering]
         for taker, (own, first, begin, end) in zip(takers, covering, strict=True):
             own.copies += 1
             first.answer = _telling(first, first.answer, batch, count, taker, begin, end)

@@ -135,7 +135,7 @@ class SendingSnapshots:
 
     context: NodeContext
     in_thread: Callable[..., Deferred[object]]
-    allowance: Allowance
+    rate_limiter: ByteRateLimiter
     damaged: Callable[[], None]
     """Is told that the newest snapshot cannot be read."""
     sent_bytes: int = 0
@@ -236,7 +236,7 @@ class SendingSnapshots:
                 # It may have had more than was known when this began, from before a restart here.
                 if offset <= transfer.acknowledged_bytes:
                     continue
-                if delay := self.allowance.claim(len(piece)):
+                if delay := self.rate_limiter.claim(len(piece)):
                     await self._wait(delay)
                 if not await self._has_window(transfer, offset):
                     return
@@ -259,7 +259,7 @@ class SendingSnapshots:
         return not (transfer.fell_back or transfer.installed)
 
     def _pieces(self, chunk: bytes) -> Iterator[bytes]:
-        rate = self.allowance.bytes_per_second or PIECE_BYTES * PIECES_A_SECOND
+        rate = self.rate_limiter.bytes_per_second or PIECE_BYTES * PIECES_A_SECOND
         most_bytes = max(1, min(rate // PIECES_A_SECOND, PIECE_BYTES))
         for start in range(0, len(chunk), most_bytes):
             yield chunk[start : start + most_bytes]
@@ -309,7 +309,7 @@ def _message(transfer: Transfer, meta: SnapshotMeta) -> ms.InstallSnapshot:
 
 
 @define(eq=False)
-class Allowance:
+class ByteRateLimiter:
     """Grants bytes in the order of the claims, each when those before have had their time.
 
     Attributes:

@@ -29,7 +29,7 @@ from raft.node.requests.pending import PendingRequests
 from raft.node.snapshots.installing import Installing
 from raft.node.snapshots.policy import SnapshotPolicy, first_kept
 from raft.node.snapshots.receiving import Receiving
-from raft.node.snapshots.sending import Allowance, SendingSnapshots
+from raft.node.snapshots.sending import ByteRateLimiter, SendingSnapshots
 from raft.replica.snapshot_format import GivenUp
 
 _log = Logger()
@@ -105,8 +105,8 @@ class Snapshots:
         context = self.context
         self.threads = Threads(context.reactor)
         rate = context.settings.bounds.snapshot_bytes_per_second
-        allowance = Allowance(rate, context.clock)
-        self.sending = SendingSnapshots(context, self.threads.call, allowance, self.take_anew)
+        rate_limiter = ByteRateLimiter(rate, context.clock)
+        self.sending = SendingSnapshots(context, self.threads.call, rate_limiter, self.take_anew)
         self.receiving = Receiving(context, self.threads.call)
         self.installing = Installing(context.replica, context.clock)
 

@@ -45,7 +45,7 @@ from raft.transport.handshake import (
     rejection_reason,
     read_handshake,
 )
-from raft.transport.server.turns import PatientConnection, ReadingTurns
+from raft.transport.server.turns import ThrottledConnection, ReadingTurns
 from raft.transport.wire import BadMessage
 
 LONGEST_TIMEOUT_MS: Final = 86_400_000
@@ -90,7 +90,7 @@ class ClientLimits:
     unauthenticated: int = 256
 
 
-class ClientServer(PatientConnection):
+class ClientServer(ThrottledConnection):
     """One client's connection, on the node's side."""
 
     def __init__(

@@ -83,7 +83,7 @@ class ReadingTurns:
             self._call = self._reactor.callLater(0, self._next)
 
 
-class PatientConnection(BoxConnection):
+class ThrottledConnection(BoxConnection):
     """A connection that is parsed while there is time for it."""
 
     def __init__(self, parser: BoxParser, counters: Counters, turns: ReadingTurns) -> None:

@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 from raft.codec import Codec
 from raft.errors import CommandTooLarge, NotLeader, OutcomeUnknown, Overloaded
 from raft.node.frontend import client_requests as box_parts
-from raft.node.frontend.client_requests import Gathering, checked, outcome_of, parts_of, places_of
+from raft.node.frontend.client_requests import OutcomeCollector, checked, outcome_of, parts_of, places_of
 from raft.numbering import SessionCall
 
 
 def gather(refused: dict[int, Any], results: list[Any], sizes: list[int]) -> Any:
     answers: list[Any] = []
-    gathering = Gathering(answers.append, refused)
-    takers = [gathering.part(size) for size in sizes]
+    collector = OutcomeCollector(answers.append, refused)
+    takers = [collector.part(size) for size in sizes]
     for take, result in list(zip(takers, results, strict=True))[::-1]:
         assert not answers
         take(result)

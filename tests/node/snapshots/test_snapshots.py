@@ -215,7 +215,7 @@ def test_pieces_with_other_borders_go_on_where_the_receiver_stands() -> None:
     # It is given up; the next one is begun as a restarted leader would.
     sending = leader.snapshots.sending
     world.run(60.0, lambda: not sending.is_busy)
-    sending.allowance.bytes_per_second, sending.sent_bytes = 2_100_000, 0
+    sending.rate_limiter.bytes_per_second, sending.sent_bytes = 2_100_000, 0
     chunks.lose = lambda count: False
     wire.heal()
     caught_up(world, behind, leader, 25.0)
