@@ -117,7 +117,7 @@ __all__ = [
     "write",
 ]
 
-_ROOMS = {
+_MODULES = {
     "raft.batching.iterators": ("BlockingBulkWrite", "BulkWrite"),
     "raft.client": ("RaftClient", "SavedSession"),
     "raft.core.configuration": ("Configuration", "Member"),
@@ -139,13 +139,15 @@ _ROOMS = {
     "raft.node.service": ("RaftService",),
     "raft.tap": ("make_node",),
 }
-_ROOM_OF = {name: room for room, names in _ROOMS.items() for name in names}
+_MODULE_OF = {name: room for room, names in _MODULES.items() for name in names}
 
 
 def _load(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'raft' has no attribute {name!r}")
-    found = globals()[name] = getattr(importlib.import_module(_ROOM_OF.get(name, "raft.api")), name)
+    found = globals()[name] = getattr(
+        importlib.import_module(_MODULE_OF.get(name, "raft.api")), name
+    )
     return found
 
 

@@ -199,7 +199,9 @@ class SessionWriteQueue(WriteQueue):
                 waiting.popleft()
                 self._time_out(batch, sent=False)
                 continue
-            if self.window.is_full or not client_session.may_send(client_session.numbering.next_sequence):
+            if self.window.is_full or not client_session.may_send(
+                client_session.numbering.next_sequence
+            ):
                 return
             count = client_session.fitting(len(batch.requests))
             if not count:
@@ -222,7 +224,12 @@ class SessionWriteQueue(WriteQueue):
     def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
         """Tell whether a waiting batch may be sent as it is: the others are for `send`."""
         client_session = self.client_session
-        if client_session is None or client_session.ended or client_session.in_doubt or link is not self._used:
+        if (
+            client_session is None
+            or client_session.ended
+            or client_session.in_doubt
+            or link is not self._used
+        ):
             return False
         count = len(batch.requests)
         return (

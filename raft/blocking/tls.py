@@ -73,7 +73,9 @@ class SocketTls:
             raise cannot_connect(address, cause) from error
         shown: Any = secured.getpeercert()
         found = principal_in(uri for kind, uri in shown.get("subjectAltName", ()) if kind == "URI")
-        rejection_reason = self._nodes.rejection_reason(found, host, lambda: secured.getpeercert(True) or b"")
+        rejection_reason = self._nodes.rejection_reason(
+            found, host, lambda: secured.getpeercert(True) or b""
+        )
         if rejection_reason:
             secured.close()
             raise PeerRefused(f"{plain_address(address)}: {rejection_reason}")

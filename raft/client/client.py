@@ -776,7 +776,9 @@ class RaftClient:
         return batch
 
     def _last_error(self) -> RaftError | None:
-        return self._search.last_error or (self._session_keeper.last_error if self._session_keeper is not None else None)
+        return self._search.last_error or (
+            self._session_keeper.last_error if self._session_keeper is not None else None
+        )
 
     def _split(self, batch: RequestBatch, count: int) -> RequestBatch:
         rest = batch.split(count, next(self._numbers))
@@ -840,7 +842,9 @@ class RaftClient:
 
     def _is_needed(self, link: NodeLink) -> bool:
         """Tell whether `link` carries a write that cannot be repeated elsewhere."""
-        return self._session_keeper is None and any(each.link is link for each in self._writes.sent.values())
+        return self._session_keeper is None and any(
+            each.link is link for each in self._writes.sent.values()
+        )
 
     @property
     def _is_wanted(self) -> bool:

@@ -217,7 +217,9 @@ class SessionKeeper:
             return
         if is_there:
             self._kept_at = self._seconds()
-        elif self.queue.client_session is client_session and not (client_session.in_doubt and self.queue.is_idle):
+        elif self.queue.client_session is client_session and not (
+            client_session.in_doubt and self.queue.is_idle
+        ):
             # Commands from before a restart may still have to be repeated. Until then the session
             # is not given up: in a new one they would be carried out again.
             self.queue.end_session()
@@ -233,7 +235,13 @@ class SessionKeeper:
             self._timer.cancel()
             self._timer = None
         client_session = self.queue.client_session
-        if keep or link is None or not link.usable or client_session is None or client_session.ended:
+        if (
+            keep
+            or link is None
+            or not link.usable
+            or client_session is None
+            or client_session.ended
+        ):
             return succeed(None)
         asked = link.request(
             "CloseSessions",

@@ -27,7 +27,7 @@ from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
 from raft.node.health.copied_state import CopiedState
-from raft.node.health.divergence import DivergenceWatch, DivergenceFound
+from raft.node.health.divergence import DivergenceFound, DivergenceWatch
 from raft.node.health.log_repair import LogRepair
 from raft.node.health.outages import Outages
 from raft.node.health.row_checks import RowChecks
@@ -293,7 +293,9 @@ def _watch_service(node: Components) -> None:
     has_expired = bool if tls is None else tls.has_expired
     outages = Outages(context, node.pending, node.self_check.reports, client_port, has_expired)
     node.self_check.outages = outages
-    node.unfit_leader = UnfitLeader(context, outages.own_fault, outages.can_lead, node.transfer_leadership)
+    node.unfit_leader = UnfitLeader(
+        context, outages.own_fault, outages.can_lead, node.transfer_leadership
+    )
 
 
 def _identity_for_clients(node: Components, identity: Identity) -> Identity:

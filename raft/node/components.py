@@ -182,7 +182,9 @@ class Components:
     ) -> Deferred[str]:
         """Transfer the leadership to `target`, or to the best of `transfer_targets` or of all voters."""
         core = self.pending.core
-        return transfer_leadership(self.context, core, self.waiters, target, seconds, transfer_targets)
+        return transfer_leadership(
+            self.context, core, self.waiters, target, seconds, transfer_targets
+        )
 
     def note_peers(self, peers: PeerStartHistories) -> None:
         """Note durably what was seen of other servers' starts."""

@@ -66,7 +66,7 @@ from raft.transport.tls.node_side import NodeTls
 
 if TYPE_CHECKING:
     from raft.ops.api.server import Api
-    from raft.ops.http import OpsDoor
+    from raft.ops.http import HttpServer
 
 _log = Logger()
 
@@ -150,7 +150,7 @@ class RaftService(Service):
         self.usage: Callable[[], Mapping[str, object]] = dict
         self.date: Callable[[], float] = time.time
         self.ended: Deferred[BaseException | None] = Deferred()
-        self.ops: OpsDoor | None = None
+        self.ops: HttpServer | None = None
         self._make_storage = make_storage
         if open_directory == DataDirectory.open:
             open_directory = partial(DataDirectory.open, files=RealFiles(settings.keys))
@@ -802,9 +802,9 @@ class RaftService(Service):
             )
         if settings.http_endpoint:
             # Without it, nothing pays for importing a web server.
-            from raft.ops.http import OpsDoor
+            from raft.ops.http import HttpServer
 
-            self.ops = OpsDoor(self, self.reactor, self._api() if settings.http_api else None)
+            self.ops = HttpServer(self, self.reactor, self._api() if settings.http_api else None)
             self.components.self_check.has_news = self.ops.look_soon
             at_once(self.ops.listen(settings.http_endpoint, self.tls), "listen.http")
         self._log_ports()

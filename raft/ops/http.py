@@ -30,7 +30,7 @@ from raft.ops.shown import ShownNode
 from raft.security.names import Principal
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
 from raft.transport.host_names import is_among
-from raft.transport.strangers import pace_accepts
+from raft.transport.unauthenticated import pace_accepts
 from raft.transport.tls.node_side import NodeTls
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ INDEX = "".join(
 ).encode()
 
 
-class OpsDoor:
+class HttpServer:
     """Answers HTTP for one node, from `listen` until `stop`.
 
     Attributes:
@@ -104,7 +104,7 @@ class OpsDoor:
         self._events = EventStreams(node, reactor)
         pages = _Pages(node, self._metrics, self._events, api)
         site, grace_seconds = _QuietSite(pages, reactor, api), GRACE_SECONDS if api else 0.0
-        self._door = HttpConnections(site, reactor, self._most_connections, grace_seconds)
+        self._server = HttpConnections(site, reactor, self._most_connections, grace_seconds)
 
     def _most_connections(self) -> int:
         most = MOST_CONNECTIONS if self._api is None else most_api_connections(self._reactor)
@@ -120,12 +120,12 @@ class OpsDoor:
             BadConfiguration: `endpoint` is none.
         """
         if tls is not None and (needs_https(endpoint) or self._api is not None):
-            self._door.protocol = partial(SecuredVisit, tls, not needs_https(endpoint))
-            tls.reviews.append(lambda: [visit.review() for visit in list(self._door.protocols)])
+            self._server.protocol = partial(SecuredVisit, tls, not needs_https(endpoint))
+            tls.reviews.append(lambda: [visit.review() for visit in list(self._server.protocols)])
             self.scheme = "HTTPS"
         self._metrics.start()
         self._events.start()
-        listening = server_endpoint(self._reactor, endpoint).listen(self._door)
+        listening = server_endpoint(self._reactor, endpoint).listen(self._server)
         return listening.addCallback(self._listening)
 
     def look_soon(self) -> None:
@@ -134,7 +134,7 @@ class OpsDoor:
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
         pace_accepts(port)
-        self.port = self._door.port = port
+        self.port = self._server.port = port
         return port
 
     def stop(self) -> Deferred[None]:
@@ -142,7 +142,7 @@ class OpsDoor:
         self._metrics.stop()
         self._events.stop()
         port, self.port = self.port, None
-        self._door.abort()
+        self._server.abort()
         return (port.stopListening() if port else None) or succeed(None)
 
 

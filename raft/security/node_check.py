@@ -23,7 +23,9 @@ class NodeCheck:
 
     cluster: str = ""
 
-    def rejection_reason(self, found: Principal | None, host: str, der: Callable[[], bytes]) -> str | None:
+    def rejection_reason(
+        self, found: Principal | None, host: str, der: Callable[[], bytes]
+    ) -> str | None:
         """Return why the node at `host` is refused, or None; `der` returns its certificate."""
         if found is None:
             return _host_rejection_reason(der(), host)

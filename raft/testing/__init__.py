@@ -33,7 +33,7 @@ __all__ = [
     "check_determinism",
 ]
 
-_ROOM_OF = {
+_MODULE_OF = {
     "InProcessCluster": "raft.testing.cluster.in_process",
     "RaftClusterMixin": "raft.testing.cluster.in_process",
     "MachineFault": "raft.testing.machine_fault",
@@ -45,7 +45,7 @@ _ROOM_OF = {
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module 'raft.testing' has no attribute {name!r}")
-    return getattr(importlib.import_module(_ROOM_OF[name]), name)
+    return getattr(importlib.import_module(_MODULE_OF[name]), name)
 
 
 def __dir__() -> list[str]:

@@ -186,7 +186,10 @@ def _start_history(identity: Identity) -> list[tuple[bytes, bytes]]:
     start_history = identity.start_history
     if not start_history.count:
         return []
-    return [(b"life_count", b"%d" % start_history.count), (b"lives", " ".join(start_history.names).encode())]
+    return [
+        (b"life_count", b"%d" % start_history.count),
+        (b"lives", " ".join(start_history.names).encode()),
+    ]
 
 
 def _term(identity: Identity) -> list[tuple[bytes, bytes]]:
@@ -242,7 +245,9 @@ def read_handshake(box: Box) -> Handshake:
 def _read_start_history(box: Box) -> StartHistory:
     if b"life_count" not in box:
         return StartHistory()
-    start_history = StartHistory(_number(box, b"life_count"), tuple(_text(box, b"lives").split(" ")))
+    start_history = StartHistory(
+        _number(box, b"life_count"), tuple(_text(box, b"lives").split(" "))
+    )
     if not 0 < len(start_history.names) <= min(KEPT, start_history.count):
         raise BadMessage(f"Hello: {len(start_history.names)} names for {start_history.count} lives")
     return start_history
@@ -300,7 +305,9 @@ def _differing_files(identity: Identity, handshake: Handshake) -> str:
     )
 
 
-def rejection_reason(identity: Identity, handshake: Handshake, role: str, expected: str = "") -> str | None:
+def rejection_reason(
+    identity: Identity, handshake: Handshake, role: str, expected: str = ""
+) -> str | None:
     """Return why `handshake` does not fit this server, or None.
 
     `role` is the one that this address serves. `expected` is the id of the server that was

@@ -15,7 +15,7 @@ from raft import config as node_config
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.machines.kv import KeyValueStore
 from raft.node.settings import NodeSettings
-from raft.ops.http import MOST_BODY_BYTES, OpsDoor
+from raft.ops.http import MOST_BODY_BYTES, HttpServer
 from raft.storage.directory.data_directory import (
     DirectoryIdentity,
     decode_identity,
@@ -189,7 +189,7 @@ def http(octets: bytes) -> object:
     step, rest = 1 + 8 * source.byte(), source.rest()
     clock: Any = Clock()
     node: Any = Node()
-    door = OpsDoor(node, clock)
+    door = HttpServer(node, clock)
     address = IPv4Address("TCP", "127.0.0.1", 9001)
     protocol: Any = door._door.buildProtocol(address)
     transport = _Socket(address, address)

@@ -167,7 +167,9 @@ def peers(octets: bytes) -> object:
             identity=lambda: IDENTITY,
             handshake_received=lambda incoming: None,
             handshakes=policy(
-                rejection=lambda handshake: "not now" if handshake.incarnation == "refused" else None
+                rejection=lambda handshake: (
+                    "not now" if handshake.incarnation == "refused" else None
+                )
             ),
             events=events(
                 lambda *parts: received.append(parts),

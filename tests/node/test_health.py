@@ -18,7 +18,7 @@ from raft import RaftClient
 from raft.errors import RaftError
 from raft.machines.kv import KeyValueStore
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.computers import Computer
+from raft.testing.cluster.hosts import SimulatedHost
 from tests.node.test_verified_state import Deployment
 
 SLOW_SECONDS = 4.0
@@ -41,7 +41,7 @@ def down(cluster, id):
 
 def partitioned(cluster, id):
     cluster.cut_off(id)
-    return cluster._computers[id].reconnect
+    return cluster._hosts[id].reconnect
 
 
 def full_disk(cluster, id):
@@ -52,7 +52,7 @@ def full_disk(cluster, id):
 
 def slow_disk(cluster, id):
     """Report each save later, and in order."""
-    storage, host, held = cluster.nodes[id].storage, cluster._computers[id], []
+    storage, host, held = cluster.nodes[id].storage, cluster._hosts[id], []
     usual = storage._saved
 
     def release(count=None):
@@ -69,11 +69,11 @@ def slow_disk(cluster, id):
 
 def slow_machine(cluster, id):
     """Let the process stand still after each command."""
-    machine, host = cluster.nodes[id].replica.machine, cluster._computers[id]
+    machine, host = cluster.nodes[id].replica.machine, cluster._hosts[id]
 
     def stall():
         host.is_paused = True
-        cluster._computers[cluster.caller].callLater(SLOW_SECONDS, host.resume)
+        cluster._hosts[cluster.caller].callLater(SLOW_SECONDS, host.resume)
 
     machine.stall = stall
     return lambda: (setattr(machine, "stall", None), host.resume())
@@ -148,7 +148,7 @@ def verdicts(cluster):
     asked = [
         node.status()
         for id, node in cluster.nodes.items()
-        if not (cluster._computers[id].is_paused or cluster._computers[id].is_cut_off)
+        if not (cluster._hosts[id].is_paused or cluster._hosts[id].is_cut_off)
     ]
     led = [each for each in asked if each["leader"]]
     newest = max((each["term"] for each in led), default=0)
@@ -211,17 +211,17 @@ def test_a_leader_that_cannot_serve_hands_over_unless_all_are_as_bad(condition):
 
 def block_dials(monkeypatch, is_blocked):
     """Let a firewall refuse the dials for which `is_blocked(host, port)` is true."""
-    connect = Computer.connectTCP
+    connect = SimulatedHost.connectTCP
 
     def filtered(host, name, port, *rest, **more):
         connect(host, name, 1 if is_blocked(host, port) else port, *rest, **more)
 
-    monkeypatch.setattr(Computer, "connectTCP", filtered)
+    monkeypatch.setattr(SimulatedHost, "connectTCP", filtered)
 
 
 def test_a_firewall_between_the_nodes_is_no_outage(monkeypatch):
     with Deployment(Store) as cluster:
-        hosts = [cluster._computers[id] for id in cluster.nodes]
+        hosts = [cluster._hosts[id] for id in cluster.nodes]
         block_dials(monkeypatch, lambda host, port: host in hosts and port > 7100)
         leader, address = cluster.leader, cluster._members[int(cluster.follower[1]) - 1]
         waiting, monitor = (

@@ -492,7 +492,9 @@ async def test_who_dials_cannot_fill_a_nodes_memory_with_names(nodes: Nodes) -> 
     from raft.transport.handshake import Handshake
 
     for number in range(3000):
-        node.members.check_handshake(Handshake(1, "", f"s{number}", "1", "peer", "", "tcp:127.0.0.1:1"))
+        node.members.check_handshake(
+            Handshake(1, "", f"s{number}", "1", "peer", "", "tcp:127.0.0.1:1")
+        )
     assert len(node.members.heard) <= 1025
 
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from raft.ops.http import OpsDoor
+from raft.ops.http import HttpServer
 from raft.ops.http_connections import LIMITS, in_turns, most_api_connections
 from raft.scanning import Steps
 from raft.transport.server.turns import ReadingTurns
@@ -36,7 +36,7 @@ class Visit:
     def __init__(self) -> None:
         self.clock: Any = Clock()
         node: Any = SlowNode(self.clock)
-        self.connection = OpsDoor(node, self.clock)._door.buildProtocol(ADDRESS)
+        self.connection = HttpServer(node, self.clock)._door.buildProtocol(ADDRESS)
         self.transport: Any = StringTransport(ADDRESS, ADDRESS)
         self.connection.makeConnection(self.transport)
 

@@ -159,7 +159,9 @@ def recovery_forgets_the_vote(patch: pytest.MonkeyPatch) -> None:
 
     def forgetful(recovery: Recovery) -> LogWriter:
         writer = run(recovery)
-        writer.segment_index.hard_state = HardState(writer.segment_index.hard_state.current_term, None)
+        writer.segment_index.hard_state = HardState(
+            writer.segment_index.hard_state.current_term, None
+        )
         return writer
 
     patch.setattr(Recovery, "run", forgetful)

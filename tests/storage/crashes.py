@@ -28,11 +28,11 @@ from raft.storage.directory.data_directory import (
     encode_identity,
 )
 from raft.storage.directory.starts import (
-    START_HISTORY_NAME,
     PEER_START_HISTORY_NAME,
+    START_HISTORY_NAME,
     begin_life,
-    decode_start_history,
     decode_peers,
+    decode_start_history,
     write_peers,
 )
 from raft.storage.files import replace_file

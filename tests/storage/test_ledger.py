@@ -72,7 +72,9 @@ def test_a_truncation_below_what_is_left_moves_the_beginning():
 def test_frames_grow_into_one_span_until_it_is_full(segment_index):
     stop = 1512
     for index in range(21, 29):
-        segment_index.append(index, index + 1, segment_index.segments[1], stop, stop + SPAN_BYTES // 4)
+        segment_index.append(
+            index, index + 1, segment_index.segments[1], stop, stop + SPAN_BYTES // 4
+        )
         stop += SPAN_BYTES // 4
     assert [span.first for span in segment_index.spans] == [1, 11, 24, 28]
 

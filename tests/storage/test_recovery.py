@@ -158,10 +158,18 @@ def test_marks_are_replayed_for_what_they_do():
     """N6, N7: one keeps the log, one begins it anew, one only says again what was."""
     two = record(1) + record(2)
     kept = recovered(log_of([opening(), two, encode_mark(Mark(2, 1, 1, 0), How.KEEP_LOG)]))
-    assert (kept.segment_index.first, kept.segment_index.next_index, len(kept.entries.terms)) == (1, 3, 2)
+    assert (kept.segment_index.first, kept.segment_index.next_index, len(kept.entries.terms)) == (
+        1,
+        3,
+        2,
+    )
     anew = [opening(), two, encode_mark(Mark(9, 2, 10, 9), How.DISCARD_LOG)]
     log = recovered(log_of(anew))
-    assert (log.segment_index.first, log.segment_index.prev_term, log.segment_index.next_index) == (10, 2, 10)
+    assert (log.segment_index.first, log.segment_index.prev_term, log.segment_index.next_index) == (
+        10,
+        2,
+        10,
+    )
     assert (len(log.entries.terms), log.segment_index.mark) == (0, Mark(9, 2, 10, 9))
     again = opening(10, 2) + encode_mark(Mark(9, 2, 10, 9), How.REPEATED)
     for files in (log_of(anew, [again, record(10, 2)]), {}):
@@ -169,7 +177,11 @@ def test_marks_are_replayed_for_what_they_do():
             made, *_ = chained([again, record(10, 2)], 7, 50, 123)
             files = {segments.name(7): segment_of(7, made)}
         log = recovered(files)
-        assert (log.segment_index.first, log.segment_index.prev_term, log.segment_index.next_index) == (10, 2, 11)
+        assert (
+            log.segment_index.first,
+            log.segment_index.prev_term,
+            log.segment_index.next_index,
+        ) == (10, 2, 11)
         assert (list(log.entries.terms), log.segment_index.mark) == ([2], Mark(9, 2, 10, 9))
         assert log.segment_index.segments[-1].start == 10
 
@@ -418,9 +430,18 @@ def test_what_is_read_back_is_what_was_known_while_it_was_written():
     writer.write_mark(MarkSave(1, 5, 2, True, 2))
 
     def told(segment_index):
-        spans = [(one.first, one.segment.number, one.offset, one.stop) for one in segment_index.spans]
+        spans = [
+            (one.first, one.segment.number, one.offset, one.stop) for one in segment_index.spans
+        ]
         segments = [(one.number, one.start) for one in segment_index.segments]
-        return (spans, segments, segment_index.first, segment_index.next_index, segment_index.mark, segment_index.hard_state)
+        return (
+            spans,
+            segments,
+            segment_index.first,
+            segment_index.next_index,
+            segment_index.mark,
+            segment_index.hard_state,
+        )
 
     assert len(writer.segment_index.segments) > 1
     assert told(recovered(writer.files.contents()).segment_index) == told(writer.segment_index)

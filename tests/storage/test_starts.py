@@ -14,13 +14,13 @@ from raft.errors import BadConfiguration, StorageDamaged, StorageFailed, Storage
 from raft.formats.start_history import KEPT, StartHistory
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.directory.starts import (
-    START_HISTORY_NAME,
     PEER_START_HISTORY_NAME,
+    START_HISTORY_NAME,
     begin_life,
-    decode_start_history,
     decode_peers,
-    encode_start_history,
+    decode_start_history,
     encode_peers,
+    encode_start_history,
     read_peers,
     write_peers,
 )
@@ -38,7 +38,10 @@ GOLDEN = b"""{
 }
 """
 
-PEERS = {"a": ("0123456789abcdef", StartHistory(3, ("0123abcd",))), "ä": ("i", StartHistory(1, ("ef456789",)))}
+PEERS = {
+    "a": ("0123456789abcdef", StartHistory(3, ("0123abcd",))),
+    "ä": ("i", StartHistory(1, ("ef456789",))),
+}
 GOLDEN_PEERS = """{
   "format_version": 1,
   "servers": {
@@ -84,7 +87,9 @@ def test_each_start_goes_on_from_the_one_before(tmp_path: Path) -> None:
     assert [start_history.count for start_history in seen] == list(range(1, KEPT + 3))
     assert all(after.go_on_from(before) for before, after in pairwise(seen))
     assert len({start_history.names[0] for start_history in seen}) == KEPT + 2
-    assert decode_start_history((tmp_path / "data" / START_HISTORY_NAME).read_bytes(), "") == seen[-1]
+    assert (
+        decode_start_history((tmp_path / "data" / START_HISTORY_NAME).read_bytes(), "") == seen[-1]
+    )
 
 
 @pytest.mark.parametrize(
@@ -164,7 +169,9 @@ def test_what_is_noted_of_others_outlives_every_crash() -> None:
     disk, noted = ImaginedDisk(), [{}]
     done = [0]
     for count in range(1, 4):
-        noted.append({"a": ("i", StartHistory(count, (str(count),))), "b": ("j", StartHistory(1, ("b",)))})
+        noted.append(
+            {"a": ("i", StartHistory(count, (str(count),))), "b": ("j", StartHistory(1, ("b",)))}
+        )
         write_peers(disk, "/imagined", noted[-1])
         done.append(len(disk.operations))
     for at, files in disk.crash_states():

@@ -48,7 +48,9 @@ def frames_written(writer, saves):
 
 def found(writer):
     """Return the ledger that recovery reads back from what is on the disk."""
-    return opened(ImaginedDisk.holding(writer.files.contents()), writer.segment_size_bytes).segment_index
+    return opened(
+        ImaginedDisk.holding(writer.files.contents()), writer.segment_size_bytes
+    ).segment_index
 
 
 @pytest.fixture
@@ -211,7 +213,10 @@ def test_a_segment_says_again_what_must_outlive_those_before_it(writer):
     assert [segment.number for segment in writer.segment_index.segments] == [2]
     assert (writer.segment_index.first, writer.segment_index.prev_term) == (11, 3)
     segment_index = found(writer)
-    assert (segment_index.hard_state, segment_index.mark) == (HardState(4, "b"), Mark(10, 3, 11, 10))
+    assert (segment_index.hard_state, segment_index.mark) == (
+        HardState(4, "b"),
+        Mark(10, 3, 11, 10),
+    )
     assert (segment_index.first, segment_index.prev_term) == (11, 3)
 
 

@@ -24,8 +24,8 @@ from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_handshake,
-    rejection_reason,
     read_handshake,
+    rejection_reason,
 )
 from raft.transport.peer.network import PeerLimits
 from raft.transport.peer.outgoing import FRAGMENT_BYTES, Outgoing, RedialBackoff
@@ -359,10 +359,18 @@ def hello(server_id: str = "x") -> bytes:
         encode_handshake(evolve(IDENTITY, versions=(3, 2)), "peer", "b", b"1"),
         encode_handshake(evolve(IDENTITY, versions=(0, 2)), "peer", "b", b"1"),
         encode_handshake(evolve(IDENTITY, versions=(-1, 2)), "peer", "b", b"1"),
-        encode_handshake(evolve(IDENTITY, start_history=StartHistory(1, ("a", "b"))), "peer", "b", b"1"),
-        encode_handshake(evolve(IDENTITY, start_history=StartHistory(99, ("a",) * 17)), "peer", "b", b"1"),
-        encode_handshake(evolve(IDENTITY, start_history=StartHistory(-1, ("a",))), "peer", "b", b"1"),
-        encode_handshake(evolve(IDENTITY, start_history=StartHistory(2, ("a\nb",))), "peer", "b", b"1"),
+        encode_handshake(
+            evolve(IDENTITY, start_history=StartHistory(1, ("a", "b"))), "peer", "b", b"1"
+        ),
+        encode_handshake(
+            evolve(IDENTITY, start_history=StartHistory(99, ("a",) * 17)), "peer", "b", b"1"
+        ),
+        encode_handshake(
+            evolve(IDENTITY, start_history=StartHistory(-1, ("a",))), "peer", "b", b"1"
+        ),
+        encode_handshake(
+            evolve(IDENTITY, start_history=StartHistory(2, ("a\nb",))), "peer", "b", b"1"
+        ),
         b"\0\0",
         hello() + b"\xff\xff",
         hello() + encode_box([(b"_command", b"Nonsense")]),

@@ -137,7 +137,9 @@ class LocalWrites:
             raise overloaded
         if batch is None or begins:
             batch = self._begin(open_for)
-            batch.sequence_range = SequenceRange(session.id, session.sequence, session.sequence, session.low_mark)
+            batch.sequence_range = SequenceRange(
+                session.id, session.sequence, session.sequence, session.low_mark
+            )
         else:
             self.pending.take_room(size_bytes)
         waiting = self._waiting
@@ -173,7 +175,9 @@ class LocalWrites:
             sequence_range = SequenceRange(id, first, first + len(commands), low_mark)
             payloads = session_payloads(id, first, low_mark, commands)
             deadline = self.context.clock() + seconds
-            self.pending.write(Batch(payloads, deadline, answer, Kind.SESSION_COMMAND, sequence_range))
+            self.pending.write(
+                Batch(payloads, deadline, answer, Kind.SESSION_COMMAND, sequence_range)
+            )
         return written
 
     def _begin(self, open_for: tuple[float, bool, bytes]) -> Batch:

@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from raft.core.outputs import Role
 from raft.formats.records import Kind
 from raft.node.context import NodeContext
-from raft.node.health.divergence import Dispute, DivergenceWatch, DivergenceFound
+from raft.node.health.divergence import Dispute, DivergenceFound, DivergenceWatch
 from raft.node.health.reports import Reports, RowsReport
 from raft.node.requests.answers import nobody
 from raft.node.requests.batches import Batch
@@ -147,7 +147,9 @@ class RowChecks:
         if right is not None and self.context.id in wrong:
             _log.critical("The rows of this node differ from those of a majority")
             majority = tuple(sides[right])
-            self.divergence.set_aside(DivergenceFound(index, False, index, own.checksum, right, majority))
+            self.divergence.set_aside(
+                DivergenceFound(index, False, index, own.checksum, right, majority)
+            )
             return
         for id in wrong:
             self.divergence.accuse(id, index, is_exact=False)

@@ -59,7 +59,9 @@ class SelfCheck:
         self._context = context = turn.context
         # An application's own storage may measure nothing.
         syncs: Callable[[], Any] = partial(getattr, context.storage, "sync_seconds", deque())
-        self.measurements = Measurements(turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes)
+        self.measurements = Measurements(
+            turn.pending.writes.commit_seconds, syncs, turn.log.saves.sizes
+        )
         self.reports = Reports(context, network)
         self.memory = Memory(context, turn.pending, self.reports.quotas)
         slow_calls.own_report = lambda: self.reports.newest.get(context.id)

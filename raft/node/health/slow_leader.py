@@ -80,7 +80,9 @@ class SlowLeader:
             self._slow_index = 0
             return
         self._slow_index = self._slow_index or self.context.replica.last_applied
-        if transfer_target := self._transfer_target(self._slow_index if kind == "slow-reactor" else 0):
+        if transfer_target := self._transfer_target(
+            self._slow_index if kind == "slow-reactor" else 0
+        ):
             self._not_before = now + WINDOW
             Deferred.fromCoroutine(self._transfer_leadership(kind, transfer_target))
 
@@ -101,7 +103,12 @@ class SlowLeader:
             self.measurements.disk if kind == "slow-disk" else self.measurements.reactor,
         )
         reason = REASONS[kind].format(seconds=usual(recent))
-        _log.warn("{id} hands the lead to {transfer_target}: {reason}", id=id, transfer_target=transfer_target, reason=reason)
+        _log.warn(
+            "{id} hands the lead to {transfer_target}: {reason}",
+            id=id,
+            transfer_target=transfer_target,
+            reason=reason,
+        )
         try:
             await self.transfer_leadership(transfer_target, HANDOVER_SECONDS)
         except RaftError as error:

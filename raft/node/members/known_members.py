@@ -104,7 +104,10 @@ class KnownMembers:
 
     def is_wrong_directory(self, handshake: Handshake) -> bool:
         """Tell whether a server is refused because another directory of it lives, or has lived."""
-        return self.is_another(handshake) is not None or self.starts.rejection_reason(handshake) is not None
+        return (
+            self.is_another(handshake) is not None
+            or self.starts.rejection_reason(handshake) is not None
+        )
 
     def is_another(self, handshake: Handshake) -> str | None:
         """Return why this is not the member of its name, if so [RULES M7].

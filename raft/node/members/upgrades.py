@@ -57,7 +57,10 @@ class Upgrades:
         """Whether the running processes have bootstrapped the cluster: no release came before."""
         context = self.context
         first_ids = {each.id for each in context.settings.first_members}
-        counts = {context.identity.start_history.count, *(e.start_history.count for e in self.handshakes().values())}
+        counts = {
+            context.identity.start_history.count,
+            *(e.start_history.count for e in self.handshakes().values()),
+        }
         # A restored backup may be from a former release.
         is_own_state = not context.replica.revived_index
         return is_own_state and counts == {1} and first_ids == context.server.configuration.ids

@@ -27,7 +27,7 @@ from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Time
 from raft.node.bounds import Bounds
 from raft.node.requests.answers import Answered, Outcome
 from raft.node.requests.batches import Batch, SequenceRange, Queue, too_early
-from raft.node.requests.outcome_collector import OutcomeCollector
+from raft.node.requests.outcome_collector import Gathering
 from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
 
@@ -88,7 +88,7 @@ class PendingSession:
         """Let a batch wait no more."""
         batch = self.early.pop(sequence_range)
         self.owner.early_bytes -= _early_bytes(batch)
-        sequence_range.session, sequence_range.is_early = None, False
+        sequence_range.pending_session, sequence_range.is_early = None, False
         return batch
 
 
@@ -110,37 +110,37 @@ class SessionOrder:
     applied_end: Callable[[bytes], int]
     clock: Callable[[], float]
     bounds: Bounds = Bounds()
-    sessions: dict[bytes, PendingSession] = Factory(dict)
+    pending_sessions: dict[bytes, PendingSession] = Factory(dict)
     early_bytes: int = 0
     joined_count: int = 0
 
     def write(self, sequence_range: SequenceRange, batch: Batch) -> None:
         """Queue a batch, let it join others or wait for them, or refuse it."""
-        session = self.sessions.get(sequence_range.session)
-        if session is None:
-            session = self.sessions[sequence_range.session] = PendingSession(sequence_range.session, self)
-        if sequence_range.whole and sequence_range.first < session.end:
-            covering = session.covering(sequence_range)
+        pending_session = self.pending_sessions.get(sequence_range.session)
+        if pending_session is None:
+            pending_session = self.pending_sessions[sequence_range.session] = PendingSession(sequence_range.session, self)
+        if sequence_range.whole and sequence_range.first < pending_session.end:
+            covering = pending_session.covering(sequence_range)
             if covering:
                 self._join(batch, sequence_range, covering)
                 return
-        if not self._is_next(sequence_range, session):
-            self._hold(batch, sequence_range, session)
+        if not self._is_next(sequence_range, pending_session):
+            self._hold(batch, sequence_range, pending_session)
             return
-        if len(session.pending) >= self.bounds.session_batches:
+        if len(pending_session.pending) >= self.bounds.session_batches:
             batch.finish(Overloaded("too many boxes of the session have no answer yet"))
             return
-        sequence_range.session = session
-        session.pending[sequence_range] = batch
-        session.end = max(session.end, sequence_range.end)
+        sequence_range.pending_session = pending_session
+        pending_session.pending[sequence_range] = batch
+        pending_session.end = max(pending_session.end, sequence_range.end)
         self.writes.queue(batch)
-        if session.early:
-            self._release(session)
+        if pending_session.early:
+            self._release(pending_session)
 
-    def _is_next(self, sequence_range: SequenceRange, session: Queue) -> bool:
+    def _is_next(self, sequence_range: SequenceRange, pending_session: Queue) -> bool:
         first = sequence_range.first
         return (
-            first <= session.end or first <= sequence_range.low_mark or first <= self.applied_end(sequence_range.session)
+            first <= pending_session.end or first <= sequence_range.low_mark or first <= self.applied_end(sequence_range.session)
         )
 
     def _join(
@@ -148,8 +148,8 @@ class SessionOrder:
     ) -> None:
         """Let `batch` get the outcomes of those that have its numbers [RULES S8]."""
         answers, count = self.writes.answers, len(batch.payloads)
-        collector = OutcomeCollector(lambda result: answers.put(batch, result), {})
-        takers = [collector.part(end - begin) for _, _, begin, end in covering]
+        gathering = Gathering(lambda result: answers.put(batch, result), {})
+        takers = [gathering.part(end - begin) for _, _, begin, end in covering]
         for taker, (own, first, begin, end) in zip(takers, covering, strict=True):
             own.copies += 1
             first.answer = _telling(first, first.answer, batch, count, taker, begin, end)
@@ -158,31 +158,31 @@ class SessionOrder:
         self.joined_count += 1
         self.writes.deadlines.add(batch.deadline, batch)
 
-    def _hold(self, batch: Batch, sequence_range: SequenceRange, session: PendingSession) -> None:
+    def _hold(self, batch: Batch, sequence_range: SequenceRange, pending_session: PendingSession) -> None:
         """Let a batch wait for the numbers before it, if there is room [RULES S9]."""
         size_bytes = _early_bytes(batch)
         bounds = self.bounds
         is_full = is_too_much(self.early_bytes, size_bytes, bounds.early_bytes)
-        if is_full or len(session.early) >= bounds.early_batches:
-            self.leave(session)
+        if is_full or len(pending_session.early) >= bounds.early_batches:
+            self.leave(pending_session)
             batch.finish(too_early(sequence_range))
             return
-        sequence_range.session, sequence_range.is_early = session, True
-        session.early[sequence_range] = batch
+        sequence_range.pending_session, sequence_range.is_early = pending_session, True
+        pending_session.early[sequence_range] = batch
         self.early_bytes += size_bytes
         self.writes.deadlines.add(min(batch.deadline, self.clock() + EARLY_SECONDS), batch)
 
-    def _release(self, session: PendingSession) -> None:
+    def _release(self, pending_session: PendingSession) -> None:
         """Queue those early ones whose turn has come."""
-        for sequence_range in sorted(session.early, key=lambda each: each.first):
-            if sequence_range.is_early and self._is_next(sequence_range, session):
-                self.write(sequence_range, session.leave_early(sequence_range))
+        for sequence_range in sorted(pending_session.early, key=lambda each: each.first):
+            if sequence_range.is_early and self._is_next(sequence_range, pending_session):
+                self.write(sequence_range, pending_session.leave_early(sequence_range))
 
     def release(self) -> bool:
         """Queue the early ones whose turn has come because others were applied; tell if any."""
         before = self.early_bytes
-        for session in [session for session in self.sessions.values() if session.early]:
-            self._release(session)
+        for pending_session in [pending_session for pending_session in self.pending_sessions.values() if pending_session.early]:
+            self._release(pending_session)
         return self.early_bytes < before
 
     def in_order(self, batches: list[Batch]) -> list[Batch]:
@@ -196,33 +196,33 @@ class SessionOrder:
 
         It has not if one before it was refused since it was queued; it is refused then.
         """
-        session = sequence_range.session
-        if session is None:
+        pending_session = sequence_range.pending_session
+        if pending_session is None:
             self.writes.answers.put(batch, NotAppended("the leadership has changed"))
             return False
-        if not self._is_next(sequence_range, session):
+        if not self._is_next(sequence_range, pending_session):
             self.writes.answers.put(batch, NotAppended("what comes before it was refused"))
             return False
-        session.end = max(session.end, sequence_range.end)
+        pending_session.end = max(pending_session.end, sequence_range.end)
         return True
 
-    def leave(self, session: PendingSession) -> None:
+    def leave(self, pending_session: PendingSession) -> None:
         """Keep nothing of a line in which nothing is."""
-        if not session.pending and not session.early and self.sessions.get(session.session) is session:
-            del self.sessions[session.session]
+        if not pending_session.pending and not pending_session.early and self.pending_sessions.get(pending_session.session) is pending_session:
+            del self.pending_sessions[pending_session.session]
 
     def forget(self, error: RaftError) -> None:
         """Leadership is lost, or the node ends: what waits for others is refused with `error`.
 
         What is appended is answered as ever, and so are the copies that joined it.
         """
-        sessions, self.sessions = self.sessions, {}
+        pending_sessions, self.pending_sessions = self.pending_sessions, {}
         self.early_bytes = 0
-        for session in sessions.values():
-            for sequence_range in session.pending:
-                sequence_range.session = None
-            for sequence_range, batch in session.early.items():
-                sequence_range.session = None
+        for pending_session in pending_sessions.values():
+            for sequence_range in pending_session.pending:
+                sequence_range.pending_session = None
+            for sequence_range, batch in pending_session.early.items():
+                sequence_range.pending_session = None
                 self.writes.answers.put(batch, error)
 
 

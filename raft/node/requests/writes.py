@@ -209,7 +209,9 @@ class Writes:
             sequence_range = batch.sequence_range
             if sequence_range is None or batch.deadline <= now:
                 # Of a copy somebody else's entries are under way.
-                under_way = bool(batch.end) or (sequence_range is not None and sequence_range.is_copy)
+                under_way = bool(batch.end) or (
+                    sequence_range is not None and sequence_range.is_copy
+                )
                 cause = NOT_COMMITTED if under_way else NOT_APPENDED
                 self.answers.put(batch, Timeout(under_way, cause).after(None, "write"))
             elif sequence_range.is_early:

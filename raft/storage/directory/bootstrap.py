@@ -64,5 +64,7 @@ def _is_founding_only(files: Files, directory: str, incarnation: str) -> bool:
         # The start reads it again, and reports the damage.
         return False
     segment_index, state = recovery.segment_index, recovery.segment_index.hard_state
-    is_unheard = segment_index.first == 1 and segment_index.next_index <= 2 and state.voted_for is None
+    is_unheard = (
+        segment_index.first == 1 and segment_index.next_index <= 2 and state.voted_for is None
+    )
     return is_unheard and state.current_term <= FOUNDING_TERM

@@ -64,7 +64,9 @@ class _PeersForm(msgspec.Struct, forbid_unknown_fields=True):
 
 def encode_start_history(start_history: StartHistory) -> bytes:
     """Return the file's bytes: one JSON object."""
-    form = _StartHistoryForm(FORMAT_VERSION, start_history.count, start_history.names, _checksum(start_history))
+    form = _StartHistoryForm(
+        FORMAT_VERSION, start_history.count, start_history.names, _checksum(start_history)
+    )
     return msgspec.json.format(msgspec.json.encode(form), indent=2) + b"\n"
 
 
@@ -100,7 +102,9 @@ def begin_life(files: Files, path: str) -> StartHistory:
         if content is not None:
             before = decode_start_history(content, os.path.join(path, START_HISTORY_NAME))
         start_history = before.begin(secrets.token_hex(NAME_CHARACTERS // 2))
-        replace_in_reserved_space(files, path, START_HISTORY_NAME, encode_start_history(start_history))
+        replace_in_reserved_space(
+            files, path, START_HISTORY_NAME, encode_start_history(start_history)
+        )
     except OSError as error:
         raise failure(path, error, "noting the start") from error
     return start_history
@@ -127,7 +131,8 @@ def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, StartHistory
     if not fits or form.checksum != _peers_checksum(form.servers):
         raise _unusable(path, "its checksum or its numbers do not match its content")
     return {
-        id: (peer.incarnation, StartHistory(peer.count, (peer.name,))) for id, peer in form.servers.items()
+        id: (peer.incarnation, StartHistory(peer.count, (peer.name,)))
+        for id, peer in form.servers.items()
     }
 
 

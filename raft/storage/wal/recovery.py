@@ -182,7 +182,9 @@ class Recovery:
             if self._replay_segment(segment, content):
                 continue
             self._check_tail(segment, content, HEADER_BLOCK_BYTES)
-            if segment is not self._found[-1] or not (self.segment_index.segments or segment.number == 1):
+            if segment is not self._found[-1] or not (
+                self.segment_index.segments or segment.number == 1
+            ):
                 raise StorageDamaged(
                     segment.path,
                     HEADER_BLOCK_BYTES,
@@ -269,7 +271,9 @@ class Recovery:
                 position = stop
             if position < frame.end:
                 end = self._replay_entries(content, position, frame.end)
-                self.segment_index.append(self.segment_index.next_index, end, segment, offset, frame_end)
+                self.segment_index.append(
+                    self.segment_index.next_index, end, segment, offset, frame_end
+                )
         except (
             BadRecord,
             NotAuthentic,

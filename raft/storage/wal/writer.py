@@ -278,7 +278,9 @@ class LogWriter:
         """Return the error to tell the node when `error` ended the writing."""
         if not isinstance(error, OSError):
             return error
-        path = self.segment_index.segments[-1].path if self.segment_index.segments else self.directory
+        path = (
+            self.segment_index.segments[-1].path if self.segment_index.segments else self.directory
+        )
         told = failure(path, error, "writing the log")
         return told if isinstance(told, StorageFailed) else StorageFailed(*told.args)
 

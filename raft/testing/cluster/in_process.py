@@ -26,7 +26,7 @@ from raft.node.settings import NodeSettings
 from raft.runtime.scratch import make_scratch, remove_scratch
 from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.computers import Computer, Room
+from raft.testing.cluster.hosts import SimulatedHost, SimulatedNetwork
 from raft.testing.cluster.proxy_clients import BlockingCalls
 from raft.testing.cluster.threads import STEP_SECONDS, WAIT_SECONDS, SimulatedThread
 from raft.testing.cluster.world import NeverHappened
@@ -74,13 +74,13 @@ class InProcessCluster:
             raise BadConfiguration(f"nodes is {nodes}; give 1 to 9")
         self.nodes: dict[str, RaftService] = {}
         self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
-        self._room, self._test_thread = Room(), threading.get_ident()
+        self._network, self._test_thread = SimulatedNetwork(), threading.get_ident()
         self._epoch = datetime.now(UTC).timestamp()
         self._members = tuple(
             Member(f"n{n}", "", f"tcp:127.0.0.1:700{n}", f"tcp:127.0.0.1:710{n}")
             for n in range(1, nodes + 1)
         )
-        self._computers: dict[Party, Computer] = {}
+        self._hosts: dict[Party, SimulatedHost] = {}
         self._disks = {member.id: MemoryStorage() for member in self._members}
         self._directories: dict[str, DataDirectory] = {}
         self._path = make_scratch("raft-in-process-")
@@ -94,16 +94,16 @@ class InProcessCluster:
 
     def client(self, **options: Any) -> RaftClient:
         """Return a new client; `options` are those of `RaftClient`."""
-        computer = Computer(self._room)
-        client = RaftClient(reactor=computer, **self._client_options() | options)
-        self._computers[client] = computer
+        host = SimulatedHost(self._network)
+        client = RaftClient(reactor=host, **self._client_options() | options)
+        self._hosts[client] = host
         return client
 
     def coordination(self, lease_seconds: float = 10.0) -> Coordination:
         """Return a `Coordination` with a new client."""
         client = self.client()
         coordination = Coordination(client, lease_seconds=lease_seconds)
-        self._computers[coordination] = self._computers[client]
+        self._hosts[coordination] = self._hosts[client]
         return coordination
 
     def async_client(self, **options: Any) -> AsyncClient:
@@ -129,13 +129,13 @@ class InProcessCluster:
 
     def _client_options(self) -> dict[str, Any]:
         addresses = [each.client_address for each in self._members]
-        chance = random.Random(len(self._computers))
+        chance = random.Random(len(self._hosts))
         return {"endpoints": addresses, "codec": self._codec, "chance": chance}
 
     def _simulate(self, party: Party, client: RemoteClient) -> None:
         """Let `client` run on a new computer, and not in the background thread of the process."""
-        self._computers[party] = Computer(self._room)
-        thread = SimulatedThread(self._computers[party], self._test_thread)
+        self._hosts[party] = SimulatedHost(self._network)
+        thread = SimulatedThread(self._hosts[party], self._test_thread)
         client.find_thread = lambda: thread
 
     def _proxy_client(self, is_async: bool) -> AsyncClient | BlockingCalls:
@@ -165,7 +165,7 @@ class InProcessCluster:
     @property
     def seconds(self) -> float:
         """The time that has passed."""
-        return self._room.now
+        return self._network.now
 
     @property
     def date(self) -> datetime:
@@ -202,12 +202,12 @@ class InProcessCluster:
                 not_before = self.seconds + POLL_SECONDS
             return found
 
-        if not self._room.run(timeout, is_true):
+        if not self._network.run(timeout, is_true):
             raise NeverHappened(f"did not happen within {timeout:g} s of the cluster's time")
 
     def advance(self, seconds: float) -> None:
         """Let time pass."""
-        self._room.run(seconds, lambda: False)
+        self._network.run(seconds, lambda: False)
 
     async def advance_async(self, seconds: float) -> None:
         """Let time pass, and let the other tasks of the asyncio loop run meanwhile."""
@@ -218,10 +218,10 @@ class InProcessCluster:
 
     def crash(self, party: Party) -> None:
         """End the process of a node or client at once."""
-        with self._room.mutex:
-            self._computer(party).kill()
+        with self._network.mutex:
+            self._host(party).kill()
         if isinstance(party, str):
-            del self._computers[party]
+            del self._hosts[party]
             self._disks[party] = self._disks[party].crash()
             self.nodes.pop(party).replica.close()
             self._directories[party].release()
@@ -232,27 +232,27 @@ class InProcessCluster:
             raise BadConfiguration(f"{id!r} is no node that has crashed")
         endpoints = (f"tcp:{port}{id[1:]}:interface=127.0.0.1" for port in (700, 710))
         given: Any = {"first_members": self._members, "cluster_id": "test", **self._settings}
-        computer = Computer(self._room)
+        host = SimulatedHost(self._network)
         node = RaftService(
             NodeSettings(
                 id, os.path.join(self._path, id), next(endpoints), next(endpoints), **given
             ),
             self._machine(),
-            reactor=computer,
+            reactor=host,
             codec=self._codec,
-            clock=computer.seconds,
+            clock=host.seconds,
             make_storage=lambda *_: self._disks[id],
             open_directory=self._open_directory,
         )
         node.date = lambda: self._epoch + self.seconds
         try:
-            with self._room.mutex:
+            with self._network.mutex:
                 node.startService()
         except BaseException:
             # The disk must serve the next attempt, as with the former code.
             self._disks[id] = self._disks[id].crash()
             raise
-        self.nodes[id], self._computers[id] = node, computer
+        self.nodes[id], self._hosts[id] = node, host
 
     def _open_directory(self, path: str, id: str, cluster_id: str) -> DataDirectory:
         self._directories[id] = DataDirectory.open(path, id, cluster_id)
@@ -260,27 +260,27 @@ class InProcessCluster:
 
     def pause(self, party: Party) -> None:
         """Let a node or client stand still, as SIGSTOP does, until `heal`."""
-        self._computer(party).is_paused = True
+        self._host(party).is_paused = True
 
     def cut_off(self, party: Party) -> None:
         """Let nothing reach or leave a node or client, until `heal`."""
-        self._computer(party).is_cut_off = True
+        self._host(party).is_cut_off = True
 
     def heal(self) -> None:
         """End all pauses and cuts."""
-        with self._room.mutex:
-            for computer in self._computers.values():
-                computer.resume()
-                computer.reconnect()
+        with self._network.mutex:
+            for host in self._hosts.values():
+                host.resume()
+                host.reconnect()
 
-    def _computer(self, party: Party) -> Computer:
-        if party not in self._computers:
+    def _host(self, party: Party) -> SimulatedHost:
+        if party not in self._hosts:
             raise BadConfiguration(f"{party!r} is no running node, and no client of this cluster")
-        return self._computers[party]
+        return self._hosts[party]
 
     def close(self) -> None:
         """End all nodes and clients, and remove their files."""
-        for party in list(self._computers):
+        for party in list(self._hosts):
             self.crash(party)
         remove_scratch(self._path)
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raft.bridge.thread import Call, ReactorThread
-from raft.testing.cluster.computers import Computer
+from raft.testing.cluster.hosts import SimulatedHost
 from raft.testing.cluster.world import NeverHappened
 
 WAIT_SECONDS: Final = 60.0
@@ -24,19 +24,19 @@ STEP_SECONDS: Final = 0.02
 class SimulatedThread(ReactorThread):
     """Runs the calls of one client on its computer."""
 
-    def __init__(self, computer: Computer, test_thread: int) -> None:
-        super().__init__(computer)
-        self._computer, self._room, self._test_thread = computer, computer.room, test_thread
+    def __init__(self, host: SimulatedHost, test_thread: int) -> None:
+        super().__init__(host)
+        self._host, self._network, self._test_thread = host, host.network, test_thread
         self._waiting: dict[Call[Any], threading.Event] = {}
 
     @property
     def is_running_here(self) -> bool:
         """See `ReactorThread`."""
-        return self._room.calling_thread == threading.get_ident()
+        return self._network.calling_thread == threading.get_ident()
 
     def submit(self, function: Callable[[], object]) -> None:
         """See `ReactorThread`."""
-        self._computer.callLater(0, function)
+        self._host.callLater(0, function)
 
     def begin(self, call: Call[Any]) -> None:
         """Start a call, and let time pass until it has ended; for a task, from its loop."""
@@ -44,10 +44,10 @@ class SimulatedThread(ReactorThread):
         self.submit(call.start)
         if call.future is not None:
             loop = call.future.get_loop()
-            loop.call_soon(self._step_in_loop, call, call.future, self._room.now + STEP_SECONDS)
+            loop.call_soon(self._step_in_loop, call, call.future, self._network.now + STEP_SECONDS)
         elif threading.get_ident() != self._test_thread:
             while not ended.is_set():
-                self._step(call, self._room.now + STEP_SECONDS)
+                self._step(call, self._network.now + STEP_SECONDS)
                 ended.wait(STEP_SECONDS)
         elif not self._let_pass(call, WAIT_SECONDS):
             raise NeverHappened(
@@ -70,21 +70,21 @@ class SimulatedThread(ReactorThread):
             future.set_exception(error)
         if call in self._waiting:
             # The end is fixed now, so that the steps of many tasks do not add up.
-            end = self._room.now + STEP_SECONDS
+            end = self._network.now + STEP_SECONDS
             future.get_loop().call_later(STEP_SECONDS, self._step_in_loop, call, future, end)
 
     def _step(self, call: Call[Any], end: float) -> None:
         """Let time pass until `end`, unless another thread lets it pass."""
-        if self._room.mutex.acquire(blocking=False):
+        if self._network.mutex.acquire(blocking=False):
             try:
-                self._let_pass(call, end - self._room.now)
+                self._let_pass(call, end - self._network.now)
             finally:
-                self._room.mutex.release()
+                self._network.mutex.release()
 
     def _let_pass(self, call: Call[Any], seconds: float) -> bool:
         """Let up to `seconds` pass; return whether the call has ended."""
-        self._room.run(seconds, lambda: call not in self._waiting or not self._computer.is_alive)
-        if call in self._waiting and not self._computer.is_alive:
+        self._network.run(seconds, lambda: call not in self._waiting or not self._host.is_alive)
+        if call in self._waiting and not self._host.is_alive:
             # It is no `RaftError`, so that it ends a worker that retries.
             call.give_up(NeverHappened("the client has crashed, or its cluster is closed"))
         return call not in self._waiting

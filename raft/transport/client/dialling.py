@@ -110,7 +110,9 @@ async def _connect(
     except Exception as error:
         raise cannot_connect(address, error) from error
     try:
-        connection.handshake = await perform_handshake(connection, cluster_id, timeout_seconds, pairs, early)
+        connection.handshake = await perform_handshake(
+            connection, cluster_id, timeout_seconds, pairs, early
+        )
     except BaseException as error:
         connection.close()
         if isinstance(error, NotAppended | PeerRefused):

@@ -23,8 +23,8 @@ from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_refusal,
-    rejection_reason,
     read_handshake,
+    rejection_reason,
 )
 from raft.transport.peer.fast_path import lone_message
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents

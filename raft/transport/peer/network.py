@@ -27,11 +27,11 @@ from raft.transport.peer.incoming import LARGEST_CHUNK_BYTES, Incoming, Incoming
 from raft.transport.peer.interfaces import IHandshakePolicy, IPeerEvents
 from raft.transport.peer.outgoing import Outgoing, PeerLink, RedialBackoff
 from raft.transport.peer.stalled_writes import StalledWrites
-from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 from raft.transport.tls.node_side import NodeTls
+from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 from raft.transport.wire import SnapshotChunk, StateDigest
 
-__all__ = ["Greeting", "Identity", "PeerLimits", "PeerNetwork", "SnapshotChunk"]
+__all__ = ["Handshake", "Identity", "PeerLimits", "PeerNetwork", "SnapshotChunk"]
 
 
 @frozen
@@ -123,7 +123,9 @@ class PeerNetwork:
         """Take the collaborators, which may need the network to exist; call it before all else."""
         self._handshakes, self._events = handshakes, events
         size_bytes = self.limits.message_bytes
-        self._hooks = IncomingHooks(self._speaking, self._handshake_received, handshakes, events, size_bytes)
+        self._hooks = IncomingHooks(
+            self._speaking, self._handshake_received, handshakes, events, size_bytes
+        )
 
     def _speaking(self) -> Identity:
         return self._handshakes.describe(self.identity)
@@ -340,7 +342,9 @@ class PeerNetwork:
         Members must not be kept out: not by silent connections, of which the oldest one of the
         host with the most goes, and not by servers that are no members.
         """
-        if (oldest := surplus_unauthenticated(self._incoming, self.limits.unauthenticated)) is not None:
+        if (
+            oldest := surplus_unauthenticated(self._incoming, self.limits.unauthenticated)
+        ) is not None:
             self._send_away(oldest, "too many connections without a handshake")
         elif len(self._incoming) >= self.limits.connections:
             for each in self._incoming:
@@ -415,7 +419,9 @@ class PeerNetwork:
         expected: str,
         check_handshake: Callable[[Handshake], str | None],
     ) -> None:
-        reason = rejection_reason(self.identity, handshake, "peer", expected) or check_handshake(handshake)
+        reason = rejection_reason(self.identity, handshake, "peer", expected) or check_handshake(
+            handshake
+        )
         if reason is not None:
             self.counters.refused += 1
             connection.abandon(reason)

@@ -42,8 +42,8 @@ from raft.transport.handshake import (
     Handshake,
     Identity,
     encode_handshake,
-    rejection_reason,
     read_handshake,
+    rejection_reason,
     tells_outlived,
 )
 from raft.transport.tls.node_side import NodeTls

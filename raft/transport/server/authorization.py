@@ -129,9 +129,13 @@ class AuthorizingServer(ClientServer):
     def _caller(self, box: Box) -> Principal | None:
         """Return who asks; raise a RaftError if that cannot be believed."""
         node_tls, named = self._node_tls, box.get(b"caller")
-        if self._name is not None and (rejection_reason := node_tls.caller_rejection_reason(self._name)):
+        if self._name is not None and (
+            rejection_reason := node_tls.caller_rejection_reason(self._name)
+        ):
             # The clients of a removed node are not at fault: they may ask another one.
-            raise NotAppended(rejection_reason) if self._forwards else Unauthorized(rejection_reason)
+            raise (
+                NotAppended(rejection_reason) if self._forwards else Unauthorized(rejection_reason)
+            )
         if not self._forwards:
             if named is not None:
                 raise Unauthorized("only a member that passes questions on may name a caller")

@@ -26,8 +26,8 @@ from raft.transport.handshake import Identity
 from raft.transport.server.authorization import AuthorizingServer
 from raft.transport.server.protocol import ClientLimits, ClientServer
 from raft.transport.server.turns import NodeTurns, ReadingTurns
-from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 from raft.transport.tls.node_side import NodeTls
+from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 
 __all__ = ["OTHER_FILES", "ClientLimits", "ClientListener", "most_connections"]
 

@@ -42,10 +42,10 @@ from raft.transport.handshake import (
     Identity,
     encode_answer,
     encode_refusal,
-    rejection_reason,
     read_handshake,
+    rejection_reason,
 )
-from raft.transport.server.turns import ThrottledConnection, ReadingTurns
+from raft.transport.server.turns import ReadingTurns, ThrottledConnection
 from raft.transport.wire import BadMessage
 
 LONGEST_TIMEOUT_MS: Final = 86_400_000

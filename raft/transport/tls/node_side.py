@@ -199,7 +199,9 @@ class NodeTls:
 
     def session_to(self, host: str, peer: str = "") -> TlsSession:
         """Return the session with which to dial `peer`, or any node; the host proves nothing."""
-        return TlsSession(self._contexts.peers, lambda shown: self.peer_rejection_reason(shown, peer))
+        return TlsSession(
+            self._contexts.peers, lambda shown: self.peer_rejection_reason(shown, peer)
+        )
 
     def peer_session(self) -> TlsSession:
         """Return a session of the port for peers. It judges names later, to answer in words."""

@@ -11,7 +11,13 @@ from hypothesis import strategies as st
 from raft.codec import Codec
 from raft.errors import CommandTooLarge, NotLeader, OutcomeUnknown, Overloaded
 from raft.node.frontend import client_requests as box_parts
-from raft.node.frontend.client_requests import OutcomeCollector, checked, outcome_of, parts_of, places_of
+from raft.node.frontend.client_requests import (
+    OutcomeCollector,
+    checked,
+    outcome_of,
+    parts_of,
+    places_of,
+)
 from raft.numbering import SessionCall
 
 

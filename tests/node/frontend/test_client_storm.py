@@ -22,7 +22,7 @@ from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.numbering import SessionCall
 from raft.testing import InProcessCluster
-from raft.testing.cluster.computers import MemorySocket
+from raft.testing.cluster.hosts import MemorySocket
 from raft.transport.arguments import unpack_results
 from tests.node.world import Journal, Outcome
 

@@ -88,7 +88,9 @@ async def test_an_old_copy_of_a_directory_that_was_put_back_is_refused(
     assert back.context.server.current_term < term
     for node in others:
         assert not node.network.is_connected(back.id)
-        reason = node.members.check_handshake(handshake_of(back, term=back.context.server.current_term))
+        reason = node.members.check_handshake(
+            handshake_of(back, term=back.context.server.current_term)
+        )
         assert reason is not None
         assert "an old copy of its data directory was put back" in reason
         assert "join again with an empty directory" in reason
@@ -127,7 +129,9 @@ async def test_servers_that_were_restarted_themselves_still_know_an_old_copy(
     witnesses = [nodes.all["a"], nodes.all["c"]]
     for each in witnesses:
         await until(
-            lambda each=each: each.members.starts.seen["b"][1].names == later.identity.start_history.names
+            lambda each=each: (
+                each.members.starts.seen["b"][1].names == later.identity.start_history.names
+            )
         )
     for id in "bac":
         await stop_one(nodes, id)
@@ -161,12 +165,16 @@ async def test_of_members_alone_the_starts_are_noted_and_of_newcomers_once_they_
         return sorted(read_peers(RealFiles(), str(directory)))
 
     assert noted() == [other.id]
-    stranger = Handshake(1, leader.identity.cluster_id, "x", "i", start_history=StartHistory(1, ("first",)))
+    stranger = Handshake(
+        1, leader.identity.cluster_id, "x", "i", start_history=StartHistory(1, ("first",))
+    )
     stranger = evolve(stranger, versions=leader.identity.versions)
     before = (directory / PEER_START_HISTORY_NAME).stat().st_ino
     assert leader.members.check_handshake(stranger) is None
     assert leader.members.check_handshake(answer_of(other)) is None
-    assert (directory / PEER_START_HISTORY_NAME).stat().st_ino == before, "it was written for nothing"
+    assert (directory / PEER_START_HISTORY_NAME).stat().st_ino == before, (
+        "it was written for nothing"
+    )
     node = nodes.start("c")
     await leader.add_learner(nodes.member(node))
     await until(lambda: noted() == sorted([other.id, "c"]))
@@ -251,7 +259,9 @@ async def test_who_answers_is_looked_up_again_where_another_life_greets(
     leader = await nodes.leader()
     (other,) = nodes.others(leader)
     await until(lambda: leader.network.is_connected(other.id))
-    again = evolve(handshake_of(other), start_history=other.identity.start_history.begin("another1"))
+    again = evolve(
+        handshake_of(other), start_history=other.identity.start_history.begin("another1")
+    )
     assert "started again just now" in str(leader.members.check_handshake(again))
     assert not leader.network.is_connected(other.id)
     # Until it is known who answers, nobody else is let in; for a while.
@@ -308,7 +318,9 @@ async def test_a_greeting_from_before_a_server_was_a_member_is_noted_once_it_is(
     """M9: its connection stands, and it need not greet again."""
     (node,) = await nodes.found("a")
     start_history = StartHistory(3, ("third",))
-    stranger = Handshake(1, node.identity.cluster_id, "x", "i", start_history=start_history, versions=(1, 2))
+    stranger = Handshake(
+        1, node.identity.cluster_id, "x", "i", start_history=start_history, versions=(1, 2)
+    )
     assert node.members.check_handshake(stranger) is None
     await node.set_configuration([Member("x", "i", "tcp:127.0.0.1:1", voter=False)], 8.0)
     assert read_peers(RealFiles(), str(tmp_path / "a")) == {"x": ("i", start_history)}

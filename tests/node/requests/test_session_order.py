@@ -67,7 +67,9 @@ class Leader:
         sent = Sent(len(self.sent), first, count, self.now + seconds)
         if not sent.numbers:
             sequence_range = SequenceRange(SESSION, first, first + count, self.low_mark, False)
-            self.sequences.write(sequence_range, Batch([], sent.deadline, nobody, sequence_range=sequence_range))
+            self.sequences.write(
+                sequence_range, Batch([], sent.deadline, nobody, sequence_range=sequence_range)
+            )
             return
         self.sent.append(sent)
         payloads = session_payloads(
@@ -76,7 +78,9 @@ class Leader:
         payloads = [each for each in payloads if _numbers_of(each)[0] not in BAD]
         whole = len(payloads) == count
         sequence_range = SequenceRange(SESSION, first, first + count, self.low_mark, whole)
-        batch = Batch(payloads, sent.deadline, sent.answers.append, Kind.SESSION_COMMAND, sequence_range)
+        batch = Batch(
+            payloads, sent.deadline, sent.answers.append, Kind.SESSION_COMMAND, sequence_range
+        )
         covered = self.covered() if whole else set()
         self.sequences.write(sequence_range, batch)
         # S8: what is wholly on its way is joined; nothing else can be.
@@ -86,7 +90,12 @@ class Leader:
     def covered(self) -> set[int]:
         session = self.sequences.sessions.get(SESSION)
         pending = session.pending if session is not None else {}
-        return {n for sequence_range in pending if sequence_range.whole for n in range(sequence_range.first, sequence_range.end)}
+        return {
+            n
+            for sequence_range in pending
+            if sequence_range.whole
+            for n in range(sequence_range.first, sequence_range.end)
+        }
 
     def turn(self, taken: int) -> None:
         """Expire, propose, append; what comes behind the first `taken` batches is refused."""
@@ -183,7 +192,9 @@ class Leader:
         """Nobody waits for numbers that are all on their way."""
         found = {n for own in session.pending for n in range(own.first, own.end)}
         found |= set(self.kept)
-        assert any(each not in found for each in range(sequence_range.low_mark, sequence_range.first))
+        assert any(
+            each not in found for each in range(sequence_range.low_mark, sequence_range.first)
+        )
 
     def check_outcomes(self, sent: Sent, outcomes: list[Any]) -> None:
         assert len(outcomes) == len(sent.numbers)

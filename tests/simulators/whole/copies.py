@@ -60,7 +60,7 @@ class Copies:
         saved = host.view.disk
         copy = SavedDisk(saved.hard_state, saved.snapshot, saved.previous, saved.records.copy())
         copy.queue.extend(saved.queue)
-        starts = host.service.identity.lives.count
+        starts = host.service.identity.start_history.count
         host.copy = Copy(host.disk.contents(), copy, starts)
         return True
 
@@ -99,7 +99,7 @@ class Copies:
         self.seconds_count += 1
         address = SECOND_NET + str(self.seconds_count)
         world.network.host_started(address)
-        chance = random.Random(f"{world.seed}/{host.id}/second/{host.lives}")
+        chance = random.Random(f"{world.seed}/{host.id}/second/{host.start_history}")
         process = Process(
             world.timeline, world.network, address, chance, world.broke, world.entropy
         )

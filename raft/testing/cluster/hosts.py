@@ -22,7 +22,7 @@ TURN_SECONDS: Final = 0.00001
 
 
 @define(eq=False)
-class Room:
+class SimulatedNetwork:
     """The time and the network of some computers.
 
     Attributes:
@@ -34,12 +34,12 @@ class Room:
     ports: dict[int, MemoryPort] = Factory(dict)
     mutex: threading.RLock = Factory(threading.RLock)
     calling_thread: int | None = None
-    _calls: list[tuple[float, int, Computer, DelayedCall]] = Factory(list)
+    _calls: list[tuple[float, int, SimulatedHost, DelayedCall]] = Factory(list)
     _numbers: count[int] = Factory(count)
 
-    def plan(self, computer: Computer, call: DelayedCall) -> None:
-        """Let `computer` make `call` at its time."""
-        heapq.heappush(self._calls, (call.getTime(), next(self._numbers), computer, call))
+    def plan(self, host: SimulatedHost, call: DelayedCall) -> None:
+        """Let `host` make `call` at its time."""
+        heapq.heappush(self._calls, (call.getTime(), next(self._numbers), host, call))
 
     def run(self, seconds: float, until: Callable[[], object]) -> bool:
         """Let up to `seconds` pass; tell whether `until` came true."""
@@ -57,14 +57,14 @@ class Room:
                 # A condition may itself have let time pass.
                 self.now = max(self.now, end)
                 return False
-            due, _, computer, call = heapq.heappop(self._calls)
+            due, _, host, call = heapq.heappop(self._calls)
             self.now = max(self.now, due)
-            if not call.active() or not computer.is_alive:
+            if not call.active() or not host.is_alive:
                 continue
             if call.getTime() > self.now:
-                self.plan(computer, call)
-            elif computer.is_paused:
-                computer.overdue.append(call)
+                self.plan(host, call)
+            elif host.is_paused:
+                host.overdue.append(call)
             else:
                 call.called, self.calling_thread = 1, thread
                 call.func(*call.args, **call.kw)
@@ -73,14 +73,14 @@ class Room:
 
 
 @define(eq=False)
-class Computer:
+class SimulatedHost:
     """A reactor for one process.
 
     Attributes:
         delay_seconds: how long bytes take to arrive here.
     """
 
-    room: Room
+    network: SimulatedNetwork
     is_alive: bool = True
     is_paused: bool = False
     is_cut_off: bool = False
@@ -90,17 +90,17 @@ class Computer:
 
     def seconds(self) -> float:
         """See `IReactorTime`."""
-        return self.room.now
+        return self.network.now
 
     def callLater(self, delay: float, call: Any, *args: Any, **named: Any) -> DelayedCall:
         """See `IReactorTime`."""
-        due = self.room.now + max(delay, TURN_SECONDS)
+        due = self.network.now + max(delay, TURN_SECONDS)
         delayed = DelayedCall(due, call, args, named, lambda _: None, self._plan, self.seconds)
         self._plan(delayed)
         return delayed
 
     def _plan(self, call: DelayedCall) -> None:
-        self.room.plan(self, call)
+        self.network.plan(self, call)
 
     def callFromThread(self, call: Any, *args: Any, **named: Any) -> None:
         """Call in the next turn."""
@@ -112,22 +112,22 @@ class Computer:
 
     def listenTCP(self, port: int, factory: Any, **_: object) -> MemoryPort:
         """See `IReactorTCP`."""
-        self.room.ports[port] = MemoryPort(self, port, factory)
-        return self.room.ports[port]
+        self.network.ports[port] = MemoryPort(self, port, factory)
+        return self.network.ports[port]
 
     def connectTCP(self, host: str, port: int, factory: Any, timeout: float, **_: object) -> None:
         """See `IReactorTCP`. A computer that is cut off refuses nothing: the try takes its time."""
 
         def connect() -> None:
-            found = self.room.ports.get(port)
-            if found is None or not found.computer.is_alive or is_cut:
+            found = self.network.ports.get(port)
+            if found is None or not found.host.is_alive or is_cut:
                 kind: Any = error.ConnectError if is_cut else error.ConnectionRefusedError
                 factory.clientConnectionFailed(None, Failure(kind()))
             else:
                 found.accept(self, factory)
 
-        found = self.room.ports.get(port)
-        is_cut = self.is_cut_off or (found is not None and found.computer.is_cut_off)
+        found = self.network.ports.get(port)
+        is_cut = self.is_cut_off or (found is not None and found.host.is_cut_off)
         call = self.callLater(timeout if is_cut else self.delay_seconds, connect)
         factory.startedConnecting(MemoryConnector(call, IPv4Address("TCP", host, port)))
 
@@ -172,7 +172,7 @@ class MemoryConnector:
 class MemoryPort:
     """A port that listens."""
 
-    computer: Computer
+    host: SimulatedHost
     number: int
     factory: Any
 
@@ -182,14 +182,14 @@ class MemoryPort:
 
     def stopListening(self) -> None:
         """See `IListeningPort`."""
-        self.computer.room.ports.pop(self.number, None)
+        self.host.network.ports.pop(self.number, None)
 
-    def accept(self, caller: Computer, factory: Any) -> None:
+    def accept(self, caller: SimulatedHost, factory: Any) -> None:
         """Connect a protocol of `factory` with one of this port."""
-        here = MemorySocket(self.computer, self.getHost())
+        here = MemorySocket(self.host, self.getHost())
         there = MemorySocket(caller, self.getHost(), here)
         here.other = there
-        self.computer.callLater(0, here.open, self.factory)
+        self.host.callLater(0, here.open, self.factory)
         there.open(factory)
 
 
@@ -197,7 +197,7 @@ class MemoryPort:
 class MemorySocket:
     """One end of a connection: the transport of its protocol."""
 
-    computer: Computer
+    host: SimulatedHost
     address: IPv4Address
     other: Any = None
     disconnecting: bool = False
@@ -210,7 +210,7 @@ class MemorySocket:
 
     def open(self, factory: Any) -> None:
         """Make the protocol."""
-        self.computer.sockets[self] = None
+        self.host.sockets[self] = None
         self._protocol = factory.buildProtocol(self.address)
         if self._protocol is None:
             self.loseConnection()
@@ -228,13 +228,13 @@ class MemorySocket:
 
     def wake(self) -> DelayedCall:
         """Read what has arrived, a little later."""
-        return self.computer.callLater(self.computer.delay_seconds, self._read)
+        return self.host.callLater(self.host.delay_seconds, self._read)
 
     def _read(self) -> None:
-        arrived, computer = self._arrived, self.computer
-        if computer.is_cut_off or self.other.computer.is_cut_off:
+        arrived, host = self._arrived, self.host
+        if host.is_cut_off or self.other.host.is_cut_off:
             return
-        now = computer.seconds()
+        now = host.seconds()
         while self._is_reading and not self._is_stalled and arrived and arrived[0][0] <= now:
             _, piece = arrived.popleft()
             if piece is None:
@@ -247,10 +247,10 @@ class MemorySocket:
         if not self.disconnecting:
             self.write(None)
             self.disconnecting = True
-            del self.computer.sockets[self]
+            del self.host.sockets[self]
             if self._protocol is not None:
                 reason = Failure(error.ConnectionDone())
-                self.computer.callLater(0, self._protocol.connectionLost, reason)
+                self.host.callLater(0, self._protocol.connectionLost, reason)
 
     abortConnection = loseConnection
 

@@ -28,7 +28,9 @@ def surplus_unauthenticated(hosts: Mapping[Connection, str], most: int) -> Conne
 
     `hosts` has the oldest connection first. The oldest stranger of the host with the most goes.
     """
-    unauthenticated = [each for each in hosts if each.is_open and not (each.has_handshake or each.is_proven)]
+    unauthenticated = [
+        each for each in hosts if each.is_open and not (each.has_handshake or each.is_proven)
+    ]
     if len(unauthenticated) < most:
         return None
     ((busiest, _),) = Counter(map(hosts.__getitem__, unauthenticated)).most_common(1)
