@@ -176,12 +176,12 @@ def writes(directory):
 
 
 def start(directory):
-    chance = random.Random(0)
+    rng = random.Random(0)
 
     def turn(side, least_seconds):
-        keys = [chance.randbytes(16).hex() for _ in range(STARTS)]
+        keys = [rng.randbytes(16).hex() for _ in range(STARTS)]
         starts = [
-            ["later", {"key": key, "seconds": chance.uniform(least_seconds, DAY)}] for key in keys
+            ["later", {"key": key, "seconds": rng.uniform(least_seconds, DAY)}] for key in keys
         ]
         cpu, _ = cost_of(*side, starts)
         write_all(side[1], (["$cancel-timer", key] for key in keys))
@@ -251,13 +251,13 @@ def due(directory):
 
 
 def late(directory):
-    chance, delays = random.Random(0), []
+    rng, delays = random.Random(0), []
     remote = type("Remote", (BlockingProxy, write_code(directory)), {})
     with running(directory) as (_, client):
         app = remote(client)
         for number in range(LATE):
             # A few are due after the node has become idle.
-            seconds = chance.uniform(1, 4) if number % 10 == 9 else chance.uniform(0, 0.3)
+            seconds = rng.uniform(1, 4) if number % 10 == 9 else rng.uniform(0, 0.3)
             change, began = app.next_change(), time.perf_counter()
             app.later(str(number), seconds)
             while ("rows", str(number)) not in (change.keys or ()):

@@ -134,11 +134,11 @@ class Load:
             more(None)
         return done
 
-    def start(self, outstanding: int, chance: random.Random) -> None:
+    def start(self, outstanding: int, rng: random.Random) -> None:
         def more(_: object) -> None:
             self.written += 1
             if self.running:
-                key = key_of(chance.randrange(self.keys))
+                key = key_of(rng.randrange(self.keys))
                 self.node.write(["set", key, self.value], 60.0).addCallbacks(more, failed)
 
         def failed(_: object) -> None:

@@ -22,21 +22,21 @@ from raft.interfaces import Context, IStateMachine, Value
 WORKERS = [f"worker {letter}" for letter in "abcdefgh"]
 
 
-def commands(chance: random.Random) -> Value:
+def commands(rng: random.Random) -> Value:
     """Draw a command."""
-    match chance.randrange(8):
+    match rng.randrange(8):
         case 0 | 1:
-            return ["join", chance.choice(WORKERS)]
+            return ["join", rng.choice(WORKERS)]
         case 2:
-            return ["leave", chance.choice(WORKERS)]
+            return ["leave", rng.choice(WORKERS)]
         case 3 | 4 | 5:
-            return ["assign", chance.randrange(20)]
-    return ["finish", chance.randrange(20)]
+            return ["assign", rng.randrange(20)]
+    return ["finish", rng.randrange(20)]
 
 
-def queries(chance: random.Random) -> Value:
+def queries(rng: random.Random) -> Value:
     """Draw a query."""
-    return chance.randrange(20)
+    return rng.randrange(20)
 
 
 @implementer(IStateMachine)

@@ -156,10 +156,10 @@ class RaftClient:
         self._timeout_seconds = checked_setting("timeout_seconds", timeout_seconds)
         self._connect_seconds = checked_setting("connect_timeout_seconds", connect_timeout_seconds)
         self._codec = ClientCodec(codec)
-        self._chance = chance or random.Random()
+        self._rng = chance or random.Random()
         dial = dial or OneCluster(reactor, cluster_id, self._moved_to, secured)
         self._links = NodeLinks(reactor, dial, anywhere, self._timeout_seconds, self._link_lost)
-        self._search = NodeSearch(self._links, addresses, self._chance, self._connect_seconds)
+        self._search = NodeSearch(self._links, addresses, self._rng, self._connect_seconds)
         self._cluster = ClusterRequests(self._search)
         self._pauses = self._search.pauses
         self._deadlines = BatchDeadlines(
@@ -205,7 +205,7 @@ class RaftClient:
             self._hooks(),
             self._links,
             addresses,
-            self._chance,
+            self._rng,
             self._connect_seconds,
             limit_bytes,
             self._run,
@@ -650,7 +650,7 @@ class RaftClient:
             connect_timeout_seconds=self._connect_seconds,
             allow_plaintext=self._links.allow_plaintext,
             sessions=False,
-            chance=self._chance,
+            chance=self._rng,
             dial=AdaptiveDial(self._links.dial, self._seconds),
         )
         twin._search.share_members(self._search)

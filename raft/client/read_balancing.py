@@ -65,7 +65,7 @@ class ReadBalancer:
         hooks: Hooks,
         links: NodeLinks,
         addresses: Iterable[str],
-        chance: random.Random,
+        rng: random.Random,
         connect_seconds: float,
         limit_bytes: int,
         run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
@@ -80,7 +80,7 @@ class ReadBalancer:
         self._links = links
         self._endpoints = list(addresses)
         self._members: list[str] = []
-        self._pauses = RetryPauses(chance)
+        self._pauses = RetryPauses(rng)
         self._connect_seconds = connect_seconds
         self._run = run
         self._ring: list[NodeLink] = []

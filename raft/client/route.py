@@ -19,10 +19,10 @@ class RetryPauses:
     """Pauses with full jitter: drawn from [0, base * 2**n), at most from [0, cap), in seconds."""
 
     def __init__(
-        self, chance: random.Random, base_seconds: float = 0.0125, cap_seconds: float = 0.25
+        self, rng: random.Random, base_seconds: float = 0.0125, cap_seconds: float = 0.25
     ) -> None:
         """Start with the shortest pause, which is about as long as a handover."""
-        self._chance = chance
+        self._rng = rng
         self._base_seconds = base_seconds
         self._cap_seconds = cap_seconds
         self._count = 0
@@ -31,7 +31,7 @@ class RetryPauses:
         """Return the next pause, in seconds."""
         longest = min(self._cap_seconds, self._base_seconds * 2.0**self._count)
         self._count = min(self._count + 1, 30)
-        return self._chance.uniform(0.0, longest)
+        return self._rng.uniform(0.0, longest)
 
     def reset(self) -> None:
         """Begin with the shortest pause again."""

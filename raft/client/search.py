@@ -64,7 +64,7 @@ class NodeSearch(Generic[L]):
         self,
         links: Links[L],
         addresses: Iterable[str],
-        chance: random.Random,
+        rng: random.Random,
         connect_seconds: float,
     ) -> None:
         """Begin with `addresses`. A connect or a small request may take `connect_seconds`."""
@@ -74,9 +74,9 @@ class NodeSearch(Generic[L]):
         self.connect_seconds = connect_seconds
         self.reach_leader: Callable[[str, float], Awaitable[L]] = links.reach
         self.route = self._route(self.addresses)
-        self.pauses = RetryPauses(chance)
+        self.pauses = RetryPauses(rng)
         self.last_error: RaftError | None = None
-        self._chance = chance
+        self._rng = rng
         self._failing_since: dict[str, float] = {}
 
     def share_members(self, other: NodeSearch[L]) -> None:
@@ -112,7 +112,7 @@ class NodeSearch(Generic[L]):
             Refused: a node refused it for good.
         """
         route = self._random_route() if anywhere else self._fresh_route()
-        return self._walk(step, remaining, route, RetryPauses(self._chance), _is_unanswered)
+        return self._walk(step, remaining, route, RetryPauses(self._rng), _is_unanswered)
 
     def order(self, step: Step[L, Answer], remaining: Remaining) -> Awaitable[Answer]:
         """Ask as `ask` does for something that changes the cluster: at most once.
@@ -122,7 +122,7 @@ class NodeSearch(Generic[L]):
         Raises:
             RaftError: as `ask`, and errors that leave the outcome open.
         """
-        pauses = RetryPauses(self._chance)
+        pauses = RetryPauses(self._rng)
         return self._walk(step, remaining, self._fresh_route(), pauses, _is_for_another)
 
     async def anywhere(self, remaining: Remaining) -> L:
@@ -280,7 +280,7 @@ class NodeSearch(Generic[L]):
         return route
 
     def _random_route(self) -> Route:
-        addresses, kept = self._chance.sample(self.addresses, len(self.addresses)), self.links.kept
+        addresses, kept = self._rng.sample(self.addresses, len(self.addresses)), self.links.kept
         return self._route(addresses if kept is None else [*addresses, kept.address])
 
 

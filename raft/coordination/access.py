@@ -85,7 +85,7 @@ class Access:
         self.turnstile = Turnstile(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}
         self.linger = Linger(clock, LINGER_SECONDS)
-        self.chance = Random(secrets.token_bytes(32))
+        self.rng = Random(secrets.token_bytes(32))
         self._write, self._read, self._on_refusal = client.write, client.read, self._refused
         self._tasks: dict[Deferred[Any], None] = {}
         self._complaints = RateLimitedLog(_log, clock.seconds)

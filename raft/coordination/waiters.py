@@ -29,7 +29,7 @@ class PlaceInLine:
     lease: Lease
     verbs: tuple[str, str, str]
     name: str
-    id: bytes = Factory(lambda self: self.access.chance.randbytes(PLACE_BYTES), takes_self=True)
+    id: bytes = Factory(lambda self: self.access.rng.randbytes(PLACE_BYTES), takes_self=True)
     is_sent: bool = False
 
     async def take(self, *words: object, is_limited: bool = True) -> Any:

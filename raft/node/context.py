@@ -230,7 +230,7 @@ class NodeContext:
         reactor: Any,
         clock: Callable[[], float],
         found: Recovered,
-        chance: random.Random,
+        rng: random.Random,
         storage: IStorage,
         replica: Replica,
         network: Network,
@@ -243,7 +243,7 @@ class NodeContext:
         server = Server.recover(
             id=settings.id,
             options=settings.options,
-            rng=chance,
+            rng=rng,
             now=clock(),
             hard_state=found.hard_state,
             snapshot=snapshot,

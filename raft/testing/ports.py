@@ -19,7 +19,7 @@ on loopback even connect to itself.
 """
 
 
-def free_base_port(nodes: int, above: Sequence[int], chance: random.Random | None = None) -> int:
+def free_base_port(nodes: int, above: Sequence[int], rng: random.Random | None = None) -> int:
     """Return a base port such that for each node 1, 2, ... all its ports are free on loopback.
 
     Node n listens on the ports n + each of `above` higher than the base.
@@ -27,9 +27,9 @@ def free_base_port(nodes: int, above: Sequence[int], chance: random.Random | Non
     Raises:
         BadConfiguration: none was found.
     """
-    chance = chance or random.SystemRandom()
+    rng = rng or random.SystemRandom()
     for _ in range(200):
-        base = chance.randrange(FIRST_PORT, EPHEMERAL_FROM - max(above) - nodes)
+        base = rng.randrange(FIRST_PORT, EPHEMERAL_FROM - max(above) - nodes)
         if taken_port(base, nodes, above) is None:
             return base
     raise BadConfiguration(

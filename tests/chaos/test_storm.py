@@ -30,7 +30,7 @@ def storm(seed: str, *kinds: str) -> FaultSchedule:
 
 def schedule(of: FaultSchedule) -> list[tuple[float, str, float]]:
     drawn = [of.draw(number) for number in range(1, 50)]
-    return [(pause, kind, chance.random()) for pause, kind, chance in drawn]
+    return [(pause, kind, rng.random()) for pause, kind, rng in drawn]
 
 
 def test_a_seed_is_a_schedule() -> None:

@@ -255,8 +255,8 @@ def test_a_script_is_read_as_other_programs_save_it(encoding: str, line_end: str
 
 
 def test_a_dump_gives_every_value_back_exactly() -> None:
-    chance = random.Random(1)
-    reals = [struct.unpack("d", chance.randbytes(8))[0] for _ in range(3000)]
+    rng = random.Random(1)
+    reals = [struct.unpack("d", rng.randbytes(8))[0] for _ in range(3000)]
     values = [*reals, 5e-324, math.inf, -math.inf, 1.0, -(2**63), b"", "a\0b", "\r\n", "😀'", None]
     with closing(sqlite3.connect(":memory:")) as one, closing(sqlite3.connect(":memory:")) as two:
         one.execute("PRAGMA ignore_check_constraints = ON")

@@ -1010,17 +1010,17 @@ class Cluster(Bench):
     def accept(self, asked: Asked, upto: int | None = None) -> None:
         self.applied.extend(asked.items[:upto])
 
-    def act(self, act: str, chance: random.Random) -> None:
+    def act(self, act: str, rng: random.Random) -> None:
         if act == "write":
             self.outcomes.append(Outcome(self.client.write(len(self.outcomes))))
         elif act == "cancel" and self.outcomes:
-            chance.choice(self.outcomes).call.cancel()
+            rng.choice(self.outcomes).call.cancel()
         elif act == "turn":
             self.turn()
         elif act == "wait":
             self.turn(0.5)
         elif act == "move":
-            self.lead(chance.choice(["n1", "n2", "n3"]))
+            self.lead(rng.choice(["n1", "n2", "n3"]))
         elif self.open():
             # A node takes boxes in their order; its answers are given in the same order here.
             node, asked = self.open()[0]
@@ -1059,9 +1059,9 @@ def test_any_schedule_gives_each_write_one_true_outcome_in_order(
     acts: list[str], seed: int
 ) -> None:
     """No command is applied twice or out of order, and no answer lies about it."""
-    cluster, chance = Cluster(), random.Random(seed)
+    cluster, rng = Cluster(), random.Random(seed)
     for act in acts:
-        cluster.act(act, chance)
+        cluster.act(act, rng)
     cluster.turn(4.0)
     assert all(each.is_there for each in cluster.outcomes)
     assert cluster.applied == sorted(set(cluster.applied))

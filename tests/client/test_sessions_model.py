@@ -44,9 +44,9 @@ class Box:
 class OneLog(Bench):
     """Three nodes, of which one leads and appends; the log is the cluster's."""
 
-    def __init__(self, window: int, chance: random.Random) -> None:
+    def __init__(self, window: int, rng: random.Random) -> None:
         super().__init__(("n1", "n2", "n3"), sessions=True)
-        self.chance = chance
+        self.rng = rng
         self.memories: dict[bytes, Memory] = {}
         self.log: list[Box] = []
         self.strays: list[Asked] = []
@@ -138,7 +138,7 @@ class OneLog(Bench):
 
     def depose(self) -> None:
         """Another leader: what is not committed survives, or is replaced by its entries."""
-        survives = self.chance.random() < 0.5
+        survives = self.rng.random() < 0.5
         for box in self.log:
             rest = len(box.asked.items) - len(box.results)
             gone: Any = errors.OutcomeUnknown() if survives else errors.Superseded()
@@ -148,23 +148,23 @@ class OneLog(Bench):
                 box.asked.answer(*box.results, *[gone] * rest)
         if not survives:
             self.log.clear()
-        self.elect(self.chance.choice(["n1", "n2", "n3"]))
+        self.elect(self.rng.choice(["n1", "n2", "n3"]))
 
     # -- What happens ----------------------------------------------------------------------------
 
     def act(self, act: str) -> None:
         if act in ("write", "short"):
-            timeout = 0.4 if act == "short" else self.chance.choice([6.0, 8.0])
+            timeout = 0.4 if act == "short" else self.rng.choice([6.0, 8.0])
             write = self.client.write(len(self.outcomes), timeout)
             self.outcomes.append(Outcome(write))
         elif act == "cancel" and self.outcomes:
-            self.chance.choice(self.outcomes).call.cancel()
+            self.rng.choice(self.outcomes).call.cancel()
         elif act in ("turn", "wait"):
             self.turn(0.05 if act == "turn" else 0.3)
         elif act in ("commit", "lose"):
             self.commit(1000, act == "commit")
         elif act == "half":
-            self.commit(self.chance.randrange(1, 4))
+            self.commit(self.rng.randrange(1, 4))
         elif act == "depose":
             self.depose()
         elif act == "expire":
@@ -226,10 +226,10 @@ def check(cluster: OneLog) -> None:
 
 def run(seed: int, without: frozenset[str] = frozenset()) -> OneLog:
     """Let a cluster live through what `seed` draws, and end it in good order."""
-    chance = random.Random(seed)
-    cluster = OneLog(chance.choice([3, 10, 1000]), chance)
-    for _ in range(chance.randrange(10, 100)):
-        act = chance.choice(ACTS)
+    rng = random.Random(seed)
+    cluster = OneLog(rng.choice([3, 10, 1000]), rng)
+    for _ in range(rng.randrange(10, 100)):
+        act = rng.choice(ACTS)
         if act not in without:
             cluster.act(act)
     cluster.finish()

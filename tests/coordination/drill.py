@@ -17,12 +17,12 @@ KEYS = ("a/1", "a/2", "a/b/ü", "b", "c")
 LIMITED = ("keys", "places", "items", "leases", "history", "history", "owned", "waiting", "timers")
 
 
-def drawn(chance: random.Random, rows: Any, date: float) -> list[Any]:
+def drawn(rng: random.Random, rows: Any, date: float) -> list[Any]:
     """Return a command that is likely to mean something in this state."""
-    pick, place = chance.choice, chance.randbytes(8)
+    pick, place = rng.choice, rng.randbytes(8)
     lease = pick(sorted(rows.leases) or [1])
     item = pick(sorted(rows.items) or [1])
-    token = getattr(rows.items.get(item), "token", 1) - (chance.random() < 0.2)
+    token = getattr(rows.items.get(item), "token", 1) - (rng.random() < 0.2)
 
     def operation() -> list[Any]:
         options = pick([{}, {"ttl": 2}, {"lease": lease}, {"lease": lease}])
@@ -40,13 +40,13 @@ def drawn(chance: random.Random, rows: Any, date: float) -> list[Any]:
     commands = [
         *2 * [["lease", pick([2, 3, 8])], operation(), ["acquire", lease, "one", place, 1, 1, {}]],
         *2 * [["tick", date + pick([0, 0, -9, 2.5])], take],
-        ["acquire", lease, "rw", place, pick([1, 1, 3]), 3, {"wait": chance.random() < 0.9}],
+        ["acquire", lease, "rw", place, pick([1, 1, 3]), 3, {"wait": rng.random() < 0.9}],
         ["acquire", lease, "gate", place, 1, 2, {"together": True}],
         ["renew", sorted(rows.leases)[:3]],
         ["commit", [["created", pick(KEYS), ">", 0]], [operation() for _ in range(3)], []],
         pick([["end", lease], ["revoke", lease], ["retry", "q", item], ["drop", "q", item]]),
         [pick(["back", "extend"]), "q", item, token, 1],
-        ["done", "q", item, token - (chance.random() < 0.3)],
+        ["done", "q", item, token - (rng.random() < 0.3)],
         [
             "schedule",
             pick("st"),
@@ -57,7 +57,7 @@ def drawn(chance: random.Random, rows: Any, date: float) -> list[Any]:
         ["cron", pick("tu"), "*/2 * * * * *", "Asia/Tokyo", pick([None, 1000]), ["add", "b", 1]],
         ["limits", {pick(LIMITED): pick([2, 6, 30, 30])}],
     ]
-    for key, row in chance.sample(sorted(rows.places.items()), min(1, len(rows.places))):
+    for key, row in rng.sample(sorted(rows.places.items()), min(1, len(rows.places))):
         words = [row.lease, row.name, bytes.fromhex(key[:16])]
         commands += [["release", *words], ["tell", *words, "me"]]
     for key, row in sorted(rows.takers.items())[:1]:
@@ -89,7 +89,7 @@ class Watcher:
 
 
 def drill(audit: Audit, seed: int = 0, steps: int = 1500) -> None:
-    chance, time_us, view = random.Random(seed), 0, None
+    rng, time_us, view = random.Random(seed), 0, None
     first, second, log = audit.machine(), audit.machine(), deque[Any]()
     first.active_version = second.active_version = first.version
     watchers = {Watcher(audit): 0.5, Watcher(audit): 0.05}
@@ -99,8 +99,8 @@ def drill(audit: Audit, seed: int = 0, steps: int = 1500) -> None:
             machine.apply(decode(payload), context)
 
     for index in range(1, steps):
-        time_us += chance.choice([0, 10_000, 250_000])
-        command = drawn(chance, audit.last or rows_of(first), 1000 + time_us / 1e6)
+        time_us += rng.choice([0, 10_000, 250_000])
+        command = drawn(rng, audit.last or rows_of(first), 1000 + time_us / 1e6)
         if command[0] == "tick":
             command = first.tick(command[1])
         log.append((encode(command), CommandContext(b"", index, 1, time_us)))
@@ -111,10 +111,10 @@ def drill(audit: Audit, seed: int = 0, steps: int = 1500) -> None:
         elif view is not None and index % 50 == 15:
             list(second.restoring(view))
             view = None
-        while view is None and log and chance.random() < 0.6:
+        while view is None and log and rng.random() < 0.6:
             apply(second, *log.popleft())
         for watcher, share in watchers.items():
-            if chance.random() < share:
-                watcher.ask(chance.choice([first, second]), chance.choice([1, 100]))
+            if rng.random() < share:
+                watcher.ask(rng.choice([first, second]), rng.choice([1, 100]))
         if audit.broken:
             return

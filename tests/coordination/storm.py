@@ -48,15 +48,15 @@ class Program:
     def __init__(self, storm: Storm, address: str) -> None:
         world = storm.world
         self.storm, self.audit, self.stalled_until = storm, storm.audit, 0.0
-        self.chance = random.Random(storm.chance.random())
+        self.rng = random.Random(storm.rng.random())
         world.network.host_started(address)
-        parts = world.timeline, world.network, address, self.chance, world.broke, world.entropy
-        self.process = Process(*parts, self.chance.uniform(0.96, 1.04))
+        parts = world.timeline, world.network, address, self.rng, world.broke, world.entropy
+        self.process = Process(*parts, self.rng.uniform(0.96, 1.04))
         self.process.enter(self._begin)
 
     def _begin(self) -> None:
         addresses = self.storm.world.client_addresses
-        client = RaftClient(addresses, reactor=self.process, chance=self.chance)
+        client = RaftClient(addresses, reactor=self.process, rng=self.rng)
         self.door = door = Coordination(client, lease_seconds=LEASE_SECONDS)
         self.changes = collected(door.watch("a/", after=0))
         self.leaders = collected(door.election("e").follow())
@@ -73,7 +73,7 @@ class Program:
         return Child(self.active, self.process, 0.5)
 
     def _rest(self, most: float = 0.3) -> Deferred[None]:
-        return deferLater(self.process, self.chance.uniform(0, most))
+        return deferLater(self.process, self.rng.uniform(0, most))
 
     async def _repeat(self, work: Any) -> None:
         while not self.storm.is_over:
@@ -82,7 +82,7 @@ class Program:
             await self._rest(1.5)
 
     async def _lock(self) -> None:
-        async with await self.door.lock("l").acquire(self.chance.choice([0.002, 0.2, 2])) as hold:
+        async with await self.door.lock("l").acquire(self.rng.choice([0.002, 0.2, 2])) as hold:
             for _ in range(2):
                 await self._rest()
                 await self.door.commit([hold.proof], [["set", "fence", hold.token]])
@@ -90,7 +90,7 @@ class Program:
                 self.storm.effects.append(hold.token)
 
     async def _share(self) -> None:
-        await self.chance.choice([self.door.read_lock, self.door.write_lock])("rw").run(self._rest)
+        await self.rng.choice([self.door.read_lock, self.door.write_lock])("rw").run(self._rest)
 
     async def _lead(self) -> None:
         async with self.door.election("e").lead("me") as term:
@@ -104,7 +104,7 @@ class Program:
         await self.door.commit([], [["add", "a/n", 1], ["set", "a/t", 1, {"ttl": 1}], put])
 
     async def _consume(self) -> None:
-        timeout = self.chance.choice([0.002, 2])
+        timeout = self.rng.choice([0.002, 2])
         async with await self.door.queue("q").get(seconds=1, timeout=timeout):
             await self._rest(1.3)
 
@@ -114,31 +114,31 @@ class RandomProgram(Program):
 
     def _begin(self) -> None:
         addresses = self.storm.world.client_addresses
-        self.client = RaftClient(addresses, reactor=self.process, chance=self.chance)
+        self.client = RaftClient(addresses, reactor=self.process, rng=self.rng)
         self.watcher = Watcher(self.audit)
         for _ in range(8):
             Deferred.fromCoroutine(self._repeat(self._command))
 
     async def _command(self) -> None:
-        storm, chance = self.storm, self.chance
+        storm, rng = self.storm, self.rng
         if machines := [each for each in storm.machines if each.process.is_alive]:
-            self.watcher.ask(chance.choice(machines), chance.choice([1, 100]))
+            self.watcher.ask(rng.choice(machines), rng.choice([1, 100]))
         for _ in range(6):
             rows = self.audit.last or rows_of(self.audit.machine())
             with suppress(Refused):
-                await self.client.write(drawn(chance, rows, EPOCH + storm.world.timeline.now))
+                await self.client.write(drawn(rng, rows, EPOCH + storm.world.timeline.now))
 
 
 class Storm:
     def __init__(self, audit: Audit, seed: int, kind: type[Program] = Program) -> None:
         self.kind, self.machines = kind, list[Any]()
-        self.audit, self.chance, self.is_over = audit, random.Random(seed), False
+        self.audit, self.rng, self.is_over = audit, random.Random(seed), False
         self.programs: list[Program] = []
         self.effects: list[int] = []
         usual = Swarm.draw(seed)
         swarm = Swarm(
             seed=seed,
-            voters=self.chance.choice([3, 3, 5]),
+            voters=self.rng.choice([3, 3, 5]),
             bounds=Bounds(snapshot_entries=40, trailing_entries=2, trailing_bytes=0),
             weather=usual.weather,
             forward=usual.forward,
@@ -147,7 +147,7 @@ class Storm:
             troubles=(*TROUBLES, *COPYING, *SCENES),
             spares=seed % 2,
             change_seconds=3 * (seed % 2),
-            trouble_seconds=self.chance.choice([0.4, 1.0]),
+            trouble_seconds=self.rng.choice([0.4, 1.0]),
         )
         if seed % 3 == 0:
             swarm = evolve(swarm, session_limits=SessionLimits(timeout_us=2_000_000))
@@ -162,7 +162,7 @@ class Storm:
             audit.owners = lambda: [lease for each in self.living for lease in each.door._leases]
 
     def _service(self, *args: Any, **named: Any) -> RaftService:
-        service, error = RaftService(*args, **named), self.chance.uniform(-5, 5)
+        service, error = RaftService(*args, **named), self.rng.uniform(-5, 5)
         service.date = lambda: EPOCH + error + self.world.timeline.now
         self.machines.append(service.replica.machine)
         return service
@@ -185,7 +185,7 @@ class Storm:
                     return
                 if world.swarm.change_seconds:
                     world.operator.act()
-                self._strike(self.chance.choice(self.living), troubles)
+                self._strike(self.rng.choice(self.living), troubles)
             troubles.end()
             for program in self.living:
                 program.process.resume()
@@ -200,8 +200,8 @@ class Storm:
         self._judge()
 
     def _strike(self, program: Program, troubles: Troubles) -> None:
-        world, process, seconds = self.world, program.process, self.chance.uniform(1, 6)
-        how = self.chance.choice(["kill", "pause", "cut"])
+        world, process, seconds = self.world, program.process, self.rng.uniform(1, 6)
+        how = self.rng.choice(["kill", "pause", "cut"])
         if how == "kill":
             process.kill()
             self.programs.append(self.kind(self, process.host))

@@ -103,17 +103,17 @@ def test_any_word_in_any_place_is_refused_or_can_be_restored() -> None:
         {},
         {1: 1},
     ]
-    chance, machine = random.Random(1), furnished()
+    rng, machine = random.Random(1), furnished()
     for step in range(4000):
         if step % 20 == 0:
             upgraded().restore(machine.snapshot())
             machine = furnished()
-        command = drawn(chance, rows_of(machine), 200.0)
-        command[chance.randrange(len(command))] = chance.choice(odd)
+        command = drawn(rng, rows_of(machine), 200.0)
+        command[rng.randrange(len(command))] = rng.choice(odd)
         with suppress(CommandError):
             apply(machine, command)
         with suppress(CommandError):
-            machine.query([chance.choice([*QUERIES.functions]), *chance.choices(odd, k=step % 4)])
+            machine.query([rng.choice([*QUERIES.functions]), *rng.choices(odd, k=step % 4)])
 
 
 def test_a_repeated_request_changes_nothing() -> None:
@@ -170,9 +170,9 @@ def test_a_snapshot_that_is_given_up_loses_nothing() -> None:
 def test_it_is_the_same_in_other_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(Path(__file__).parents[2])
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
-    chance, machine, commands = random.Random(2), CoordinationMachine(), []
+    rng, machine, commands = random.Random(2), CoordinationMachine(), []
     for index in range(1, 300):
-        commands.append(drawn(chance, rows_of(machine), 1000.0 + index))
+        commands.append(drawn(rng, rows_of(machine), 1000.0 + index))
         with suppress(CommandError):
             machine.apply(commands[-1], CommandContext(b"", index))
     check_determinism(CoordinationMachine, commands, state=in_order)

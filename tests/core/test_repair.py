@@ -215,21 +215,21 @@ def test_no_damage_elects_a_leader_without_what_is_committed(members: str) -> No
 
 def wander(seed: int, members: str) -> int:
     """Do whatever may happen to a cluster; return how many logs were damaged and repaired."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     known = configuration(members)
     cluster = Cluster.of(
-        **{id: build(id, members=known, seed=chance.randrange(99)) for id in members}
+        **{id: build(id, members=known, seed=rng.randrange(99)) for id in members}
     )
     committed: list[object] = []
     led: dict[int, str] = {}
     repaired = 0
     for number in range(STEPS):
-        id = chance.choice(members)
-        match chance.choice("tppddddddsssssxrlmbb"):
+        id = rng.choice(members)
+        match rng.choice("tppddddddsssssxrlmbb"):
             case "t" if cluster[id].may_campaign:
                 cluster.time_out(id)
             case "p" if cluster.leaders:
-                cluster.propose(cluster.leader, number + 1, chance.randint(1, 2))
+                cluster.propose(cluster.leader, number + 1, rng.randint(1, 2))
             case "d":
                 cluster.deliver(lambda packet, id=id: packet.receiver == id)  # type: ignore[misc]
             case "s":
@@ -237,27 +237,27 @@ def wander(seed: int, members: str) -> int:
             case "x":
                 cluster.crash(id)
             case "l":
-                cluster.drop(lambda _: chance.random() < 0.3)
+                cluster.drop(lambda _: rng.random() < 0.3)
             case "r":
                 cluster.now += HEARTBEAT
                 cluster.settle()
-            case "m" if chance.random() < 0.5:
+            case "m" if rng.random() < 0.5:
                 terms = cluster.nodes[id].disk.terms
-                cluster.damage(id, chance.randint(0, len(terms)))
+                cluster.damage(id, rng.randint(0, len(terms)))
                 repaired += cluster[id].is_repairing
             case "b" if cluster.leaders:
-                repaired += strike(cluster, chance)
+                repaired += strike(cluster, rng)
             case _:
                 pass
         judge(cluster, committed, led)
     return repaired
 
 
-def strike(cluster: Cluster, chance: random.Random) -> int:
+def strike(cluster: Cluster, rng: random.Random) -> int:
     """Damage one of the few that hold a new entry, and let those vote that lack it."""
     first = cluster.leader
     others = [id for id in cluster.nodes if id != first]
-    chance.shuffle(others)
+    rng.shuffle(others)
     holders = others[: len(others) // 2]
     rest = others[len(holders) :]
     cluster.drop()
@@ -266,13 +266,13 @@ def strike(cluster: Cluster, chance: random.Random) -> int:
     cluster.propose(first, 10_000 + len(cluster.nodes[first].payloads))
     cluster.settle()
     cluster.heal()
-    damaged = chance.choice(holders)
-    cluster.damage(damaged, chance.randint(1, len(cluster.nodes[damaged].disk.terms)))
+    damaged = rng.choice(holders)
+    cluster.damage(damaged, rng.randint(1, len(cluster.nodes[damaged].disk.terms)))
     found = cluster[damaged].is_repairing
     for id in [first, *(set(holders) - {damaged})]:
         cluster.isolate(id)
     for _ in range(3):
-        id = chance.choice([damaged, *rest])
+        id = rng.choice([damaged, *rest])
         if cluster[id].may_campaign:
             cluster.time_out(id)
             cluster.settle()

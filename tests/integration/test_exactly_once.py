@@ -34,7 +34,7 @@ class Appender:
     def __init__(self, client: RaftClient, key: str, seed: int) -> None:
         self.client = client
         self.key = key
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.running = True
         self.issued = 0
         self.results: dict[int, Any] = {}
@@ -45,7 +45,7 @@ class Appender:
 
         while self.running:
             await gatherResults(
-                [self.write() for _ in range(self.chance.randrange(1, OUTSTANDING))]
+                [self.write() for _ in range(self.rng.randrange(1, OUTSTANDING))]
             )
             await deferLater(reactor, 0.002)
 
@@ -69,7 +69,7 @@ class Appender:
         from twisted.internet import reactor
 
         while self.running:
-            await deferLater(reactor, self.chance.uniform(0.02, 0.2))
+            await deferLater(reactor, self.rng.uniform(0.02, 0.2))
             self.cut()
 
 

@@ -26,24 +26,24 @@ def in_order(values: dict[Key, object], prefix: Key, after: Key | None) -> list[
 
 @pytest.mark.parametrize("seed", range(12))
 def test_keys_come_in_order_whatever_happened_in_between(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     values: dict[Key, object] = {}
     keys = SortedKeys(values)
-    width = chance.choice([30, 400, 20_000])
-    for _ in range(chance.choice([200, 3_000])):
-        for _ in range(chance.choice([1, 5, 20])):
-            number = chance.randrange(width)
-            values[str(number) if chance.random() < 0.8 else b"%d" % number] = None
-        if values and chance.random() < 0.4:
-            for key in chance.sample(list(values), min(len(values), chance.choice([1, 4]))):
+    width = rng.choice([30, 400, 20_000])
+    for _ in range(rng.choice([200, 3_000])):
+        for _ in range(rng.choice([1, 5, 20])):
+            number = rng.randrange(width)
+            values[str(number) if rng.random() < 0.8 else b"%d" % number] = None
+        if values and rng.random() < 0.4:
+            for key in rng.sample(list(values), min(len(values), rng.choice([1, 4]))):
                 keys.discard(key)
                 del values[key]
-        if values and chance.random() < 0.2:
+        if values and rng.random() < 0.2:
             keys.popped(values.popitem()[0])
-        if chance.random() < 0.3:
-            keys.take_in(chance.choice([0, 1, 7, 1000]))
-        if chance.random() < 0.02:
-            prefix, after = chance.choice([("", None), ("1", "15"), (b"", b"3"), ("2", None)])
+        if rng.random() < 0.3:
+            keys.take_in(rng.choice([0, 1, 7, 1000]))
+        if rng.random() < 0.02:
+            prefix, after = rng.choice([("", None), ("1", "15"), (b"", b"3"), ("2", None)])
             assert list(keys.starting(prefix, after)) == in_order(values, prefix, after)  # type: ignore[arg-type]
     assert list(keys.starting("", None)) == in_order(values, "", None)
     assert list(keys.starting(b"", None)) == in_order(values, b"", None)

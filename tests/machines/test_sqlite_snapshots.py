@@ -70,22 +70,22 @@ def test_a_snapshot_has_the_pages_of_its_moment_wherever_they_are(
     monkeypatch.setattr(snapshots, "CHUNK_BYTES", 1 << 16)
     monkeypatch.setattr(snapshots, "_FRAMES_AT_ONCE", 200)
     fill(node, 100)
-    chance, views = random.Random(seed), []
+    rng, views = random.Random(seed), []
 
     def change() -> None:
         node.execute("UPDATE t SET x = raft_uuid() || zeroblob(3000) WHERE raft_random() % 4 = 0")
         node.execute("DELETE FROM t WHERE raft_random() % 20 = 0")
         node.execute("INSERT INTO t (x) SELECT raft_uuid() || zeroblob(9000) FROM t LIMIT 2")
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             node.machine._checkpoint()
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             views.append(node.machine.read_view())
-        elif views and chance.random() < 0.3:
+        elif views and rng.random() < 0.3:
             views.pop(0).close()
 
     for number in range(3):
         views.append(node.machine.read_view())
-        for _ in range(chance.randrange(4)):
+        for _ in range(rng.randrange(4)):
             change()
         wanted, copy = content_of(node.machine.path), tmp_path / f"copy{number}"
         with copy.open("wb") as file:

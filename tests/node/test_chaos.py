@@ -17,12 +17,12 @@ class Storm:
     """Random writes, reads, partitions, crashes, slow disks and snapshots, from one seed."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
-        small = self.chance.random() < 0.5
+        self.rng = random.Random(seed)
+        small = self.rng.random() < 0.5
         self.settings: dict[str, Any] = {
             "cache_bytes": 300 if small else 1 << 20,
-            "snapshot_entries": self.chance.choice([0, 15, 60]),
-            "trailing_entries": self.chance.choice([0, 3, 40]),
+            "snapshot_entries": self.rng.choice([0, 15, 60]),
+            "trailing_entries": self.rng.choice([0, 3, 40]),
         }
         self.world: World
         self.wire: Wire
@@ -40,19 +40,19 @@ class Storm:
         return sum(each.fired and isinstance(each.value, list) for _, _, each in self.writes)
 
     def blow(self) -> None:
-        chance = self.chance
-        node = chance.choice(self.nodes)
+        rng = self.rng
+        node = rng.choice(self.nodes)
         leaders = [each for each in self.nodes if each.leads]
-        if leaders and chance.random() < 0.8:
-            node = chance.choice(leaders)
-        match chance.choices(
+        if leaders and rng.random() < 0.8:
+            node = rng.choice(leaders)
+        match rng.choices(
             ["write", "read", "isolate", "heal", "crash", "hang", "sync", "take", "cancel"],
             [60, 12, 2, 4, 1, 2, 8, 2, 3],
         )[0]:
             case "write":
-                for _ in range(chance.choice([1, 1, 3])):
+                for _ in range(rng.choice([1, 1, 3])):
                     number = len(self.writes)
-                    told = node.write(["add", number], chance.choice([0.05, 0.5, 5.0]))
+                    told = node.write(["add", number], rng.choice([0.05, 0.5, 5.0]))
                     self.writes.append((number, node, told))
             case "read":
                 self.reads.append((self.acknowledged(), node.read(0, 1.0)))
@@ -76,7 +76,7 @@ class Storm:
             case "cancel":
                 if self.writes:
                     self.writes[-1][2].deferred.cancel()
-        self.world.run(chance.choice([0.0, 0.0, 0.0, 0.01, 0.03, 0.2]))
+        self.world.run(rng.choice([0.0, 0.0, 0.0, 0.01, 0.03, 0.2]))
 
     def calm(self) -> None:
         self.wire.heal()

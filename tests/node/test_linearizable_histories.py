@@ -28,8 +28,8 @@ KEYS = ("x", "y")
 class Client:
     """One client: one operation at a time, against whichever node it likes."""
 
-    def __init__(self, name: str, recorder: Recorder, chance: random.Random) -> None:
-        self.name, self.recorder, self.chance = name, recorder, chance
+    def __init__(self, name: str, recorder: Recorder, rng: random.Random) -> None:
+        self.name, self.recorder, self.rng = name, recorder, rng
         self.open: Open | None = None
         self.count = 0
 
@@ -38,17 +38,17 @@ class Client:
             return
         nodes = [node for node in wire.nodes.values() if node.context.turns.is_open]
         leaders = [node for node in nodes if node.leads]
-        node = self.chance.choice(leaders if leaders and self.chance.random() < 0.9 else nodes)
+        node = self.rng.choice(leaders if leaders and self.rng.random() < 0.9 else nodes)
         op, key = (
-            self.chance.choice(["set", "get", "get", "cas", "append"]),
-            self.chance.choice(KEYS),
+            self.rng.choice(["set", "get", "get", "cas", "append"]),
+            self.rng.choice(KEYS),
         )
         self.count += 1
         value, expected = f"{self.name}{self.count}", None
         if op == "append":
             key = f"list-{key}"
         elif op == "cas":
-            expected = f"{self.chance.choice('abc')}{self.chance.randint(1, self.count)}"
+            expected = f"{self.rng.choice('abc')}{self.rng.randint(1, self.count)}"
         written = None if op == "get" else value
         self.open = self.recorder.begin(self.name, op, key, written, expected)
         asked = self._ask(node, op, key, value, expected)
@@ -73,27 +73,27 @@ class Client:
 
 def run(seed: int) -> tuple[list[Any], int]:
     """Return the history of one seed's storm, and how many leaders were killed in it."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     world = World()
     wire = Wire(world)
     for id in "abc":
         Node(wire, id, "abc", machine=KeyValueStore(), snapshot_entries=30)
     leader_of(wire)
     recorder = Recorder(clock_ns=lambda: int(world.seconds() * 1e9))
-    clients = [Client(name, recorder, chance) for name in "abcd"]
+    clients = [Client(name, recorder, rng) for name in "abcd"]
     kills = 0
     for _ in range(STEPS):
         for client in clients:
             client.act(wire)
-        world.run(chance.choice([0.0, 0.001, 0.01, 0.05]))
-        if chance.random() < 0.04:
+        world.run(rng.choice([0.0, 0.001, 0.01, 0.05]))
+        if rng.random() < 0.04:
             victims = [node for node in wire.nodes.values() if node.leads]
-            for node in victims or [chance.choice(list(wire.nodes.values()))]:
+            for node in victims or [rng.choice(list(wire.nodes.values()))]:
                 kills += node.context.server.role is out.Role.LEADER
                 node.restarted(machine=KeyValueStore(), snapshot_entries=30)
-        elif chance.random() < 0.03:
-            wire.isolate(chance.choice(list(wire.nodes)))
-        elif chance.random() < 0.1:
+        elif rng.random() < 0.03:
+            wire.isolate(rng.choice(list(wire.nodes)))
+        elif rng.random() < 0.1:
             wire.heal()
     wire.heal()
     world.run(6.0)

@@ -202,8 +202,8 @@ def test_a_leader_stays_while_answers_come_within_the_timeout() -> None:
     """E9, sc-N5: messages that take up to 0.4 T there and back again."""
     world, wire, _ = cluster(3)
     leader = leader_of(wire)
-    before, chance = terms(wire), random.Random(5)
-    wire.delay = lambda: chance.uniform(0.0, 0.4 * T)
+    before, rng = terms(wire), random.Random(5)
+    wire.delay = lambda: rng.uniform(0.0, 0.4 * T)
     world.run(60 * T)
     assert terms(wire) == before
     serves(world, leader)
@@ -213,8 +213,8 @@ def test_messages_that_take_two_timeouts_break_no_promise() -> None:
     """E1, sc-N5: there may be no leader for long; what is acknowledged is kept all the same."""
     world, wire, _ = cluster(3)
     leader_of(wire)
-    chance = random.Random(6)
-    wire.delay = lambda: chance.uniform(0.0, 2 * T)
+    rng = random.Random(6)
+    wire.delay = lambda: rng.uniform(0.0, 2 * T)
     told = []
     for number in range(100):
         told += [node.write(["add", number], 5.0) for node in wire.nodes.values() if node.leads]

@@ -557,15 +557,15 @@ async def test_clients_get_what_local_callers_get(nodes: Nodes) -> None:
 async def test_histories_are_linearizable_through_partitions_and_elections(nodes: Nodes) -> None:
     """The whole of it: clients of all nodes, while the leader is cut off, again and again."""
     await nodes.found(forward=True)
-    recorder, chance, stop = Recorder(), random.Random(7), False
+    recorder, rng, stop = Recorder(), random.Random(7), False
 
     async def client(name: str) -> None:
         number = 0
         while not stop:
             number += 1
-            node = chance.choice(list(nodes.all.values()))
-            key = chance.choice("xyz")
-            if chance.random() < 0.5:
+            node = rng.choice(list(nodes.all.values()))
+            key = rng.choice("xyz")
+            if rng.random() < 0.5:
                 operation = recorder.begin(name, "get", key)
                 found = await outcome(node.read(["get", key], 0.5))
             else:

@@ -361,9 +361,9 @@ def test_the_checks_of_determinism_cover_timers_and_jobs():
     with SimCluster(Hall, seed=3) as cluster:
         cluster.storm(
             150,
-            lambda chance: [
+            lambda rng: [
                 "reserve",
-                {"seat": str(chance.randrange(40)), "name": "Ada", "seconds": chance.random() * 5},
+                {"seat": str(rng.randrange(40)), "name": "Ada", "seconds": rng.random() * 5},
             ],
         )
         cluster.run(30)

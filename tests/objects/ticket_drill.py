@@ -56,7 +56,7 @@ class Drill:
         self.cluster = ProcessCluster(directory, machine="tickets:Tickets", settings=settings)
         self.client = BlockingClient(self.cluster.addresses, timeout_seconds=TIMEOUT_SECONDS)
         self.tickets, self.mails = RemoteTickets(self.client), Path(directory, "mails")
-        self.seed, self.chance = seed, random.Random(seed)
+        self.seed, self.rng = seed, random.Random(seed)
         self.workers: list[subprocess.Popen[bytes]] = []
         self.told: dict[str, str] = {}
         self.counts: Counter[str] = Counter()
@@ -88,16 +88,16 @@ class Drill:
         return start_process(["env", f"PYTHONPATH={path}", sys.executable, *module], self.mails)
 
     def buy(self, customer):
-        chance = random.Random(f"{self.seed}/{customer}")
+        rng = random.Random(f"{self.seed}/{customer}")
         for number in count():
             if self.is_over.is_set():
                 return
-            seconds, began = chance.uniform(0.1, 1.5), time.monotonic()
+            seconds, began = rng.uniform(0.1, 1.5), time.monotonic()
             order = self.tickets.reserve(f"{customer}/{number}", "ada@example.com", seconds)
             self.told[order] = "expired"
-            if chance.random() < 0.2:
+            if rng.random() < 0.2:
                 continue
-            time.sleep(max(0, seconds + chance.gauss(-0.01, 0.03)))
+            time.sleep(max(0, seconds + rng.gauss(-0.01, 0.03)))
             try:
                 self.tickets.pay(order)
                 self.told[order] = "paid"
@@ -107,11 +107,11 @@ class Drill:
     def inject_faults(self, seconds):
         assert until(self.mails.read_text, TIMEOUT_SECONDS)
         end = time.monotonic() + seconds
-        for fault in cycle(self.chance.sample(FAULTS, len(FAULTS))):
+        for fault in cycle(self.rng.sample(FAULTS, len(FAULTS))):
             if time.monotonic() > end and self.counts.keys() >= {*FAULTS}:
                 return
             self.counts[fault] += 1
-            leader, number = self.client.leader()[0], self.chance.randrange(WORKERS)
+            leader, number = self.client.leader()[0], self.rng.randrange(WORKERS)
             for id in self.cluster.nodes:
                 if fault == "all nodes" or ("leader" in fault and id == leader):
                     self.cluster.kill(id)
@@ -123,7 +123,7 @@ class Drill:
                 self.workers[number] = self.new_worker()
             self.cluster.start_processes()
             self.client.read(["usage"])
-            time.sleep(self.chance.uniform(0.2, 2))
+            time.sleep(self.rng.uniform(0.2, 2))
 
     def stop_workers_beyond_their_leases(self):
         for worker in self.workers[1:]:

@@ -223,8 +223,8 @@ def test_an_entry_without_a_version_stops_the_node() -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_servers_with_any_code_agree_or_have_stopped(seed: int) -> None:
     """sc-U1: upgraded, downgraded, restarted and sent snapshots at any moment."""
-    chance = random.Random(seed)
-    log = random_log(chance)
+    rng = random.Random(seed)
+    log = random_log(rng)
     whole = [(0, 0)]  # of a server that can everything: total and version, by index
     reference = Replica(Adder())
     for record in log:
@@ -232,11 +232,11 @@ def test_servers_with_any_code_agree_or_have_stopped(seed: int) -> None:
         whole.append((reference.machine.total, reference.versions.active))
     servers = [Replica(First()), Replica(Second()), Replica(Adder())]
     for _ in range(60):
-        at = chance.randrange(3)
-        if chance.random() < 0.25:
-            servers[at] = restarted(servers[at], chance.choice(servers), chance)
+        at = rng.randrange(3)
+        if rng.random() < 0.25:
+            servers[at] = restarted(servers[at], rng.choice(servers), rng)
         replica = servers[at]
-        end = min(len(log), replica.last_applied + chance.randrange(6))
+        end = min(len(log), replica.last_applied + rng.randrange(6))
         try:
             replica.apply(b"".join(log[replica.last_applied : end]), deadline=float("inf"))
         except StateMachineFailed:
@@ -247,21 +247,21 @@ def test_servers_with_any_code_agree_or_have_stopped(seed: int) -> None:
         assert replica.machine.active_version == replica.versions.active
 
 
-def random_log(chance: random.Random) -> list[bytes]:
+def random_log(rng: random.Random) -> list[bytes]:
     """Return records: mostly commands, some switches, also to versions that are in force."""
     return [
-        version(index, chance.choice([1, 2, 2, 3]))
-        if chance.random() < 0.1
-        else commands(index, chance.randrange(10))
+        version(index, rng.choice([1, 2, 2, 3]))
+        if rng.random() < 0.1
+        else commands(index, rng.randrange(10))
         for index in range(1, 61)
     ]
 
 
-def restarted(old: Replica, other: Replica, chance: random.Random) -> Replica:
+def restarted(old: Replica, other: Replica, rng: random.Random) -> Replica:
     """Return a server with any code: from the beginning, or from its own or another's snapshot."""
-    code = chance.choice([First, Second, Adder])
+    code = rng.choice([First, Second, Adder])
     replica = Replica(code())
-    source = chance.choice([None, old, other])
+    source = rng.choice([None, old, other])
     if source is None or not source.last_applied:
         return replica
     try:

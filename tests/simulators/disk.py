@@ -139,30 +139,30 @@ class _Medium:
         else:
             self.renames.append(operation)
 
-    def outcomes(self, chance: random.Random, tears: int) -> Iterator[_State]:
+    def outcomes(self, rng: random.Random, tears: int) -> Iterator[_State]:
         """Yield what the disk may hold if power is lost."""
-        for kept_names in _subsets(self.renames, chance):
+        for kept_names in _subsets(self.renames, rng):
             named = self.safe.copy()
             for rename in kept_names:
                 named.apply(rename)
-            for kept in _subsets(self.writes, chance):
+            for kept in _subsets(self.writes, rng):
                 yield _written(named, kept)
                 # Any one may be torn: those before it in the list need not be older on disk.
                 for at in range(max(0, len(kept) - MOST_TORN), len(kept)):
-                    for torn in _tears(kept[at], chance, tears):
+                    for torn in _tears(kept[at], rng, tears):
                         yield _written(named, [*kept[:at], *torn, *kept[at + 1 :]])
 
-    def lose(self, seen: dict[str, int], chance: random.Random) -> None:
+    def lose(self, seen: dict[str, int], rng: random.Random) -> None:
         """Make one outcome, drawn by chance, what is safe; `seen` are the names before."""
-        share = chance.choice(KEPT_SHARES)
+        share = rng.choice(KEPT_SHARES)
         names = self.safe.names
-        _change(names, _some_changes(self.renames, chance))
+        _change(names, _some_changes(self.renames, rng))
         # Each file once, in an order that a seed gives again.
         places = [(seen.get(name), names.get(name)) for name in sorted({*seen, *names})]
         for file in dict.fromkeys(itertools.chain.from_iterable(places)):
             for write in self.writes:
                 if write.file == file:
-                    for part in _some_parts(write, chance, share):
+                    for part in _some_parts(write, rng, share):
                         self.safe.apply(part)
         contents = self.safe.contents
         self.safe.contents = {file: contents.get(file, bytearray()) for file in names.values()}
@@ -315,31 +315,31 @@ class ImaginedDisk:
     # What happens to the disk.
 
     def crash_states(
-        self, start: int = 0, chance: random.Random | None = None, tears: int = RANDOM_TEARS
+        self, start: int = 0, rng: random.Random | None = None, tears: int = RANDOM_TEARS
     ) -> Iterator[tuple[int, dict[str, bytes]]]:
         """Yield (count of operations done, files) for every crash after operation `start`.
 
         Files are named and whole as after a restart. The same files may come up again. Each write
         that may be torn is torn at random in `tears` ways of each kind, besides the regular ones.
         """
-        chance = chance or random.Random(0)
+        rng = rng or random.Random(0)
         medium = self._medium.copy()
         for done in range(len(self.operations) + 1):
             if done:
                 medium.take(self.operations[done - 1])
             if done >= start:
-                for state in medium.outcomes(chance, tears):
+                for state in medium.outcomes(rng, tears):
                     yield done, state.files
 
     def process_died(self) -> None:
         """Close all files; the cache stays."""
         self._open.clear()
 
-    def lose_power(self, chance: random.Random) -> None:
+    def lose_power(self, rng: random.Random) -> None:
         """Lose the cache: of what was not synced anything may be there, in part too."""
         medium = self._settled()
         self.dropped += len(medium.writes)
-        medium.lose(self._seen.names, chance)
+        medium.lose(self._seen.names, rng)
         self._begin(medium)
 
     def flip(self, name: str, offset: int, bit: int) -> None:
@@ -398,7 +398,7 @@ def _written(named: _State, writes: Sequence[Operation]) -> _State:
     return state
 
 
-def _subsets(pending: list[Operation], chance: random.Random) -> Iterator[list[Operation]]:
+def _subsets(pending: list[Operation], rng: random.Random) -> Iterator[list[Operation]]:
     if len(pending) <= ALL_SUBSETS_UP_TO:
         for size in range(len(pending), -1, -1):
             yield from map(list, itertools.combinations(pending, size))
@@ -409,10 +409,10 @@ def _subsets(pending: list[Operation], chance: random.Random) -> Iterator[list[O
         yield pending[:one] + pending[one + 1 :]
         yield [pending[one]]
     for _ in range(RANDOM_SUBSETS):
-        yield [one for one in pending if chance.random() < 0.5]
+        yield [one for one in pending if rng.random() < 0.5]
 
 
-def _tears(write: Operation, chance: random.Random, tears: int) -> Iterator[list[Operation]]:
+def _tears(write: Operation, rng: random.Random, tears: int) -> Iterator[list[Operation]]:
     """Yield parts of a write: prefixes of its sectors, some of them, cuts within one."""
     sectors = write.sectors
     if len(sectors) > 1:
@@ -420,28 +420,28 @@ def _tears(write: Operation, chance: random.Random, tears: int) -> Iterator[list
             yield sectors[:count]
         yield sectors[1:]
         for _ in range(tears):
-            yield [sector for sector in sectors if chance.random() < 0.5]
+            yield [sector for sector in sectors if rng.random() < 0.5]
     if len(write.content) > 1:
         for _ in range(tears):
-            middle = chance.randrange(1, len(write.content))
+            middle = rng.randrange(1, len(write.content))
             yield [Operation("write", write.file, write.offset, write.content[:middle])]
 
 
 def _some_changes(
-    renames: Sequence[Operation], chance: random.Random
+    renames: Sequence[Operation], rng: random.Random
 ) -> list[tuple[str, int | None]]:
     """Draw which changes of names survive; of a rename, one half may."""
     changes = [change for rename in renames for change in rename.name_changes]
-    if chance.random() < 0.7:
+    if rng.random() < 0.7:
         # A journal keeps the order of names; a cut somewhere in it.
-        return changes[: chance.randint(0, len(changes))]
-    return [each for each in changes if chance.random() < 0.5]
+        return changes[: rng.randint(0, len(changes))]
+    return [each for each in changes if rng.random() < 0.5]
 
 
-def _some_parts(write: Operation, chance: random.Random, share: float) -> list[Operation]:
+def _some_parts(write: Operation, rng: random.Random, share: float) -> list[Operation]:
     """Draw what survives of a write: with the probability `share` all of it, or some sectors."""
-    if chance.random() >= share:
+    if rng.random() >= share:
         return []
-    if chance.random() < 0.5:
+    if rng.random() < 0.5:
         return [write]
-    return [sector for sector in write.sectors if chance.random() < 0.5]
+    return [sector for sector in write.sectors if rng.random() < 0.5]

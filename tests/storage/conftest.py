@@ -60,7 +60,7 @@ class Store:
     saved: list = field(factory=list)
     failed: list = field(factory=list)
     ticket: int = 0
-    chance: random.Random = field(factory=lambda: random.Random(1))
+    rng: random.Random = field(factory=lambda: random.Random(1))
 
     def open(self):
         self.storage = self.make(self.storage)
@@ -70,7 +70,7 @@ class Store:
 
     def entries(self, start, count, term=1, size=20):
         return b"".join(
-            encode(index, term, index * 10, 1, self.chance.randbytes(size))
+            encode(index, term, index * 10, 1, self.rng.randbytes(size))
             for index in range(start, start + count)
         )
 

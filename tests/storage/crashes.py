@@ -70,7 +70,7 @@ class Script:
     snapshots: SnapshotFiles = None
     ticket: int = 0
     term: int = 1
-    chance: random.Random = field(factory=lambda: random.Random(7))
+    rng: random.Random = field(factory=lambda: random.Random(7))
     promised: list = field(factory=list)
     """(name, since how many operations, what raises where the content is not good)."""
 
@@ -92,7 +92,7 @@ class Script:
         return max([index for index, _ in self.held.entries], default=self.held.snapshot) + 1
 
     def record(self, index, size=40, kind=Kind.COMMAND):
-        return encode(index, self.term, index, kind, self.chance.randbytes(size))
+        return encode(index, self.term, index, kind, self.rng.randbytes(size))
 
     def promise(self, name, verify):
         """From here on a crash leaves the file, and it is good."""
@@ -138,7 +138,7 @@ class Script:
         meta = SnapshotMeta(index, term, Configuration(), 0, index, "m", 1)
         writer = self.snapshots.create(meta)
         for _ in range(chunks):
-            writer.write(self.chance.randbytes(300))
+            writer.write(self.rng.randbytes(300))
         writer.commit()
 
     def mark(self, index, term, keep_log=True, keep_from=0):
@@ -332,28 +332,28 @@ def upgrades_and_restores(script):
 
 def wanders(script, steps=25):
     """Do whatever comes to mind; the script's seed decides."""
-    chance = script.chance
+    rng = script.rng
     script.vote(script.held.hard_state.current_term + 1)
     for _ in range(steps):
         first = script.writer.segment_index.first
         term = script.held.hard_state.current_term
-        match chance.choice("aaabbtvsidro"):
+        match rng.choice("aaabbtvsidro"):
             case "a":
-                script.append(chance.randint(1, 4), chance.choice((0, 30, 300)))
+                script.append(rng.randint(1, 4), rng.choice((0, 30, 300)))
             case "b":
-                script.save(*[(None, None, chance.randint(0, 3), 60)] * chance.randint(1, 4))
+                script.save(*[(None, None, rng.randint(0, 3), 60)] * rng.randint(1, 4))
             case "t" if script.end > max(first, script.held.snapshot + 1):
-                start = chance.randint(max(first, script.held.snapshot + 1), script.end)
-                script.save((HardState(term + 1, None), start, chance.randint(0, 3), 100))
+                start = rng.randint(max(first, script.held.snapshot + 1), script.end)
+                script.save((HardState(term + 1, None), start, rng.randint(0, 3), 100))
             case "v":
-                script.vote(term + chance.randint(0, 1), chance.choice("abc"))
+                script.vote(term + rng.randint(0, 1), rng.choice("abc"))
             case "s" if script.end - 1 > max(script.held.snapshot, first):
-                index = chance.randint(max(script.held.snapshot, first), script.end - 1)
+                index = rng.randint(max(script.held.snapshot, first), script.end - 1)
                 script.take_snapshot(index, script.writer.term_at(index))
                 script.append(1)
-                script.mark(index, script.writer.term_at(index), keep_from=chance.randint(1, index))
-            case "i" if chance.random() < 0.4:
-                index = script.end + chance.randint(0, 5)
+                script.mark(index, script.writer.term_at(index), keep_from=rng.randint(1, index))
+            case "i" if rng.random() < 0.4:
+                index = script.end + rng.randint(0, 5)
                 script.take_snapshot(index, term)
                 script.mark(index, term, keep_log=False, keep_from=index + 1)
             case "d":
@@ -431,7 +431,7 @@ def enumerate_crashes(
     script.open()
     scenario(script)
     oracle = Oracle()
-    for done, files in script.disk.crash_states(chance=script.chance, tears=tears):
+    for done, files in script.disk.crash_states(rng=script.rng, tears=tears):
         low = max(i for i, at in enumerate(script.acknowledged) if at is not None and at <= done)
         high = max(i for i, at in enumerate(script.begun) if at <= done)
         oracle.look(files, script.states[low : high + 1], done)

@@ -23,10 +23,10 @@ FIRST_SEED = 1_000_000
 
 def states_of(seed: int) -> tuple[int, int, str]:
     """Return the seed, how many states it had, and what went wrong, if anything."""
-    chance = random.Random(seed)
-    steps = chance.randint(5, 40)
+    rng = random.Random(seed)
+    steps = rng.randint(5, 40)
     try:
-        script = Script(chance=chance)
+        script = Script(rng=rng)
         return seed, enumerate_crashes(lambda script: wanders(script, steps), script, 6), ""
     except Exception:
         return seed, 0, traceback.format_exc()

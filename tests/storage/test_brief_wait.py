@@ -100,9 +100,9 @@ def test_two_threads_report_each_save_once():
 
     writer = threading.Thread(target=write, daemon=True)
     writer.start()
-    chance = random.Random(1)
+    rng = random.Random(1)
     for ticket in range(1, RACES + 1):
-        wait.most_seconds = chance.choice((0.0, 0.00002, 0.0001, LONG_SECONDS))
+        wait.most_seconds = rng.choice((0.0, 0.00002, 0.0001, LONG_SECONDS))
         assert wait.begin(ticket)
         asked.release()
         if wait.end():

@@ -30,7 +30,7 @@ def steps(script: Script) -> None:
 def count_calls(scenario) -> dict[str, int]:
     """Return how many calls of each kind a scenario makes."""
     made = dict.fromkeys(CALLS, 0)
-    script = Script(chance=random.Random(3))
+    script = Script(rng=random.Random(3))
 
     def note(call, number):
         if call in made:
@@ -48,7 +48,7 @@ def places(count: int) -> list[int]:
 
 def run_with(scenario, call: str, place: int, give) -> tuple[Script, bool]:
     """Run a scenario in which one call meets `give`; tell whether it came to its end."""
-    script = Script(ImaginedDisk(), chance=random.Random(3))
+    script = Script(ImaginedDisk(), rng=random.Random(3))
     made = [0]
 
     def fault(name, number):

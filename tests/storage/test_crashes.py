@@ -75,7 +75,7 @@ def test_any_order_of_saves_survives_any_crash(group, count_states):
     """A random scenario for each seed."""
     states = 0
     for seed in range(group * SEEDS_IN_ONE, (group + 1) * SEEDS_IN_ONE):
-        states += enumerate_crashes(wanders, Script(chance=random.Random(seed)))
+        states += enumerate_crashes(wanders, Script(rng=random.Random(seed)))
     count_states(states, OF_SEEDS[group])
 
 
@@ -84,15 +84,15 @@ def test_a_crash_after_a_crash_is_a_crash(count_states):
     """sc-F16: go on from what one crash left, and crash again."""
     states = 0
     for seed in range(AGAIN):
-        chance = random.Random(seed)
-        first = Script(chance=chance)
+        rng = random.Random(seed)
+        first = Script(rng=rng)
         first.open()
         wanders(first, 12)
-        left = chance.choice([files for _, files in first.disk.crash_states(10)])
+        left = rng.choice([files for _, files in first.disk.crash_states(10)])
         disk = ImaginedDisk.holding(left)
         _, held = recovered(disk)
         disk = ImaginedDisk.holding(disk.contents())
-        script = Script(disk, [held], chance=chance)
+        script = Script(disk, [held], rng=rng)
         states += enumerate_crashes(lambda script: wanders(script, 10), script)
     count_states(states, OF_CRASHES_AGAIN)
 

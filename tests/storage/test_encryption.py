@@ -78,7 +78,7 @@ def test_a_change_of_the_key_survives_any_crash(use):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_any_order_of_saves_is_read_back_and_not_shown(use, seed):
-    script = Script(chance=random.Random(seed))
+    script = Script(rng=random.Random(seed))
     script.open()
     crashes.wanders(script, 60)
     assert agrees(*recovered(ImaginedDisk.holding(script.disk.contents())), script.held)

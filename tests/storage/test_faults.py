@@ -212,12 +212,12 @@ def test_what_recovery_found_is_on_the_disk_and_not_only_in_the_page_cache(faili
 @pytest.mark.parametrize("seed", range(5))
 def test_short_and_interrupted_calls_are_finished(seed):
     """sc-F9: a short write is gone on with, an interrupted call repeated."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     def fault(name, number):
-        if chance.random() < 0.3:
-            if name == "pwrite" and chance.random() < 0.5:
-                return chance.randint(1, 300)
+        if rng.random() < 0.3:
+            if name == "pwrite" and rng.random() < 0.5:
+                return rng.randint(1, 300)
             if name in ("pwrite", "pread", "fdatasync"):
                 raise InterruptedError(errno.EINTR, "interrupted")
         return None

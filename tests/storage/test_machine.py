@@ -33,7 +33,7 @@ class LogMachine(RuleBasedStateMachine):
         self.hard_state = HardState(1)
         self.snapshot = 0
         self.ticket = 0
-        self.chance = random.Random(3)
+        self.rng = random.Random(3)
         self.restart()
         self.write(hard_state=self.hard_state)
 
@@ -67,7 +67,7 @@ class LogMachine(RuleBasedStateMachine):
         term = self.hard_state.current_term
         self.write(
             records=[
-                encode(self.end + n, term, 0, 1, self.chance.randbytes(size))
+                encode(self.end + n, term, 0, 1, self.rng.randbytes(size))
                 for n, size in enumerate(sizes)
             ]
         )

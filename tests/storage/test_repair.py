@@ -44,7 +44,7 @@ def configured(script, configuration=THREE):
 
 def long_log(configuration=THREE, snapshot=False):
     """Return the files of a log of several segments, and what it holds."""
-    script = Script(ImaginedDisk(), chance=random.Random(5))
+    script = Script(ImaginedDisk(), rng=random.Random(5))
     script.open()
     script.vote(1, "a")
     configured(script, configuration)

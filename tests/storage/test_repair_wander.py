@@ -40,7 +40,7 @@ def test_whatever_the_log_was_a_repair_tells_no_lie(record_property):
 class Wandering:
     """One log, its history, and what a server with it owes."""
 
-    chance: random.Random
+    rng: random.Random
     histories: set[tuple[tuple[int, bytes], ...]] = field(factory=set)
     owed: tuple[int, int] = (0, 0)
     before: Repair | None = None
@@ -48,7 +48,7 @@ class Wandering:
     def run(self):
         """Write, damage and repair; yield what became of it each time."""
         disk = ImaginedDisk.holding(with_peers({}))
-        files, held = self.write(disk, Held(), self.chance.choice((15, 30, 60)))
+        files, held = self.write(disk, Held(), self.rng.choice((15, 30, 60)))
         for number in range(2):
             files = self.damaged(files)
             try:
@@ -74,17 +74,17 @@ class Wandering:
             yield self.before.state
             if number:
                 yield "again"
-            files, held = self.write(disk, now, self.chance.randint(0, 8))
+            files, held = self.write(disk, now, self.rng.randint(0, 8))
 
     def write(self, disk, held, steps):
         """Let the log on `disk` go on; return its files, and what it holds then."""
-        script = Script(disk, [held], chance=self.chance, term=held.hard_state.current_term)
+        script = Script(disk, [held], rng=self.rng, term=held.hard_state.current_term)
         script.open()
         if held == Held():
             wanders(script, steps)
         else:
             for _ in range(steps):
-                script.append(self.chance.randint(1, 3), self.chance.choice((30, 300, 900)))
+                script.append(self.rng.randint(1, 3), self.rng.choice((30, 300, 900)))
         script.writer.seal()
         script.writer.close()
         self.histories |= {state.entries for state in script.states}
@@ -98,14 +98,14 @@ class Wandering:
         end = frames_of(files[newest])[0][-1][0]
         names = [name for name in files if name.endswith((".wal", ".snap")) and name <= newest]
         names += [name for name in files if name.endswith(".snap")]
-        for _ in range(self.chance.choice((1, 1, 2, 3))):
-            name = self.chance.choice(names)
+        for _ in range(self.rng.choice((1, 1, 2, 3))):
+            name = self.rng.choice(names)
             used = end if name == newest else len(files[name].rstrip(b"\0")) or 1
-            at = self.chance.randrange(used)
+            at = self.rng.randrange(used)
             content = bytearray(wrong.get(name, b""))
-            match self.chance.choice("fffffzcm"):
+            match self.rng.choice("fffffzcm"):
                 case "f" if content:
-                    content[min(at, len(content) - 1)] ^= 1 << self.chance.randrange(8)
+                    content[min(at, len(content) - 1)] ^= 1 << self.rng.randrange(8)
                 case "z":
                     stop = min(at + SECTOR_BYTES, used, len(content))
                     content[at:stop] = bytes(max(0, stop - at))

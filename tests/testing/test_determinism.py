@@ -27,8 +27,8 @@ ROOT = Path(__file__).parents[2]
 
 
 def drawn(count: int = 150, seed: int = 1) -> list[Value]:
-    chance = random.Random(seed)
-    return [planted.commands(chance) for _ in range(count)]
+    rng = random.Random(seed)
+    return [planted.commands(rng) for _ in range(count)]
 
 
 @pytest.mark.slow

@@ -226,13 +226,13 @@ def test_a_machine_that_is_right_passes_every_storm() -> None:
     }
 
 
-def keys(chance: random.Random) -> Any:
-    key = f"k{chance.randrange(8)}"
-    return chance.choice([["set", key, chance.random()], ["delete", key], ["append", key, 1]])
+def keys(rng: random.Random) -> Any:
+    key = f"k{rng.randrange(8)}"
+    return rng.choice([["set", key, rng.random()], ["delete", key], ["append", key, 1]])
 
 
-def scans(chance: random.Random) -> Any:
-    return ["scan", "k", chance.randint(1, 10)]
+def scans(rng: random.Random) -> Any:
+    return ["scan", "k", rng.randint(1, 10)]
 
 
 def by_scan(machine: KeyValueStore) -> object:

@@ -76,8 +76,8 @@ async def test_what_the_socket_does_not_take_follows_in_order(
 ) -> None:
     here, there = await ends()
     there.transport.pauseProducing()
-    write, chance = direct_write(here.transport), random.Random(1)
-    pieces = [chance.randbytes(chance.choice((1, 70_000, 130_000))) for _ in range(150)]
+    write, rng = direct_write(here.transport), random.Random(1)
+    pieces = [rng.randbytes(rng.choice((1, 70_000, 130_000))) for _ in range(150)]
     for at in range(0, 150, 3):
         write([pieces[at], memoryview(pieces[at + 1]), pieces[at + 2]])
     assert here.transport.dataBuffer or here.transport._tempDataLen

@@ -48,7 +48,7 @@ class Auditor:
 
     make: Callable[[str], Watched]
     ledger: Ledger
-    chance: random.Random
+    rng: random.Random
     states: States = States()
     replica: Replica = field(init=False)
     restored_count: int = 0
@@ -106,14 +106,14 @@ class Auditor:
             self.replica.apply(record)
         if self._taken is not None:
             self._since.append(record)
-            if self.chance.random() < 0.5:
+            if self.rng.random() < 0.5:
                 self.settle()
-        elif self.chance.random() * RESTORED_EVERY < 1:
+        elif self.rng.random() * RESTORED_EVERY < 1:
             self._take()
 
     def _looks(self) -> bool:
         self.failed_count += 1
-        return self.failed_count <= ALWAYS_LOOKED_AT or self.chance.random() < 0.1
+        return self.failed_count <= ALWAYS_LOOKED_AT or self.rng.random() < 0.1
 
     def current_state(self) -> object:
         """Return the state of the machine, as it is compared."""

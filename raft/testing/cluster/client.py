@@ -41,7 +41,7 @@ class SimClient:
     """
 
     wire: Wire[SimNode]
-    chance: random.Random
+    rng: random.Random
     _numbering: Numbering | None = None
 
     def write(self, command: object, seconds: float) -> Any:
@@ -85,7 +85,7 @@ class SimClient:
 
             def attempt(node: SimNode, left: float) -> Callable[[], list[Any]]:
                 told: list[Any] = []
-                node.open_session(self.chance.randbytes(NONCE_BYTES), left, told.append)
+                node.open_session(self.rng.randbytes(NONCE_BYTES), left, told.append)
                 return lambda: told
 
             opened: OpenedSession = self._ask(attempt, end, [])

@@ -129,8 +129,8 @@ class InProcessCluster:
 
     def _client_options(self) -> dict[str, Any]:
         addresses = [each.client_address for each in self._members]
-        chance = random.Random(len(self._hosts))
-        return {"endpoints": addresses, "codec": self._codec, "chance": chance}
+        rng = random.Random(len(self._hosts))
+        return {"endpoints": addresses, "codec": self._codec, "chance": rng}
 
     def _simulate(self, party: Party, client: RemoteClient) -> None:
         """Let `client` run on a new computer, and not in the background thread of the process."""

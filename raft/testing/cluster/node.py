@@ -43,18 +43,18 @@ class SimNode(WholeNode):
         founders: tuple[str, ...],
         storage: MemoryStorage,
         auditor: Auditor,
-        chance: random.Random,
+        rng: random.Random,
         **settings: Any,
     ) -> None:
         self.auditor, self.disk_seconds = auditor, FAST_DISK_SECONDS
-        self._chance, self._is_syncing = chance, False
+        self._rng, self._is_syncing = rng, False
         storage.automatic, storage.queued = False, self._queued
-        super().__init__(wire, id, machine, founders, storage, chance=chance, **settings)
+        super().__init__(wire, id, machine, founders, storage, rng=rng, **settings)
 
     def _queued(self) -> None:
         if not self._is_syncing:
             self._is_syncing = True
-            self.world.callLater(self._chance.uniform(0, self.disk_seconds), self._sync)
+            self.world.callLater(self._rng.uniform(0, self.disk_seconds), self._sync)
 
     def _sync(self) -> None:
         self._is_syncing = False

@@ -88,16 +88,16 @@ class SimCluster(Generic[M]):
             raise BadConfiguration(f"nodes is {nodes}; a simulated cluster has from 1 to 9")
         codec = codec_of(machine_factory, codec)
         self.machine_factory, self.seed, self.codec = machine_factory, seed, codec
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.world = LeapingWorld()
         self.ids = tuple(f"n{number}" for number in range(1, nodes + 1))
         self.wire: Wire[SimNode] = Wire(self.world)
-        self.wire.delay = lambda: self.chance.uniform(*DELAY_SECONDS)
+        self.wire.delay = lambda: self.rng.uniform(*DELAY_SECONDS)
         self._disks: dict[str, MemoryStorage] = {}
         self._bounds = Bounds(snapshot_entries=snapshot_entries, trailing_entries=5)
         self._ledger = Ledger(Words(codec))
         self._auditor = Auditor(self._make, self._ledger, random.Random(seed), States(state))
-        self._client = SimClient(self.wire, self.chance)
+        self._client = SimClient(self.wire, self.rng)
         self._called = 0
         self._line = f"the same calls on {self._name()}"
         for id in self.ids:
@@ -263,7 +263,7 @@ class SimCluster(Generic[M]):
         self._called += 1
         if not 0 <= rate <= 1:
             raise BadConfiguration(f"rate is {rate}; give a probability, from 0 to 1")
-        self.wire.drop = lambda *_: self.chance.random() < rate
+        self.wire.drop = lambda *_: self.rng.random() < rate
 
     def slow_disk(self, node: str | None, seconds: float) -> None:
         """Let each sync of a node take up to `seconds`, until it is started again."""
@@ -386,9 +386,9 @@ class SimCluster(Generic[M]):
     # Within.
 
     def _start(self, id: str, storage: MemoryStorage, founders: tuple[str, ...]) -> None:
-        chance = random.Random(self.chance.getrandbits(64))
+        rng = random.Random(self.rng.getrandbits(64))
         settings = {"codec": self.codec, "bounds": self._bounds}
-        SimNode(self.wire, id, self._make(id), founders, storage, self._auditor, chance, **settings)
+        SimNode(self.wire, id, self._make(id), founders, storage, self._auditor, rng, **settings)
 
     def _make(self, name: str) -> Watched:
         machine = self.machine_factory()
@@ -396,7 +396,7 @@ class SimCluster(Generic[M]):
             kind = type(machine).__qualname__
             raise BadConfiguration(f"{kind} keeps its state on a real disk; simulate one in memory")
         # Each start of each node has another idea of the date, and of how long a second is.
-        skew, rate = self.chance.uniform(-DAY_SECONDS, DAY_SECONDS), self.chance.uniform(0.5, 2)
+        skew, rate = self.rng.uniform(-DAY_SECONDS, DAY_SECONDS), self.rng.uniform(0.5, 2)
         clock = WallClock(lambda: EPOCH + skew + self.seconds * rate, machine)
         return Watched(machine, name, self._ledger, clock)
 

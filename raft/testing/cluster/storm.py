@@ -40,7 +40,7 @@ class StormyCluster(Protocol):
     """What a storm does to a cluster; see `raft.testing.SimCluster`."""
 
     ids: tuple[str, ...]
-    chance: random.Random
+    rng: random.Random
     wire: Wire[SimNode]
 
     @property
@@ -96,7 +96,7 @@ class Storm:
         self, cluster: StormyCluster, commands: Commands, queries: Commands | None
     ) -> None:
         self.cluster, self.commands, self.queries = cluster, commands, queries
-        self.chance = cluster.chance
+        self.rng = cluster.rng
         self.counts: Counter[str] = Counter()
         self._first_version = cluster.version
 
@@ -110,35 +110,35 @@ class Storm:
 
     def blow(self) -> None:
         """Let one thing happen, and a little time pass."""
-        (what,) = self.chance.choices(tuple(FAULTS), tuple(FAULTS.values()))
+        (what,) = self.rng.choices(tuple(FAULTS), tuple(FAULTS.values()))
         if getattr(self, f"_{what.replace(' ', '_')}")():
             self.counts[what] += 1
-        self.cluster.run(self.chance.choice(PAUSES_SECONDS))
+        self.cluster.run(self.rng.choice(PAUSES_SECONDS))
 
     def _some_node(self) -> SimNode | None:
         """Return a node that runs, the leader more often than not."""
         leader = serving(self.cluster.wire)
-        if leader is not None and self.chance.random() < 0.7:
+        if leader is not None and self.rng.random() < 0.7:
             return leader
         up = self.cluster.up
-        return self.cluster.wire.nodes[self.chance.choice(up)] if up else None
+        return self.cluster.wire.nodes[self.rng.choice(up)] if up else None
 
     def _write(self) -> bool:
         node = self._some_node()
         if node is None:
             return False
-        for _ in range(self.chance.choice(BURST)):
-            node.write(self.commands(self.chance), self.chance.choice((0.1, 1.0, 5.0)))
+        for _ in range(self.rng.choice(BURST)):
+            node.write(self.commands(self.rng), self.rng.choice((0.1, 1.0, 5.0)))
         return True
 
     def _session(self) -> bool:
         """Write within a session: what is sent again takes effect once."""
-        return self._tried(lambda: self.cluster.write(self.commands(self.chance), 0.5))
+        return self._tried(lambda: self.cluster.write(self.commands(self.rng), 0.5))
 
     def _read(self) -> bool:
         if self.queries is None:
             return False
-        return self._tried(lambda: self.cluster.read(self.queries(self.chance), 0.5))  # type: ignore[misc]
+        return self._tried(lambda: self.cluster.read(self.queries(self.rng), 0.5))  # type: ignore[misc]
 
     def _tried(self, call: Callable[[], object]) -> bool:
         try:
@@ -160,13 +160,13 @@ class Storm:
         down = [id for id in self.cluster.ids if id not in self.cluster.up]
         if not down:
             return False
-        self.cluster.restart(self.chance.choice(down))
+        self.cluster.restart(self.rng.choice(down))
         return True
 
     def _partition(self) -> bool:
         ids = self.cluster.ids
         self.cluster.partition(
-            self.chance.sample(ids, self.chance.randint(1, max(1, len(ids) // 2)))
+            self.rng.sample(ids, self.rng.randint(1, max(1, len(ids) // 2)))
         )
         return True
 
@@ -175,7 +175,7 @@ class Storm:
         return True
 
     def _drop(self) -> bool:
-        self.cluster.drop(self.chance.choice((0.05, 0.3)))
+        self.cluster.drop(self.rng.choice((0.05, 0.3)))
         return True
 
     def _slow_disk(self) -> bool:
@@ -206,7 +206,7 @@ class Storm:
         if cluster.version < cluster.versions[1]:
             cluster.switch(timeout=CALM_SECONDS)
         try:
-            cluster.write(self.commands(self.chance), CALM_SECONDS)
+            cluster.write(self.commands(self.rng), CALM_SECONDS)
         except Refused:
             # The machine has answered.
             pass

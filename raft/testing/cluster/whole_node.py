@@ -65,13 +65,13 @@ class WholeNode:
         clock: Callable[[], float] | None = None,
         codec: Codec = PLAIN,
         options: Options = OPTIONS,
-        chance: random.Random | None = None,
+        rng: random.Random | None = None,
         bounds: Bounds = NO_SNAPSHOTS,
         guarded: bool = False,
     ) -> None:
         """Recover what `storage` holds and start; `founders` found a cluster if it is empty.
 
-        With `chance`, all that the node draws comes from there. `guarded` ones compare their
+        With `rng`, all that the node draws comes from there. `guarded` ones compare their
         digests, and stop where theirs is wrong.
         """
         self.id, self.wire, self.options = id, wire, options
@@ -85,21 +85,21 @@ class WholeNode:
         self.failures: list[BaseException] = []
         self.replica = Replica(machine, codec, clock=self.clock)
         self.port = Port(wire, id)
-        found = self._recover(NodeSettings(id, "", "", options=options, bounds=bounds), chance)
+        found = self._recover(NodeSettings(id, "", "", options=options, bounds=bounds), rng)
         self.pending, self.snapshots = self.turn.pending, self.turn.snapshots
         self.writes = LocalWrites(self.context, self.pending, codec)
         self.reads = LocalReads(self.context)
         self.divergence = (
             DivergenceWatch(self.context, self.port, self._set_aside) if guarded else None
         )
-        self._simulate_sources(chance)
+        self._simulate_sources(rng)
         self.ticks = Ticks.of(self.turn, self.turn.log.encoding.date)
         wire.nodes[id] = self
         self.turn.begin()
         if not found.hard_state.current_term:
             self._found(founders)
 
-    def _recover(self, settings: NodeSettings, chance: random.Random | None) -> Recovered:
+    def _recover(self, settings: NodeSettings, rng: random.Random | None) -> Recovered:
         found = self.storage.recover()
         if found.snapshot is not None:
             self.replica.restore(*self.storage.open_snapshot(found.snapshot.index))
@@ -108,7 +108,7 @@ class WholeNode:
             reactor=self.world,
             clock=self.clock,
             found=found,
-            chance=chance or random.Random(self.id),
+            rng=rng or random.Random(self.id),
             storage=self.storage,
             replica=self.replica,
             network=self.port,
@@ -119,11 +119,11 @@ class WholeNode:
         )
         return found
 
-    def _simulate_sources(self, chance: random.Random | None) -> None:
+    def _simulate_sources(self, rng: random.Random | None) -> None:
         encoding = self.turn.log.encoding
         encoding.date = lambda: EPOCH + self.clock()
-        if chance is not None:
-            encoding.seed = lambda: chance.randbytes(16)
+        if rng is not None:
+            encoding.seed = lambda: rng.randbytes(16)
 
     def _found(self, founders: Iterable[str]) -> None:
         members = tuple(Member(each, incarnation="1") for each in founders)

@@ -76,14 +76,14 @@ def operations(kind: str, value_bytes: int, seed: int, prefix: str = "") -> Oper
     Raises:
         InvariantViolated: there is no such kind.
     """
-    chance, names, value = random.Random(seed), keys(value_bytes, prefix), "v" * value_bytes
+    rng, names, value = random.Random(seed), keys(value_bytes, prefix), "v" * value_bytes
     if kind == "mixed":
         weights = list(accumulate(1 / rank**ZIPF for rank in range(1, len(names) + 1)))
-        drawn = chance.choices(names, cum_weights=weights, k=PREPARED)
-        return Operations(drawn, bytes(chance.random() < READ_SHARE for _ in drawn), value)
+        drawn = rng.choices(names, cum_weights=weights, k=PREPARED)
+        return Operations(drawn, bytes(rng.random() < READ_SHARE for _ in drawn), value)
     if kind not in ("read", "write"):
         raise InvariantViolated(f"no operations {kind!r}")
-    drawn = chance.choices(names, k=PREPARED)
+    drawn = rng.choices(names, k=PREPARED)
     return Operations(drawn, bytes([kind == "read"]), value)
 
 

@@ -49,9 +49,9 @@ async def until(
     return False
 
 
-async def replace(stage: Stage, chance: random.Random) -> None:
+async def replace(stage: Stage, rng: random.Random) -> None:
     """Replace a member by a new node."""
-    with changing(stage), stage.taken(chance) as old:
+    with changing(stage), stage.taken(rng) as old:
         new = _newcomer(stage)
         stage.tell("replace", f"{new} takes the place of {old}")
         given, client = stage.cluster.member(new), stage.client
@@ -63,9 +63,9 @@ async def replace(stage: Stage, chance: random.Random) -> None:
             _retire(stage, old)
 
 
-async def grow_and_shrink(stage: Stage, chance: random.Random) -> None:
+async def grow_and_shrink(stage: Stage, rng: random.Random) -> None:
     """Add a learner, mostly let it vote, and remove it or another member."""
-    votes, place, pause = chance.random() < 0.7, chance.random(), stage.units(chance, 1.0, 5.0)
+    votes, place, pause = rng.random() < 0.7, rng.random(), stage.units(rng, 1.0, 5.0)
     with changing(stage):
         new = _newcomer(stage)
         stage.tell("learner", f"{new} comes as a learner")
@@ -109,13 +109,13 @@ def _retire(stage: Stage, id: str) -> None:
     stage.cluster.retire(id)
 
 
-async def wipe(stage: Stage, chance: random.Random) -> None:
+async def wipe(stage: Stage, rng: random.Random) -> None:
     """Delete the data of a node, remove it, and let it join again.
 
     Never more than a minority is without what it had promised to keep.
     """
     most = (len(stage.cluster.nodes) - 1) // 2
-    with changing(stage), stage.taken(chance) as id:
+    with changing(stage), stage.taken(rng) as id:
         if len(stage.damaged) >= most:
             raise Nobody
         stage.tell("wipe", f"{id} loses its disk, is removed, and joins again")

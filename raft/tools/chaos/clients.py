@@ -126,7 +126,7 @@ class ChaosClient:
     name: str
     client: RaftClient | RotatingClient
     notes: Notes
-    chance: random.Random
+    rng: random.Random
     step: Step
     numbers: Any = Factory(lambda: itertools.count(1))
     seen: dict[str, int] = Factory(dict)
@@ -136,7 +136,7 @@ class ChaosClient:
         """Take steps."""
         while self.goes_on:
             await self.step(self)
-            await deferLater(reactor, self.chance.expovariate(1 / PAUSE_SECONDS))
+            await deferLater(reactor, self.rng.expovariate(1 / PAUSE_SECONDS))
 
     async def ask(self, call: Deferred[Any], writes: bool) -> tuple[str, Any]:
         """Await a call; return how it ended, as "ok", "refused" or "unknown", and the result."""
@@ -168,10 +168,10 @@ class ChaosClient:
 
 async def registers(worker: ChaosClient) -> None:
     """Put, read, compare-and-set and delete a few keys; the history is judged."""
-    chance, client = worker.chance, worker.client
-    key = f"{worker.notes.phase}/{chance.choice(KEYS)}"
+    rng, client = worker.rng, worker.client
+    key = f"{worker.notes.phase}/{rng.choice(KEYS)}"
     value = f"{worker.name}{next(worker.numbers)}"
-    kind = chance.randrange(10)
+    kind = rng.randrange(10)
     if kind < 4:
         await worker.ask(client.read(["get", key], CALL_SECONDS), False)
     elif kind < 7:
@@ -185,10 +185,10 @@ async def registers(worker: ChaosClient) -> None:
 
 async def lists(worker: ChaosClient) -> None:
     """Append to a few lists, and read them; a list grows to a few dozen values."""
-    chance, client = worker.chance, worker.client
+    rng, client = worker.rng, worker.client
     number = next(worker.numbers)
-    key = f"{worker.notes.phase}/{chance.choice(LISTS)}{number // 100}"
-    if chance.random() < 0.5:
+    key = f"{worker.notes.phase}/{rng.choice(LISTS)}{number // 100}"
+    if rng.random() < 0.5:
         await worker.ask(client.read(["get", key], CALL_SECONDS), False)
     else:
         command: list[Value] = ["append", key, f"{worker.name}{number}"]
@@ -234,7 +234,7 @@ async def stale_reads(worker: ChaosClient) -> None:
 
 async def lease_reads(worker: ChaosClient) -> None:
     """Read by lease from the leader; the history is judged like any other."""
-    key = f"{worker.notes.phase}/{worker.chance.choice(KEYS)}"
+    key = f"{worker.notes.phase}/{worker.rng.choice(KEYS)}"
     await worker.ask(worker.client.read(["get", key], CALL_SECONDS, consistency="lease"), False)
 
 
@@ -242,7 +242,7 @@ def drawn(draw: Callable[[random.Random], Value]) -> Step:
     """Return a step that writes what `draw` draws; what the machine refuses is an answer."""
 
     async def commands(worker: ChaosClient) -> None:
-        await worker.ask(worker.client.write(draw(worker.chance), CALL_SECONDS), True)
+        await worker.ask(worker.client.write(draw(worker.rng), CALL_SECONDS), True)
 
     return commands
 
@@ -275,7 +275,7 @@ class Crowd:
         count: int,
         notes: Notes,
         history: Path,
-        chance: random.Random,
+        rng: random.Random,
         leases: bool,
         draw: Callable[[random.Random], Value] | None = None,
     ) -> None:
@@ -300,7 +300,7 @@ class Crowd:
             else:
                 client = RotatingClient(make, addresses, timeout_seconds=CALL_SECONDS, **given)
             name = "pqrstuvwxyz"[number]
-            own = random.Random(chance.getrandbits(64))
+            own = random.Random(rng.getrandbits(64))
             self.workers.append(ChaosClient(name, client, notes, own, step))
         self._running: list[Deferred[None]] = []
 

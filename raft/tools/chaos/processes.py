@@ -22,28 +22,28 @@ STRANGERS: Final = 20
 STRANGE_BYTES: Final = 20_000
 
 
-async def kill(stage: Stage, chance: random.Random) -> None:
+async def kill(stage: Stage, rng: random.Random) -> None:
     """Kill a process, and start it again after up to 10 T."""
-    units, hurry = stage.units(chance, 0.05, 10.0), chance.random() < 0.3
-    with stage.taken(chance) as id:
+    units, hurry = stage.units(rng, 0.05, 10.0), rng.random() < 0.3
+    with stage.taken(rng) as id:
         stage.tell("kill -9", f"kill -9 of {id} for {units:.1f} T")
         stage.kill(id)
         await stage.sleep_units(units)
         stage.start(id)
         if hurry:
             # Once more while it still recovers.
-            await stage.sleep(chance.uniform(0.2, 1.0))
+            await stage.sleep(rng.uniform(0.2, 1.0))
             stage.tell("kill -9 in recovery", f"kill -9 of {id} while it starts")
             stage.kill(id)
             stage.start(id)
 
 
-async def kill_all(stage: Stage, chance: random.Random) -> None:
+async def kill_all(stage: Stage, rng: random.Random) -> None:
     """Kill all processes at once, and start them one after another."""
     ids = stage.free
     if len(ids) < len(stage.cluster.running):
         raise Nobody
-    pauses = {id: stage.units(chance, 0.05, 5.0) for id in ids}
+    pauses = {id: stage.units(rng, 0.05, 5.0) for id in ids}
     with stage.held(*ids):
         stage.tell("kill -9 of all", "kill -9 of all at once")
         for id in ids:
@@ -53,10 +53,10 @@ async def kill_all(stage: Stage, chance: random.Random) -> None:
             stage.start(id)
 
 
-async def pause(stage: Stage, chance: random.Random) -> None:
+async def pause(stage: Stage, rng: random.Random) -> None:
     """Let a process stand still for 0.5 to 20 T; its connections stay."""
-    units = stage.units(chance)
-    with stage.taken(chance) as id:
+    units = stage.units(rng)
+    with stage.taken(rng) as id:
         stage.tell("SIGSTOP", f"SIGSTOP of {id} for {units:.1f} T")
         stage.cluster.pause(id)
         try:
@@ -65,10 +65,10 @@ async def pause(stage: Stage, chance: random.Random) -> None:
             stage.cluster.resume(id)
 
 
-async def slow_call(stage: Stage, chance: random.Random) -> None:
+async def slow_call(stage: Stage, rng: random.Random) -> None:
     """Let a command or query take 0.5 to 50 T, on one node or on all at once."""
-    units, strikes_all = stage.units(chance, 0.5, 50.0), chance.random() < 0.3
-    with stage.taken(chance) as id:
+    units, strikes_all = stage.units(rng, 0.5, 50.0), rng.random() < 0.3
+    with stage.taken(rng) as id:
         ids = [id, *stage.free] if strikes_all else [id]
         stage.tell("slow call", f"a slow call in {', '.join(ids)} for {units:.1f} T")
         for each in ids:
@@ -81,7 +81,7 @@ async def slow_call(stage: Stage, chance: random.Random) -> None:
                     stage.cluster.block_calls(each, 0.0)
 
 
-async def roll(stage: Stage, _chance: random.Random) -> None:
+async def roll(stage: Stage, _rng: random.Random) -> None:
     """End and start every node in good order, one after another."""
     stage.tell("rolling restart", "rolling restart")
     for id in list(stage.free):
@@ -100,17 +100,17 @@ async def roll(stage: Stage, _chance: random.Random) -> None:
             await stage.settled([id], END_SECONDS)
 
 
-async def disk_error(stage: Stage, chance: random.Random) -> None:
+async def disk_error(stage: Stage, rng: random.Random) -> None:
     """Let a sync fail: the node must end, and promise nothing."""
-    with stage.taken(chance) as id:
+    with stage.taken(rng) as id:
         injection = "fdatasync,pwritev2:error=EIO:when=1"
-        await _injected(stage, id, injection, "EIO", chance.uniform(5, 10))
+        await _injected(stage, id, injection, "EIO", rng.uniform(5, 10))
 
 
-async def disk_full_call(stage: Stage, chance: random.Random) -> None:
+async def disk_full_call(stage: Stage, rng: random.Random) -> None:
     """Refuse space for new files of the log for a while."""
-    with stage.taken(chance) as id:
-        await _injected(stage, id, "fallocate:error=ENOSPC", "ENOSPC", stage.units(chance, 2, 20))
+    with stage.taken(rng) as id:
+        await _injected(stage, id, "fallocate:error=ENOSPC", "ENOSPC", stage.units(rng, 2, 20))
 
 
 async def _injected(stage: Stage, id: str, injection: str, name: str, units: float) -> None:
@@ -141,10 +141,10 @@ async def _forgiven(stage: Stage, id: str) -> None:
     stage.excused.discard(id)
 
 
-async def disk_full(stage: Stage, chance: random.Random) -> None:
+async def disk_full(stage: Stage, rng: random.Random) -> None:
     """Fill a node's disk up, and clear it again."""
-    units = stage.units(chance, 2.0, 20.0)
-    with stage.taken(chance) as id:
+    units = stage.units(rng, 2.0, 20.0)
+    with stage.taken(rng) as id:
         if id not in stage.cluster.disks or not await stage.settled([id], 3.0):
             raise Nobody
         stage.tell("disk full", f"the disk of {id} is full for {units:.1f} T")
@@ -158,10 +158,10 @@ async def disk_full(stage: Stage, chance: random.Random) -> None:
             await _forgiven(stage, id)
 
 
-async def few_descriptors(stage: Stage, chance: random.Random) -> None:
+async def few_descriptors(stage: Stage, rng: random.Random) -> None:
     """Let a node open almost no more files, and connect to it all the time."""
-    units = stage.units(chance, 1.0, 10.0)
-    with stage.taken(chance) as id:
+    units = stage.units(rng, 1.0, 10.0)
+    with stage.taken(rng) as id:
         process = stage.cluster.node(id).process
         if process is None or not await stage.settled([id], 3.0) or process.poll() is not None:
             raise Nobody
@@ -181,24 +181,24 @@ async def few_descriptors(stage: Stage, chance: random.Random) -> None:
             await _forgiven(stage, id)
 
 
-async def wall_clock(stage: Stage, chance: random.Random) -> None:
+async def wall_clock(stage: Stage, rng: random.Random) -> None:
     """Set a node's wall clock, by seconds or by a day."""
-    jump = chance.choice(JUMPS_SECONDS)
-    with stage.taken(chance) as id:
+    jump = rng.choice(JUMPS_SECONDS)
+    with stage.taken(rng) as id:
         stage.tell("wall clock", f"the wall clock of {id} is set {jump:+.0f} s off")
         stage.cluster.set_clock(id, jump)
 
 
-async def strangers(stage: Stage, chance: random.Random) -> None:
+async def strangers(stage: Stage, rng: random.Random) -> None:
     """Send nonsense to the ports of a node."""
-    with stage.taken(chance) as id:
+    with stage.taken(rng) as id:
         stage.tell("strangers", f"{STRANGERS} strangers dial {id}")
         place = stage.cluster.node(id).place
         dialled = []
         for number in range(STRANGERS):
             each = _connected(place.port + 1000 * (number % 2))
             try:
-                each.send(chance.randbytes(chance.randrange(1, STRANGE_BYTES)))
+                each.send(rng.randbytes(rng.randrange(1, STRANGE_BYTES)))
             except OSError:
                 # It is not connected yet: then it is silent, which is another nuisance.
                 pass
@@ -215,7 +215,7 @@ def _connected(port: int) -> socket.socket:
     return each
 
 
-async def transfer(stage: Stage, _chance: random.Random) -> None:
+async def transfer(stage: Stage, _rng: random.Random) -> None:
     """Ask the leader to hand its leadership on."""
     stage.tell("transfer", "the leadership is handed on")
     await tried(stage.client.transfer_leadership(timeout=5.0))

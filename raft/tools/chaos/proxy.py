@@ -82,7 +82,7 @@ class Link:
             flow.pair.abort()
         return len(flows)
 
-    def garble(self, chance: random.Random) -> int:
+    def garble(self, rng: random.Random) -> int:
         """Put garbage into all streams that were dialled this way; return how many.
 
         No byte of it is ASCII: whatever it becomes part of is no number, no name and no
@@ -90,7 +90,7 @@ class Link:
         """
         flows = [flow for flow in self.flows if flow.is_forward and not flow.has_ended]
         for flow in flows:
-            flow.write(bytes(chance.randrange(0x80, 0x100) for _ in range(4096)))
+            flow.write(bytes(rng.randrange(0x80, 0x100) for _ in range(4096)))
         return len(flows)
 
     def duplicate(self) -> int:

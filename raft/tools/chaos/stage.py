@@ -74,9 +74,9 @@ class Stage:
         """Wait for a number of election timeouts."""
         await self.sleep(units * self.unit_seconds)
 
-    def units(self, chance: random.Random, least: float = 0.5, most: float = 20.0) -> float:
+    def units(self, rng: random.Random, least: float = 0.5, most: float = 20.0) -> float:
         """Draw a time in T; each order of magnitude is as likely as the next."""
-        return math.exp(chance.uniform(math.log(least), math.log(most)))
+        return math.exp(rng.uniform(math.log(least), math.log(most)))
 
     # -- Nodes ---------------------------------------------------------------------------------
 
@@ -87,13 +87,13 @@ class Stage:
         return [id for id in self.cluster.running if id not in unable]
 
     @contextmanager
-    def taken(self, chance: random.Random) -> Iterator[str]:
+    def taken(self, rng: random.Random) -> Iterator[str]:
         """Choose a node, the leader more often than others, and hold it.
 
         Raises:
             Nobody: none is free.
         """
-        free, wants_leader, place = self.free, chance.random() < LEADER_BIAS, chance.random()
+        free, wants_leader, place = self.free, rng.random() < LEADER_BIAS, rng.random()
         if not free:
             raise Nobody
         leads = wants_leader and self.leader in free

@@ -97,9 +97,9 @@ class FaultSchedule:
                 draw lets in if there are none.
             mean_seconds: the mean time between two faults.
         """
-        chance, missing = random.Random(f"{seed} weights"), unavailable()
+        rng, missing = random.Random(f"{seed} weights"), unavailable()
         self.weights = {
-            name: weight * (1.0 if kinds else chance.choice(SWARM))
+            name: weight * (1.0 if kinds else rng.choice(SWARM))
             for name, (_, weight) in FAULTS.items()
             if (not kinds or name in kinds) and name not in missing
         }
@@ -112,17 +112,17 @@ class FaultSchedule:
 
     def draw(self, number: int) -> tuple[float, str, random.Random]:
         """Return what the fault of this number is: seconds before it, kind, and its own chance."""
-        chance = random.Random(f"{self._seed} {number}")
-        pause = min(4 * self._mean_seconds, chance.expovariate(1 / self._mean_seconds))
-        (kind,) = chance.choices(list(self.weights), list(self.weights.values()))
-        return pause, kind, chance
+        rng = random.Random(f"{self._seed} {number}")
+        pause = min(4 * self._mean_seconds, rng.expovariate(1 / self._mean_seconds))
+        (kind,) = rng.choices(list(self.weights), list(self.weights.values()))
+        return pause, kind, rng
 
     async def rage(self, seconds: float) -> None:
         """Let faults come for so long, then wait until the last has ended."""
         end = time.monotonic() + seconds
         while True:
             self.count += 1
-            pause, kind, chance = self.draw(self.count)
+            pause, kind, rng = self.draw(self.count)
             left = end - time.monotonic()
             await self._stage.sleep(max(0.0, min(pause, left)))
             if pause >= left:
@@ -130,14 +130,14 @@ class FaultSchedule:
             if len(self._running) >= AT_ONCE:
                 self._stage.tally["left out"] += 1
                 continue
-            self._begin(kind, chance)
+            self._begin(kind, rng)
         await DeferredList(list(self._running.values()))
         if self._failure is not None:
             self._failure.raiseException()
 
-    def _begin(self, kind: str, chance: random.Random) -> None:
+    def _begin(self, kind: str, rng: random.Random) -> None:
         number, (fault, _) = self.count, FAULTS[kind]
-        running = self._running[number] = Deferred.fromCoroutine(self._strike(fault, chance))
+        running = self._running[number] = Deferred.fromCoroutine(self._strike(fault, rng))
         running.addBoth(self._ended, number)
 
     def _ended(self, result: object, number: int) -> None:
@@ -146,8 +146,8 @@ class FaultSchedule:
             # The fault itself went wrong, which says nothing of the cluster.
             self._failure = self._failure or result
 
-    async def _strike(self, fault: Fault, chance: random.Random) -> None:
+    async def _strike(self, fault: Fault, rng: random.Random) -> None:
         try:
-            await fault(self._stage, chance)
+            await fault(self._stage, rng)
         except Nobody:
             self._stage.tally["left out"] += 1

@@ -290,7 +290,7 @@ PROBE_INTERVAL_SECONDS: Final = 0.5
 class RedialBackoff:
     """The pauses before the next dial: growing, jittered, capped; in seconds."""
 
-    chance: random.Random
+    rng: random.Random
     first_seconds: float = 0.05
     most_seconds: float = 1.0
     failures: int = 0
@@ -299,7 +299,7 @@ class RedialBackoff:
         """Return the next pause and count a failure."""
         wait = min(self.most_seconds, self.first_seconds * 1.7 ** min(self.failures, 16))
         self.failures += 1
-        return wait * self.chance.uniform(0.5, 1.0)
+        return wait * self.rng.uniform(0.5, 1.0)
 
 
 class PeerLink:

@@ -61,7 +61,7 @@ class Application:
     """Writes numbers, each once; sometimes it dies, and goes on with what it had saved."""
 
     def __init__(self, name: int, storm: Storm) -> None:
-        self.name, self.storm, self.chance = name, storm, storm.chance
+        self.name, self.storm, self.chance = name, storm, storm.rng
         self.life = Life()
         self.outcomes: dict[int, list[Outcome]] = {}
         self.next_tag = name * 1_000_000
@@ -210,7 +210,7 @@ def outcomes_of(seed: int) -> Counter[str]:
     with node_seeds, (storm := Storm(seed)).cluster:
         for _ in range(BLOWS):
             for application in storm.applications:
-                if storm.chance.random() < 0.5:
+                if storm.rng.random() < 0.5:
                     application.act()
             storm.blow()
         storm.end()

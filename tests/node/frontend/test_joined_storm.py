@@ -25,7 +25,7 @@ class Storm:
     """One run: what a seed draws, and what every caller was told, by its number."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         # Messages of two entries: a batch is on its way in parts.
         self.world, self.wire, _ = cluster(3, options=Options(max_append_entries=2))
         self.desks = {id: node.client_requests() for id, node in self.wire.nodes.items()}
@@ -36,27 +36,27 @@ class Storm:
         self.number = 0
 
     def stall(self) -> None:
-        if self.chance.random() < 0.01:
-            self.world.rightNow += self.chance.choice([0.006, 0.3, 0.8])
+        if self.rng.random() < 0.01:
+            self.world.rightNow += self.rng.choice([0.006, 0.3, 0.8])
 
     def step(self) -> None:
         nodes = list(self.wire.nodes.values())
         leaders = [node for node in nodes if node.context.server.leader_id == node.id]
-        match self.chance.randrange(8):
+        match self.rng.randrange(8):
             case 0 | 1 if leaders:
-                self.write(self.chance.choice(leaders))
-                self.world.run(self.chance.choice([0.0, 0.002, 0.01]))
-                self.wire.isolate(self.chance.choice(leaders).id)
+                self.write(self.rng.choice(leaders))
+                self.world.run(self.rng.choice([0.0, 0.002, 0.01]))
+                self.wire.isolate(self.rng.choice(leaders).id)
             case 2 | 3:
                 self.wire.heal()
             case _:
-                self.write(self.chance.choice(leaders or nodes))
-        self.world.run(self.chance.uniform(0.0, 0.3))
+                self.write(self.rng.choice(leaders or nodes))
+        self.world.run(self.rng.uniform(0.0, 0.3))
 
     def write(self, node: Node) -> None:
         """Write some commands, one by one, by the door for clients or by that for this process."""
-        by_desk = self.chance.random() < 0.5
-        for _ in range(self.chance.randrange(1, 12)):
+        by_desk = self.rng.random() < 0.5
+        for _ in range(self.rng.randrange(1, 12)):
             self.number += 1
             self.doors.setdefault((node.id, by_desk), []).append(self.number)
             command = ["add", self.number]

@@ -194,23 +194,23 @@ def test_who_is_set_aside_is_out_of_every_later_judgement(told: list[str]) -> No
 @pytest.mark.parametrize("seed", range(6))
 def test_the_first_entry_is_found_wherever_it_is(seed: int) -> None:
     """sc-SM3: also across snapshots, losses, restarts of others, and the ends of blocks."""
-    chance = random.Random(seed)
-    bounds = {"snapshot_entries": chance.choice([0, 40, 300]), "trailing_entries": 20}
+    rng = random.Random(seed)
+    bounds = {"snapshot_entries": rng.choice([0, 40, 300]), "trailing_entries": 20}
     world, wire, leader, followers = odd_cluster(3, **bounds)
     wrong, healthy = followers
-    before = chance.choice([1, 10, BLOCK_ENTRIES - 9, 700])
+    before = rng.choice([1, 10, BLOCK_ENTRIES - 9, 700])
     write(leader, before)
-    if chance.random() < 0.5:
+    if rng.random() < 0.5:
         healthy = healthy.restarted(machine=Odd(), **bounds)
         world.run(1.0)
-    lost = chance.choice([0.0, 0.0, 0.2])
-    wire.drop = lambda *_: chance.random() < lost
+    lost = rng.choice([0.0, 0.0, 0.2])
+    wire.drop = lambda *_: rng.random() < lost
     world.run(2 * PERIOD_SECONDS)
     wrong.machine.odd_answers = 1
     asked = leader.write(["add", "odd"], 9.0)
     world.run(9.0, lambda: asked.fired)
     assert isinstance(asked.value, list)
-    for _ in range(chance.choice([0, 5, 600])):
+    for _ in range(rng.choice([0, 5, 600])):
         leader.write(["add", 1], 9.0)
     world.run(9.0, lambda: judged(wrong))
     found = judged(wrong)

@@ -36,12 +36,12 @@ async def nodes(tmp_path: Path) -> AsyncIterator[Nodes]:
 class Chaos:
     """Three nodes that are restarted with one release or the other while clients write."""
 
-    def __init__(self, nodes: Nodes, chance: random.Random) -> None:
+    def __init__(self, nodes: Nodes, rng: random.Random) -> None:
         self.nodes = nodes
-        self.chance = chance
+        self.rng = rng
         # A release that is too old finds out by a snapshot, or where it comes to the entry.
         self.bounds = Bounds(
-            snapshot_entries=chance.choice([0, 0, 30]), trailing_entries=5, trailing_bytes=0
+            snapshot_entries=rng.choice([0, 0, 30]), trailing_entries=5, trailing_bytes=0
         )
         self.fixed: dict[str, dict[str, Any]] = {}
         self.refused = 0
@@ -76,7 +76,7 @@ class Chaos:
 
         number = 0
         while self.writing:
-            node = self.nodes.all.get(self.chance.choice("abc"))
+            node = self.nodes.all.get(self.rng.choice("abc"))
             number += 1
             try:
                 if node is not None and node.serves:
@@ -88,8 +88,8 @@ class Chaos:
     async def step(self) -> None:
         from twisted.internet import reactor
 
-        id = self.chance.choice("abc")
-        deed = self.chance.choice(["old", "new", "new", "cut", "heal", "transfer"])
+        id = self.rng.choice("abc")
+        deed = self.rng.choice(["old", "new", "new", "cut", "heal", "transfer"])
         if deed == "old":
             await self.restart(id, Ledger1)
         elif deed == "new":
@@ -103,7 +103,7 @@ class Chaos:
             for node in self.nodes.all.values():
                 if node.serves and node.leader() == node.id:
                     node.transfer_leadership(timeout=0.3).addErrback(lambda _: None)
-        await deferLater(reactor, self.chance.uniform(0.02, 0.3))
+        await deferLater(reactor, self.rng.uniform(0.02, 0.3))
         await self.mend()
         self.check()
 

@@ -26,7 +26,7 @@ class Storm:
     """One run: what a seed draws, and what is checked after each step."""
 
     def __init__(self, seed: int, snapshot_entries: int) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.bounds = {"snapshot_entries": snapshot_entries, "trailing_entries": 2}
         self.world, self.wire, _ = cluster(3, **self.bounds)
         self.skipped: set[int] = set()
@@ -37,21 +37,21 @@ class Storm:
         return list(self.wire.nodes.values())
 
     def step(self) -> None:
-        node = self.chance.choice(self.nodes)
-        match self.chance.randrange(10):
+        node = self.rng.choice(self.nodes)
+        match self.rng.randrange(10):
             case 0:
                 self.wire.isolate(node.id)
             case 1 | 2:
                 self.wire.heal()
             case 3 | 4:
-                self.restart(node, self.chance.random() < 0.6)
+                self.restart(node, self.rng.random() < 0.6)
             case 5 | 6:
                 self.skip(node)
             case _:
-                for _ in range(self.chance.randrange(1, 4)):
+                for _ in range(self.rng.randrange(1, 4)):
                     self.number += 1
                     node.write(["add", self.number], 0.5)
-        self.world.run(self.chance.uniform(0.0, 0.4))
+        self.world.run(self.rng.uniform(0.0, 0.4))
         self.check()
 
     def restart(self, node: Node, held: bool) -> None:
@@ -64,7 +64,7 @@ class Storm:
         ahead = range(node.applied + 1, server.commit_index + 1)
         if not (node.context.settings.hold and server.role is Role.LEADER and ahead):
             return
-        index = self.chance.choice(ahead)
+        index = self.rng.choice(ahead)
         batch = Batch([encode_skip(index)], node.clock() + 1.0, lambda _: None, Kind.SKIP)
         node.pending.write(batch)
 

@@ -42,9 +42,9 @@ class Box:
 class Client:
     """Sends its boxes to whatever node, as often as it takes."""
 
-    def __init__(self, name: int, leader: Node, chance: random.Random) -> None:
-        self.name, self.chance = name, chance
-        nonce, told = chance.randbytes(NONCE_BYTES), Told()
+    def __init__(self, name: int, leader: Node, rng: random.Random) -> None:
+        self.name, self.rng = name, rng
+        nonce, told = rng.randbytes(NONCE_BYTES), Told()
         batch = Batch([encode_registration(nonce)], 99.0, told.answers.append, Kind.REGISTER)
         leader.pending.write(batch)
         leader.world.run(2.0, lambda: told.answers)
@@ -62,7 +62,7 @@ class Client:
 
     def issue(self) -> None:
         """Give numbers to some more commands."""
-        count = self.chance.choice([1, 1, 2, 5])
+        count = self.rng.choice([1, 1, 2, 5])
         if len(self.open) < 12:
             self.boxes.append(Box(self.numbering.next(count), count))
 
@@ -74,7 +74,7 @@ class Client:
             box.copies += 1
             batch = Batch(
                 session_payloads(call.id, call.sequence, call.low_mark, commands),
-                node.clock() + self.chance.choice([0.05, 0.3, 2.0]),
+                node.clock() + self.rng.choice([0.05, 0.3, 2.0]),
                 box.answers.append,
                 Kind.SESSION_COMMAND,
                 SequenceRange(call.id, numbers.start, numbers.stop, call.low_mark),
@@ -104,24 +104,24 @@ class Client:
 
     def act(self, nodes: list[Node]) -> None:
         self.hear()
-        if self.chance.random() < 0.6:
+        if self.rng.random() < 0.6:
             self.issue()
         leaders = [node for node in nodes if node.leads]
-        node = self.chance.choice(leaders if leaders and self.chance.random() < 0.9 else nodes)
-        match self.chance.choice(["all", "all", "new", "new", "some", "nothing"]):
+        node = self.rng.choice(leaders if leaders and self.rng.random() < 0.9 else nodes)
+        match self.rng.choice(["all", "all", "new", "new", "some", "nothing"]):
             case "all":
                 self.send(node, self.open)
             case "new":
                 self.send(node, [box for box in self.open if not box.copies])
             case "some":
                 # Out of order, and with gaps.
-                self.send(node, self.chance.sample(self.open, len(self.open) // 2))
+                self.send(node, self.rng.sample(self.open, len(self.open) // 2))
 
 
 def storm_of(seed: int) -> tuple[Storm, list[Client]]:
     storm = Storm(seed)
     leader = leader_of(storm.wire)
-    clients = [Client(name, leader, storm.chance) for name in range(1, CLIENTS + 1)]
+    clients = [Client(name, leader, storm.rng) for name in range(1, CLIENTS + 1)]
     for _ in range(BLOWS):
         for client in clients:
             client.act(storm.nodes)

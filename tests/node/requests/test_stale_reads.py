@@ -69,7 +69,7 @@ class Reader(Client):
         leaders = [node for node in wire.nodes.values() if node.leads]
         if self.open is None and leaders:
             self.open = self.recorder.begin(self.name, "get", "x")
-            asked = self.chance.choice(leaders).read(
+            asked = self.rng.choice(leaders).read(
                 ["get", "x"], READ_SECONDS, consistency="lease"
             )
             asked.deferred.addCallback(lambda _: self._ended(asked.value))
@@ -96,7 +96,7 @@ class Writer(Client):
 
 def hunt(seed: int) -> list[Any]:
     """Return a history in which leaders are cut off while their clocks are the slowest."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     world = World()
     wire = Wire(world)
     clocks = {id: Drifting(world) for id in "abc"}
@@ -111,11 +111,11 @@ def hunt(seed: int) -> list[Any]:
             world=clock,
         )
     recorder = Recorder(clock_ns=lambda: int(world.seconds() * 1e9))
-    readers = [Reader(name, recorder, chance) for name in "abc"]
+    readers = [Reader(name, recorder, rng) for name in "abc"]
 
     def live(act: str, seconds: float) -> None:
         # Writers of their own for each act: those of the one before may still wait.
-        clients = [*readers, *(Writer(f"{act}{name}", recorder, chance) for name in "de")]
+        clients = [*readers, *(Writer(f"{act}{name}", recorder, rng) for name in "de")]
         end = world.seconds() + seconds
         while world.seconds() < end:
             for client in clients:
@@ -127,7 +127,7 @@ def hunt(seed: int) -> list[Any]:
         for id, clock in clocks.items():
             # The leader's lease seems to it to last the longest, and the others wait the least.
             clock.drift(1.0 if id == leader.id else BOUND)
-        live(f"together {scene} ", chance.uniform(0.2, 0.4))
+        live(f"together {scene} ", rng.uniform(0.2, 0.4))
         wire.isolate(leader.id)
         live(f"apart {scene} ", 0.6)
         for clock in clocks.values():
@@ -163,7 +163,7 @@ def test_the_hunt_finds_a_lease_that_never_ends(monkeypatch: pytest.MonkeyPatch)
 
 def test_reads_that_pass_their_index_on_never_see_time_run_backwards() -> None:
     """R10, sc-D7: monotonic reads across servers, whichever is behind and cut off."""
-    chance = random.Random(7)
+    rng = random.Random(7)
     world, wire, _ = cluster(3)
     leader = leader_of(wire)
     seen, index, answered = 0, 0, 0
@@ -171,8 +171,8 @@ def test_reads_that_pass_their_index_on_never_see_time_run_backwards() -> None:
         leader.write(["add", step])
         if step % 15 == 0:
             wire.heal()
-            wire.isolate(chance.choice(others(wire, leader)).id)
-        told = chance.choice(list(wire.nodes.values())).read_indexed(
+            wire.isolate(rng.choice(others(wire, leader)).id)
+        told = rng.choice(list(wire.nodes.values())).read_indexed(
             [], 0.3, consistency="local", min_index=index
         )
         world.run(0.02)

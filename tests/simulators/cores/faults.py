@@ -62,10 +62,10 @@ class Faults:
         """Draw the faults' own chance."""
         self._rng = random.Random(f"{self.swarm.seed}/faults")
         self._change_rng = random.Random(f"{self.swarm.seed}/early changes")
-        chance = random.Random(f"{self.swarm.seed}/wipes")
-        self.wipes = self.wipes_class(self.network, self.monitors, chance, self.nodes)
-        chance = random.Random(f"{self.swarm.seed}/lease faults")
-        self._leases = LeaseFaults(self, self.timeline, self.network, chance)
+        rng = random.Random(f"{self.swarm.seed}/wipes")
+        self.wipes = self.wipes_class(self.network, self.monitors, rng, self.nodes)
+        rng = random.Random(f"{self.swarm.seed}/lease faults")
+        self._leases = LeaseFaults(self, self.timeline, self.network, rng)
 
     def start(self) -> None:
         """Let things go wrong."""

@@ -74,7 +74,7 @@ class Client:
     lives: int = 0
     done: int = 0
     failed: int = 0
-    chance: random.Random = Factory(random.Random)
+    rng: random.Random = Factory(random.Random)
     """When it acts."""
     _known: dict[str, Any] = Factory(dict)
     """Key -> the value that it last saw there."""
@@ -86,29 +86,29 @@ class Client:
 
     def __attrs_post_init__(self) -> None:
         """Draw when it acts."""
-        self.chance = random.Random(f"{self.world.seed}/{self.name}/acts")
+        self.rng = random.Random(f"{self.world.seed}/{self.name}/acts")
 
     def start(self, saved: SavedSession | None = None) -> Process:
         """Begin a life, with nothing of the one before but its session, where that is given."""
         world = self.world
         self.lives += 1
-        chance = random.Random(f"{world.seed}/{self.name}/{self.lives}")
+        rng = random.Random(f"{world.seed}/{self.name}/{self.lives}")
         world.network.host_started(self.address)
         self.process = process = Process(
-            world.timeline, world.network, self.address, chance, world.broke, world.entropy
+            world.timeline, world.network, self.address, rng, world.broke, world.entropy
         )
         self._seen = 0
-        process.enter(self._begin, process, chance, saved)
+        process.enter(self._begin, process, rng, saved)
         return process
 
-    def _begin(self, process: Process, chance: random.Random, saved: SavedSession | None) -> None:
+    def _begin(self, process: Process, rng: random.Random, saved: SavedSession | None) -> None:
         self.client = self.world.parts.client(
             self.world.client_addresses,
             reactor=process,
             sessions=self.has_sessions,
             session=saved,
             monotonic=self.is_monotonic,
-            chance=random.Random(chance.random()),
+            chance=random.Random(rng.random()),
             allow_plaintext=True,
         )
 

@@ -99,9 +99,9 @@ class Copies:
         self.seconds_count += 1
         address = SECOND_NET + str(self.seconds_count)
         world.network.host_started(address)
-        chance = random.Random(f"{world.seed}/{host.id}/second/{host.start_history}")
+        rng = random.Random(f"{world.seed}/{host.id}/second/{host.start_history}")
         process = Process(
-            world.timeline, world.network, address, chance, world.broke, world.entropy
+            world.timeline, world.network, address, rng, world.broke, world.entropy
         )
         self.second = second = Second(process)
         disk = ImaginedDisk.holding(host.disk.contents(), grows=True)

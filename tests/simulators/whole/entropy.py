@@ -19,13 +19,13 @@ TOKEN_BYTES = 32
 
 @define(eq=False)
 class Entropy:
-    """What stands in for `secrets`; `chance` is that of the process which is running."""
+    """What stands in for `secrets`; `rng` is that of the process which is running."""
 
-    chance: random.Random
+    rng: random.Random
 
     def token_bytes(self, nbytes: int | None = None) -> bytes:
         """See `secrets.token_bytes`."""
-        return self.chance.randbytes(TOKEN_BYTES if nbytes is None else nbytes)
+        return self.rng.randbytes(TOKEN_BYTES if nbytes is None else nbytes)
 
     def token_hex(self, nbytes: int | None = None) -> str:
         """See `secrets.token_hex`."""
@@ -33,7 +33,7 @@ class Entropy:
 
     def randbits(self, k: int) -> int:
         """See `secrets.randbits`."""
-        return self.chance.getrandbits(k)
+        return self.rng.getrandbits(k)
 
     @contextmanager
     def installed(self) -> Iterator[None]:

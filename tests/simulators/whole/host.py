@@ -124,13 +124,13 @@ class Host:
         self.refused = None
         self.disk_fuse = self.send_fuse = None
         self.disk_has_failed = False
-        chance = random.Random(f"{world.seed}/{self.id}/{self.lives}")
+        rng = random.Random(f"{world.seed}/{self.id}/{self.lives}")
         rate = world.rates[self.id]
         process = Process(
             timeline=world.timeline,
             network=world.network,
             host=self.address,
-            chance=chance,
+            rng=rng,
             broke=world.broke,
             entropy=world.entropy,
             rate=rate,
@@ -164,7 +164,7 @@ class Host:
             world.fired["repair begun"] += 1
             world.tell(self.id, f"repairs its log: {repair}")
         context, log = service.context, service.turn.log
-        share = process.chance.choice((0.0, 0.5, 1.0, 1.0))
+        share = process.rng.choice((0.0, 0.5, 1.0, 1.0))
         context.server = WatchedServer(context.server, self.view, share)  # type: ignore[assignment]
         log.saves = WatchedSaving(log.saves, self.view)  # type: ignore[assignment]
         self.view.began(context.server, service.replica, process)
@@ -193,7 +193,7 @@ class Host:
         self, process: Process, mount: Any, settings: NodeSettings, incarnation: str
     ) -> Any:
         def turn_seconds() -> float:
-            return process.chance.uniform(*self.disk_seconds)
+            return process.rng.uniform(*self.disk_seconds)
 
         log = clocked_log(
             process=process,

@@ -47,7 +47,7 @@ class Weather:
 class Link:
     """One direction between two hosts."""
 
-    chance: random.Random
+    rng: random.Random
     is_cut: bool = False
     bytes_per_second: float = 0.0
     """0 for no limit."""
@@ -72,13 +72,13 @@ class Network:
         """Return what is between two hosts, in one direction."""
         found = self.links.get((source, target))
         if found is None:
-            chance = random.Random(f"{self.seed}/link/{source}/{target}")
-            found = self.links[source, target] = Link(chance)
+            rng = random.Random(f"{self.seed}/link/{source}/{target}")
+            found = self.links[source, target] = Link(rng)
         return found
 
     def moment(self, link: Link, size_bytes: int = 0) -> float:
         """Return when something that leaves now is there."""
-        delay = link.chance.uniform(*self.weather.delay_seconds) + link.extra_seconds
+        delay = link.rng.uniform(*self.weather.delay_seconds) + link.extra_seconds
         if link.bytes_per_second:
             delay += size_bytes / link.bytes_per_second
         moment = self.timeline.now + delay

@@ -76,31 +76,31 @@ class Operator:
     done: int = 0
     doubtful_since: float = -math.inf
     """When an order ended of which nobody knows whether it is still on its way."""
-    chance: random.Random = Factory(random.Random)
+    rng: random.Random = Factory(random.Random)
     """When it acts."""
     later: Callable[..., object] = lambda *_: None
     """Does something after so many seconds, unless all is well by then."""
 
     def __attrs_post_init__(self) -> None:
         """Draw when it acts."""
-        self.chance = random.Random(f"{self.world.seed}/{NAME}/acts")
+        self.rng = random.Random(f"{self.world.seed}/{NAME}/acts")
 
     def start(self) -> None:
         """Begin its one life."""
         world = self.world
-        chance = random.Random(f"{world.seed}/{NAME}")
+        rng = random.Random(f"{world.seed}/{NAME}")
         world.network.host_started(ADDRESS)
         self.process = Process(
-            world.timeline, world.network, ADDRESS, chance, world.broke, world.entropy
+            world.timeline, world.network, ADDRESS, rng, world.broke, world.entropy
         )
-        self.process.enter(self._begin, self.process, chance)
+        self.process.enter(self._begin, self.process, rng)
 
-    def _begin(self, process: Process, chance: random.Random) -> None:
+    def _begin(self, process: Process, rng: random.Random) -> None:
         self.client = self.world.parts.client(
             self.world.client_addresses,
             reactor=process,
             sessions=False,
-            chance=random.Random(chance.random()),
+            chance=random.Random(rng.random()),
             allow_plaintext=True,
         )
 
@@ -216,9 +216,9 @@ class Operator:
 
     def _bury(self, host: Host, remains: str) -> None:
         """Do with a server that was removed as documented: stop it, or empty it for another day."""
-        chance = self.chance
+        rng = self.rng
         if remains == "empty":
-            self.later(chance.choice(DOWN_SECONDS), self.empty, host, chance.choice(DOWN_SECONDS))
+            self.later(rng.choice(DOWN_SECONDS), self.empty, host, rng.choice(DOWN_SECONDS))
         elif remains == "stop":
             host.stop()
 

@@ -106,14 +106,14 @@ class Process:
         timeline: Timeline,
         network: Network,
         host: str,
-        chance: random.Random,
+        rng: random.Random,
         broke: Callable[[BaseException], None],
         entropy: Entropy,
         rate: float = 1.0,
     ) -> None:
         """Begin a life; its clock shows anything, and runs `rate` times as fast as the world's."""
         self.timeline, self.network, self.host = timeline, network, host
-        self.chance, self.rate = chance, rate
+        self.rng, self.rate = rng, rate
         self.broke, self.entropy = broke, entropy
         self.wrote: Callable[[bool], None] = lambda _: None
         self.died: Callable[[], None] = lambda: None
@@ -122,7 +122,7 @@ class Process:
         self.is_alive, self.is_paused = True, False
         self.sockets: dict[Socket, None] = {}
         self.pool = Pool(self)
-        self._offset = chance.uniform(0.0, 1000.0) - timeline.now * rate
+        self._offset = rng.uniform(0.0, 1000.0) - timeline.now * rate
         self._latest = 0.0
         self._late: list[DelayedCall] = []
         self._due: dict[DelayedCall, None] = {}
@@ -187,7 +187,7 @@ class Process:
         if not self.is_alive:
             return
         entropy = self.entropy
-        outer, entropy.chance = entropy.chance, self.chance
+        outer, entropy.rng = entropy.rng, self.rng
         try:
             call(*args, **kw)
         except Died:
@@ -196,7 +196,7 @@ class Process:
             if self.is_alive:
                 self.broke(error)
         finally:
-            entropy.chance = outer
+            entropy.rng = outer
 
     def date(self) -> float:
         """Return the wall clock. The real one would make each run of a seed another."""
@@ -219,7 +219,7 @@ class Process:
         self.is_paused = False
         self.resuming()
         late, self._late = self._late, []
-        reads_first = self.chance.random() < 0.5
+        reads_first = self.rng.random() < 0.5
         if reads_first:
             self._take_all()
         for call in late:
@@ -290,7 +290,7 @@ class Pool:
                 result, is_good = Failure(error), False
             onResult(is_good, result)
 
-        process.callLater(process.chance.uniform(*THREAD_SECONDS), work)
+        process.callLater(process.rng.uniform(*THREAD_SECONDS), work)
 
 
 class Mount:

@@ -49,7 +49,7 @@ class Releases:
     later: Callable[..., object] = lambda *_: None
     """Does something after so many seconds, unless all is well by then."""
     crash: Callable[[Host, Json, float], bool] = lambda *_: False
-    chance: random.Random = Factory(random.Random)
+    rng: random.Random = Factory(random.Random)
     """When it acts."""
     _places: dict[str, int] = Factory(dict)
     """Server -> the place of its next life's release."""
@@ -60,7 +60,7 @@ class Releases:
     def __attrs_post_init__(self) -> None:
         """Draw with which release each server begins: in many worlds all with the first."""
         world = self.world
-        self.chance = random.Random(f"{world.seed}/release/acts")
+        self.rng = random.Random(f"{world.seed}/release/acts")
         count = len(world.swarm.releases)
         rng = random.Random(f"{world.seed}/releases")
         ahead_share = rng.choice((0.0, 0.2, 0.6))

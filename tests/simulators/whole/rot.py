@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from tests.simulators.whole.host import Host
 
 
-def strike(host: Host, chance: random.Random) -> bool:
+def strike(host: Host, rng: random.Random) -> bool:
     """Flip a bit in an older file of the log, or in a snapshot; tell whether there was one.
 
     The newest segment is left alone: its last frame cannot be told from one that was torn by a
@@ -22,11 +22,11 @@ def strike(host: Host, chance: random.Random) -> bool:
     candidates = logs[:-2] + [name for name in names if name.endswith(".snap")]
     if not candidates:
         return False
-    name = chance.choice(candidates)
+    name = rng.choice(candidates)
     size_bytes = len(files[name])
     if not size_bytes:
         return False
-    offset, bit = chance.randrange(size_bytes), chance.randrange(8)
+    offset, bit = rng.randrange(size_bytes), rng.randrange(8)
     host.disk.flip(name, offset, bit)
     host.is_damaged = host.view.is_damaged = True
     host.world.tell(host.id, f"bit {bit} of byte {offset} of {name} rots")

@@ -170,20 +170,20 @@ class Run:
         timeline = self.world.timeline
         if timeline.now < until and not self.troubles.is_over:
             client.act()
-            delay = client.chance.expovariate(1 / self.world.swarm.act_seconds)
+            delay = client.rng.expovariate(1 / self.world.swarm.act_seconds)
             timeline.after(delay, self._act, client, until)
 
     def _order(self, until: float) -> None:
         operator, timeline = self.world.operator, self.world.timeline
         if timeline.now < until and not self.troubles.is_over:
             operator.act()
-            delay = operator.chance.expovariate(1 / self.world.swarm.change_seconds)
+            delay = operator.rng.expovariate(1 / self.world.swarm.change_seconds)
             timeline.after(delay, self._order, until)
 
     def _upgrade(self, until: float) -> None:
         releases, timeline = self.world.releases, self.world.timeline
         if timeline.now < until and not self.troubles.is_over:
-            delay = releases.chance.expovariate(1 / self.world.swarm.release_seconds)
+            delay = releases.rng.expovariate(1 / self.world.swarm.release_seconds)
             timeline.after(delay, self._upgrade, until)
             if timeline.now:
                 releases.act()

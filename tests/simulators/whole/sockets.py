@@ -203,7 +203,7 @@ class Stream:
             piece = self._buffer.pop(0)
             room = window - self._under_way
             if most:
-                room = min(room, self.link.chance.randint(1, most))
+                room = min(room, self.link.rng.randint(1, most))
             if len(piece) > room:
                 self._buffer.insert(0, piece[room:])
                 piece = piece[:room]
@@ -277,7 +277,7 @@ class Stream:
         if self._is_stuck:
             self._is_stuck = False
             self._silent_since = None
-            self._due = self.network.timeline.now + self.link.chance.uniform(*RETRANSMIT_SECONDS)
+            self._due = self.network.timeline.now + self.link.rng.uniform(*RETRANSMIT_SECONDS)
             self._move_all()
 
     def _move_all(self) -> None:
@@ -317,7 +317,7 @@ class Stream:
     def break_off(self) -> None:
         """Lose the end of what is under way, in both directions, and tell both ends."""
         for stream in (self, self.receiver.output):
-            keep = stream.link.chance.randint(0, len(stream._moving))
+            keep = stream.link.rng.randint(0, len(stream._moving))
             del stream._moving[keep:]
             stream._buffer.clear()
             stream.waiting_bytes = 0

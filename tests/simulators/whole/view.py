@@ -399,7 +399,7 @@ class WatchedServer:
     def fast_step(self, event: Event | None, now: float) -> out.Outputs | None:
         """See `raft.core.ordinary.step`."""
         view: View = self._view
-        if view.process.chance.random() >= self._short_share:
+        if view.process.rng.random() >= self._short_share:
             return None
         outputs = twin.fast_step(self._server, event, now, view.monitors.violated)
         if outputs is not None:

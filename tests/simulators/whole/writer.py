@@ -46,7 +46,7 @@ class ClockedWait(BriefWait):
         A process whose disk is quick may wait in vain too: its threads take turns as they like.
         """
         writer = self.writer
-        drawn = writer.process.chance.random()
+        drawn = writer.process.rng.random()
         if not writer.works_within(seconds) or drawn < 0.3:
             return False
         writer.work_at_once()
