@@ -136,10 +136,10 @@ def twistd_options() -> str:
 def command_page(command: click.Command, path: str) -> Iterator[str]:
     context = click.Context(command)
     arguments = [
-        piece
+        chunk
         for each in command.params
         if isinstance(each, click.Argument)
-        for piece in each.get_usage_pieces(context)
+        for chunk in each.get_usage_pieces(context)
     ]
     yield f"## {path}" if path.count(" ") == 1 else f"### {path}"
     yield f"`{' '.join([path, *arguments])}`"

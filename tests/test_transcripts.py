@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.transcripts import Command, Directive, Session, fits, pieces, steps
+from tests.transcripts import Command, Directive, Session, chunks, fits, steps
 
 ROOT = Path(__file__).parents[1]
 PROSE = [
@@ -95,7 +95,7 @@ def test_documented_ports_stand_for_the_session_s(tmp_path: Path) -> None:
 @pytest.mark.parametrize("path", PROSE, ids=lambda path: path.name)
 def test_every_command_in_the_prose_is_in_a_transcript(path: Path) -> None:
     """A command that is shown and not run goes wrong one day, and nobody sees it."""
-    for _, language, lines in pieces(path.read_text("utf-8")):
+    for _, language, lines in chunks(path.read_text("utf-8")):
         if language not in (None, "console"):
             for line in lines:
                 assert not re.match(r"(\$ )?(raft|twistd) ", line), line

@@ -98,7 +98,7 @@ def steps(document: str) -> list[Step]:
     """Return what is to be done, in order; raise ValueError with the line that is unclear."""
     found: list[Step] = []
     waiting: Directive | None = None
-    for number, language, lines in pieces(document):
+    for number, language, lines in chunks(document):
         if directive := DIRECTIVE.match(lines[0]) if language is None else None:
             verb, *words = directive["text"].split()
             if verb not in Session.VERBS:
@@ -115,7 +115,7 @@ def steps(document: str) -> list[Step]:
     return found
 
 
-def pieces(document: str) -> Iterator[tuple[int, str | None, list[str]]]:
+def chunks(document: str) -> Iterator[tuple[int, str | None, list[str]]]:
     """Yield each fenced block (its first line's number, language and lines) and each other line."""
     lines = iter(enumerate(document.splitlines(), start=1))
     for number, line in lines:

@@ -49,10 +49,10 @@ class Disk:
     def write(self) -> None:
         """Write and sync for ever."""
         while True:
-            pieces = [self.queue.get()]
+            chunks = [self.queue.get()]
             while not self.queue.empty():
-                pieces.append(self.queue.get())
-            joined = b"".join(pieces)
+                chunks.append(self.queue.get())
+            joined = b"".join(chunks)
             if self.offset + len(joined) > FILE_BYTES:
                 self.offset = 0
             os.pwrite(self.file, joined, self.offset)

@@ -19,7 +19,7 @@ from raft.blocking.interrupts import Interrupt, is_from_handler, pass_on
 from raft.client.search import PROBE_SECONDS
 from raft.errors import NotAppended, OutcomeUnknown, RaftError, Timeout
 from raft.runtime.clock import elapsed_seconds
-from raft.transport.boxes import PIECE_BYTES, BadBox, Box, BoxParser
+from raft.transport.boxes import CHUNK_BYTES, BadBox, Box, BoxParser
 from raft.transport.client.boxes import (
     ANSWER_BYTES,
     CHANGING_REQUESTS,
@@ -70,7 +70,7 @@ class Channel:
         self.command_bytes = 0
         self.serves = self.leads = self.is_retired = False
         self._socket = connected
-        self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // PIECE_BYTES)
+        self._parser = BoxParser(ANSWER_BYTES, 64 + ANSWER_BYTES // CHUNK_BYTES)
         self._tags = count(1)
         # Re-entrant, for signal handlers and finalizers that call the client.
         self._mutex = threading.RLock()

@@ -39,7 +39,7 @@ class ClientOptions(TypedDict, total=False):
     monotonic: bool
     spread_reads: bool
     record: Target | None
-    rng: Random | None
+    chance: Random | None
     dial: Dial | None
 
 

@@ -24,16 +24,16 @@ from raft.errors import (
     Timeout,
     cause_of,
 )
-from raft.formats.backup_file import Backup, BackupReader, BackupWriter, decode_meta, pieces, verify
+from raft.formats.backup_file import Backup, BackupReader, BackupWriter, chunks, decode_meta, verify
 from raft.security.keys import Keyring
 
-PIECE_SECONDS: Final = 30.0
+CHUNK_SECONDS: Final = 30.0
 """The longest time for each chunk."""
-PIECE_TRIES: Final = 4
+CHUNK_TRIES: Final = 4
 PAUSE_SECONDS: Final = 0.5
 END_SECONDS: Final = 1.0
 
-RESTORE_PIECE_BYTES: Final = 256 * 1024
+RESTORE_CHUNK_BYTES: Final = 256 * 1024
 ID_BYTES: Final = 16
 
 
@@ -98,7 +98,7 @@ class BackupTransfer:
 
     async def _chunk(self, address: str, name: str, number: int) -> bytes:
         """Ask for a chunk until it comes: it is the same one over another connection."""
-        seconds, tries_left = PIECE_SECONDS / PIECE_TRIES, PIECE_TRIES
+        seconds, tries_left = CHUNK_SECONDS / CHUNK_TRIES, CHUNK_TRIES
         while True:
             try:
                 got = await self._request(address, "BackupPiece", seconds, name=name, number=number)
@@ -135,8 +135,8 @@ class BackupTransfer:
         with BackupReader.open(self.path, self.keys) as reader:
             meta = reader.meta_bytes
             await link.request("BeginRestore", seconds, id=id, meta=meta, replace=bool(replace))
-            content, offset = pieces(reader, RESTORE_PIECE_BYTES), 0
+            content, offset = chunks(reader, RESTORE_CHUNK_BYTES), 0
             while chunk := await self.search.links.in_thread(next, content, b""):
-                await timed(link, "RestorePiece", PIECE_SECONDS, id=id, offset=offset, piece=chunk)
+                await timed(link, "RestorePiece", CHUNK_SECONDS, id=id, offset=offset, piece=chunk)
                 offset += len(chunk)
                 self.progress(offset)

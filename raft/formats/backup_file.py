@@ -172,11 +172,11 @@ class BackupWriter:
             self._put_chunk(content[start : start + MOST_CHUNK_BYTES])
 
     def _put_chunk(self, plain: bytes) -> None:
-        if piece := self._cipher.encrypt(plain):
-            self._checksum = crc32(piece, self._checksum)
+        if chunk := self._cipher.encrypt(plain):
+            self._checksum = crc32(chunk, self._checksum)
             with _naming(self.path):
-                self._file.write(CHUNK.pack(len(piece), self._checksum))
-                self._file.write(piece)
+                self._file.write(CHUNK.pack(len(chunk), self._checksum))
+                self._file.write(chunk)
             self._hash.update(plain)
             self._count += 1
             self.size_bytes += len(plain)
@@ -286,24 +286,24 @@ class BackupReader:
             length, expected = CHUNK.unpack(head)
             if not length:
                 break
-            piece = file.read(min(length, MOST_CHUNK_BYTES + self._cipher.added_bytes))
-            checksum = crc32(piece, checksum)
-            if checksum != expected or len(piece) != length:
+            chunk = file.read(min(length, MOST_CHUNK_BYTES + self._cipher.added_bytes))
+            checksum = crc32(chunk, checksum)
+            if checksum != expected or len(chunk) != length:
                 raise _damaged(self.path, offset, "the chunk here is damaged or cut short")
             with _authentic(self.path, offset):
-                piece = self._cipher.decrypt(piece)
-            digest.update(piece)
+                chunk = self._cipher.decrypt(chunk)
+            digest.update(chunk)
             count += 1
-            self.size_bytes += len(piece)
-            if piece:
-                yield piece
+            self.size_bytes += len(chunk)
+            if chunk:
+                yield chunk
         self.digest = digest.digest()
         whole = _footer(checksum, count, self.size_bytes, self.digest, self._cipher)
         if head + file.read(len(whole)) != whole or not self._cipher.is_whole:
             raise _damaged(self.path, offset, "its end is damaged, or something follows it")
 
 
-def pieces(reader: BackupReader, size_bytes: int) -> Iterator[bytes]:
+def chunks(reader: BackupReader, size_bytes: int) -> Iterator[bytes]:
     """Yield the content in pieces of at most `size_bytes`; raise as `BackupReader.chunks`."""
     for chunk in reader.chunks():
         for start in range(0, len(chunk), size_bytes):

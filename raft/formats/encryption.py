@@ -83,10 +83,10 @@ class FileCipher:
         nonce = next(self._nonces).to_bytes(NONCE_BYTES, "little")
         return nonce + self._aes.encrypt(nonce, plain, number.to_bytes(8, "little"))
 
-    def decrypt(self, number: int, piece: bytes) -> bytes:
+    def decrypt(self, number: int, chunk: bytes) -> bytes:
         """Return the content of piece `number`, or raise NotAuthentic."""
         try:
-            nonce, rest = piece[:NONCE_BYTES], piece[NONCE_BYTES:]
+            nonce, rest = chunk[:NONCE_BYTES], chunk[NONCE_BYTES:]
             return self._aes.decrypt(nonce, rest, number.to_bytes(8, "little"))
         except (InvalidTag, ValueError):
             raise NotAuthentic("encrypted bytes were changed") from None

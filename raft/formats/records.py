@@ -148,14 +148,14 @@ def encode_commands(
     For SESSION_COMMAND each payload begins with its `SESSION_HEADER`, as `session_payloads`
     makes them. The hot path of a leader: one pass, nothing per entry but what the record needs.
     """
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     index = start
     for payload in payloads:
         head = BODY.pack(len(payload), index, term, time_us, kind)
         # Only the join copies the payload: for large payloads each copy counts.
-        pieces += (CHECKSUM.pack(crc32(payload, crc32(head))), head, payload)
+        chunks += (CHECKSUM.pack(crc32(payload, crc32(head))), head, payload)
         index += 1
-    return b"".join(pieces)
+    return b"".join(chunks)
 
 
 def decode(records: bytes) -> Iterator[Record]:

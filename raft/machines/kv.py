@@ -274,14 +274,14 @@ class KeyValueStore:
         if drops_first:
             # Two states are never held, and a large one is never dropped at once.
             yield from self._dropping()
-        piece: list[Any]
-        for piece in chain([first[2:]], slices):
-            if len(piece) % 2:
+        chunk: list[Any]
+        for chunk in chain([first[2:]], slices):
+            if len(chunk) % 2:
                 raise ValueError("the snapshot holds a key without a value")
-            keys: Any = PLAIN.decode_trusted(header(len(piece) // 2) + b"".join(piece[::2]))
+            keys: Any = PLAIN.decode_trusted(header(len(chunk) // 2) + b"".join(chunk[::2]))
             if not {str, bytes}.issuperset(map(type, keys)):
                 raise ValueError("the snapshot holds a key that is neither str nor bytes")
-            pages.extend(list(map(_name, keys)), piece[1::2])
+            pages.extend(list(map(_name, keys)), chunk[1::2])
             yield
         if pages.count != count:
             raise ValueError(f"the snapshot holds {pages.count} keys where it promises {count}")

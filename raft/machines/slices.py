@@ -30,29 +30,29 @@ def packed(values: Iterable[Value]) -> Iterator[bytes]:
 
     All but the last hold an even number of values, so that pairs stay together.
     """
-    piece: list[object] = []
+    chunk: list[object] = []
     size = 0
     for value in values:
         kind = type(value)
         if kind is str or kind is bytes or kind is msgspec.Raw:
             size += len(value)  # type: ignore[arg-type]
-            piece.append(value)
+            chunk.append(value)
         elif kind is list or kind is dict:
             # Only its bytes tell the size of a value, so they are made here and kept.
             content = _encode(value)
             size += len(content)
-            piece.append(msgspec.Raw(content))
+            chunk.append(msgspec.Raw(content))
         else:
-            piece.append(value)
-        if (size >= SLICE_BYTES or len(piece) >= SLICE_VALUES) and not len(piece) & 1:
-            yield _slice(piece)
-            piece, size = [], 0
-    if piece:
-        yield _slice(piece)
+            chunk.append(value)
+        if (size >= SLICE_BYTES or len(chunk) >= SLICE_VALUES) and not len(chunk) & 1:
+            yield _slice(chunk)
+            chunk, size = [], 0
+    if chunk:
+        yield _slice(chunk)
 
 
-def _slice(piece: list[object]) -> bytes:
-    content = _encode(piece)
+def _slice(chunk: list[object]) -> bytes:
+    content = _encode(chunk)
     return _LENGTH.pack(len(content)) + content
 
 

@@ -30,8 +30,8 @@ from raft.ops.shown import ShownNode
 from raft.security.names import Principal
 from raft.transport.endpoints import parse_dial, parse_listen, server_endpoint
 from raft.transport.host_names import is_among
-from raft.transport.unauthenticated import pace_accepts
 from raft.transport.tls.node_side import NodeTls
+from raft.transport.unauthenticated import pace_accepts
 
 if TYPE_CHECKING:
     from raft.ops.api.server import Api

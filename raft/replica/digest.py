@@ -122,19 +122,19 @@ class _Block:
 
     after: int
     value: int
-    pieces: list[bytes] = field(factory=list)
+    chunks: list[bytes] = field(factory=list)
     count: int = 0
     size_bytes: int = 0
     is_known: bool = True
-    """Whether `pieces` is all that was told; false if it was too much to keep."""
+    """Whether `chunks` is all that was told; false if it was too much to keep."""
 
-    def add(self, piece: bytes, count: int) -> None:
-        self.size_bytes += len(piece)
+    def add(self, chunk: bytes, count: int) -> None:
+        self.size_bytes += len(chunk)
         if self.size_bytes <= KEPT_BYTES:
-            self.pieces.append(piece)
+            self.chunks.append(chunk)
             self.count += count
         else:
-            self.pieces.clear()
+            self.chunks.clear()
             self.is_known = False
 
     def value_at(self, index: int) -> int | None:
@@ -143,7 +143,7 @@ class _Block:
             return self.value
         if not self.is_known:
             return None
-        told = _decode(b"\xdd" + self.count.to_bytes(4, "big") + b"".join(self.pieces))
+        told = _decode(b"\xdd" + self.count.to_bytes(4, "big") + b"".join(self.chunks))
         until = next((at for at in range(0, len(told), 2) if told[at] > index), len(told))
         return _advanced(self.value, stream_of(told[:until]))
 
@@ -205,9 +205,9 @@ class Digest:
     def _settle(self) -> None:
         told = self.told
         if told:
-            piece = stream_of(told)
-            self.value = _advanced(self.value, piece)
-            self._blocks[-1].add(piece, len(told))
+            chunk = stream_of(told)
+            self.value = _advanced(self.value, chunk)
+            self._blocks[-1].add(chunk, len(told))
             told.clear()
 
     def begin_term(self, index: int) -> None:

@@ -39,7 +39,7 @@ from raft.formats.records import Kind, decode
 from raft.replica.outcomes import NOTHING, Outcomes, Result
 from raft.scanning import Steps
 
-PIECE_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 """The most bytes of a backup that one entry carries."""
 ID_BYTES: Final = 16
 READ_BYTES: Final = 1 << 20
@@ -58,7 +58,7 @@ class Piece(msgspec.Struct, array_like=True, frozen=True, tag=0):
 
     id: _Id
     offset: _Size
-    piece: _Piece
+    chunk: _Piece
 
 
 class End(msgspec.Struct, array_like=True, frozen=True, tag=1):
@@ -147,7 +147,7 @@ class RestorationState:
                 if isinstance(step, GiveUp) or (found := self.current) is None:
                     return NOTHING
                 meta = yield from self._checking(found, index, step)
-                yield from take(meta, self._pieces(found, index))
+                yield from take(meta, self._chunks(found, index))
             finally:
                 # Until here no snapshot may be taken: the log must keep the pieces.
                 self.current = None
@@ -157,7 +157,7 @@ class RestorationState:
 
     def content(self, end: int) -> Iterator[bytes]:
         """Yield what the entries below `end` have brought of the backup that is being restored."""
-        return iter(()) if self.current is None else self._pieces(self.current, end)
+        return iter(()) if self.current is None else self._chunks(self.current, end)
 
     def _check_current(self, id: bytes) -> None:
         if self.current is None or self.current.id != id:
@@ -165,26 +165,26 @@ class RestorationState:
 
     def _add(self, index: int, step: Piece) -> None:
         if not step.offset:
-            self.current = Restoration(step.id, index, len(step.piece))
+            self.current = Restoration(step.id, index, len(step.chunk))
             return
         self._check_current(step.id)
         current = self.current
         if current is None or current.size_bytes != step.offset:
             raise RestoreAbandoned(f"the piece at {step.offset} does not follow the one before")
-        size_bytes = step.offset + len(step.piece)
+        size_bytes = step.offset + len(step.chunk)
         self.current = Restoration(current.id, current.first_index, size_bytes)
 
     def _checking(self, found: Restoration, index: int, end: End) -> Steps[BackupMeta]:
         """Return the meta of the backup, if the pieces in the log are all of it."""
         digest = hashlib.sha256(end.meta)
-        for piece in self._pieces(found, index):
-            digest.update(piece)
+        for chunk in self._chunks(found, index):
+            digest.update(chunk)
             yield
         if (found.size_bytes, digest.digest()) != (end.size_bytes, end.digest):
             raise BadBackup("its bytes have another size or digest than it should: nothing is done")
         return decode_meta(end.meta)
 
-    def _pieces(self, found: Restoration, end: int) -> Iterator[bytes]:
+    def _chunks(self, found: Restoration, end: int) -> Iterator[bytes]:
         """Yield the pieces from the log again; other entries stand between them."""
         index = found.first_index
         offset = 0
@@ -197,7 +197,7 @@ class RestorationState:
                 step = _step(record.payload) if record.kind == Kind.RESTORE else None
                 # A piece that was refused when it was applied does not fit this offset either.
                 if isinstance(step, Piece) and (step.id, step.offset) == (found.id, offset):
-                    offset += len(step.piece)
-                    yield step.piece
+                    offset += len(step.chunk)
+                    yield step.chunk
         if offset != found.size_bytes:
             raise InvariantViolated(f"{offset} bytes of a restoration of {found.size_bytes} found")

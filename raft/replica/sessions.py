@@ -349,7 +349,7 @@ class Sessions:
         first = next(incoming, None)
         try:
             self.limits = SessionLimits() if first is None else _decode_limits(first)
-            restored = [form for piece in incoming for form in _decode_slice(piece)]
+            restored = [form for chunk in incoming for form in _decode_slice(chunk)]
         except UNREADABLE as error:
             raise StateMachineFailed(f"the snapshot's sessions cannot be read: {error}") from error
         self.load(

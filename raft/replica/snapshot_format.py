@@ -94,8 +94,8 @@ def _wrapped(
         yield b""
         yield _PREAMBLE.pack(_MAGIC, _VERSION, len(content)) + content
         for section in sections:
-            for piece in section:
-                yield from _cut(_LENGTH.pack(len(piece)) + piece)
+            for part in section:
+                yield from _cut(_LENGTH.pack(len(part)) + part)
             yield _LENGTH.pack(0)
         for chunk in chunks:
             yield from _cut(chunk)
@@ -142,15 +142,15 @@ class Content:
 
     def _take(self, size: int) -> bytes:
         if len(self._held) - self._at < size:
-            pieces = [self._held[self._at :]]
-            held = len(pieces[0])
+            chunks = [self._held[self._at :]]
+            held = len(chunks[0])
             while held < size:
-                piece = next(self._chunks, None)
-                if piece is None:
+                chunk = next(self._chunks, None)
+                if chunk is None:
                     raise StateMachineFailed("the snapshot ends within a section")
-                pieces.append(piece)
-                held += len(piece)
-            self._held, self._at = b"".join(pieces), 0
+                chunks.append(chunk)
+                held += len(chunk)
+            self._held, self._at = b"".join(chunks), 0
         taken = self._held[self._at : self._at + size]
         # Cutting off the bytes that were taken would copy the rest once for each slice.
         self._at += size

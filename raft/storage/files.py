@@ -191,18 +191,18 @@ def write_all(files: Files, fd: int, buffers: Sequence[bytes], offset: int) -> i
 
 def read_all(files: Files, fd: int, size_bytes: int, offset: int) -> bytes:
     """Read `size_bytes` from `offset`: less only at the end of the file."""
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     while size_bytes > 0:
         try:
-            piece = files.pread(fd, size_bytes, offset)
+            chunk = files.pread(fd, size_bytes, offset)
         except InterruptedError:
             continue
-        if not piece:
+        if not chunk:
             break
-        pieces.append(piece)
-        size_bytes -= len(piece)
-        offset += len(piece)
-    return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        chunks.append(chunk)
+        size_bytes -= len(chunk)
+        offset += len(chunk)
+    return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
 def sync(files: Files, fd: int) -> None:

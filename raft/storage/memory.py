@@ -264,14 +264,14 @@ class MemoryStorage:
                 end = min(end, save[2])
         if not durable.first <= start < end:
             raise KeyError(start)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         size_bytes = 0
         for record in durable.records[start - durable.first : end - durable.first]:
             size_bytes += len(record)
-            if pieces and size_bytes > limit_bytes:
+            if chunks and size_bytes > limit_bytes:
                 break
-            pieces.append(record)
-        return start + len(pieces), b"".join(pieces)
+            chunks.append(record)
+        return start + len(chunks), b"".join(chunks)
 
     def create_snapshot(self, meta: SnapshotMeta) -> ISnapshotWriter:
         """Begin a snapshot."""

@@ -143,11 +143,11 @@ class SnapshotWriter:
             self._put_chunk(chunk[start : start + MOST_CHUNK_BYTES])
 
     def _put_chunk(self, plain: bytes) -> None:
-        if piece := self._cipher.encrypt(plain):
-            self._checksum = crc32(piece, self._checksum)
-            self._put([CHUNK.pack(len(piece), self._checksum), piece])
+        if chunk := self._cipher.encrypt(plain):
+            self._checksum = crc32(chunk, self._checksum)
+            self._put([CHUNK.pack(len(chunk), self._checksum), chunk])
             self._count += 1
-            self._size_bytes += len(piece)
+            self._size_bytes += len(chunk)
 
     def commit(self) -> None:
         """Make the file durable under its name: sync, rename, sync the directory."""
@@ -347,11 +347,11 @@ class SnapshotFiles:
                 length, expected = CHUNK.unpack(head)
                 if not length:
                     break
-                piece = read_all(self.files, fd, min(length, most_bytes), offset + CHUNK.size)
-                checksum = crc32(piece, checksum)
-                if checksum != expected or len(piece) != length:
+                chunk = read_all(self.files, fd, min(length, most_bytes), offset + CHUNK.size)
+                checksum = crc32(chunk, checksum)
+                if checksum != expected or len(chunk) != length:
                     raise StorageDamaged(path, offset, f"the chunk here is damaged; {REMEDY}")
-                if plain := cipher.decrypt(piece):
+                if plain := cipher.decrypt(chunk):
                     yield plain
                 offset += CHUNK.size + length
                 count += 1

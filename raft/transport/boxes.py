@@ -25,7 +25,7 @@ KEY_BYTES = 255
 """The longest key of AMP."""
 VALUE_BYTES = 65535
 """The longest value of AMP."""
-PIECE_BYTES = 65000
+CHUNK_BYTES = 65000
 """The size of the pieces of a large value, one for each numbered key."""
 HANDSHAKE_BOX_BYTES = 4096
 """The largest box before the handshake is done."""
@@ -170,15 +170,15 @@ def encode_box(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
         ValueError: a key is empty or longer than 255 bytes, or a value is longer than
             65,535: use `spread` for those.
     """
-    pieces = []
+    chunks = []
     for key, value in pairs:
         if not 0 < len(key) <= KEY_BYTES:
             raise ValueError(f"the key {key[:20]!r} has {len(key)} bytes, 1 to 255 are allowed")
         if len(value) > VALUE_BYTES:
             raise ValueError(f"the value of {key!r} has {len(value)} bytes, 65535 are allowed")
-        pieces.append(pair(key, value))
-    pieces.append(b"\0\0")
-    return b"".join(pieces)
+        chunks.append(pair(key, value))
+    chunks.append(b"\0\0")
+    return b"".join(chunks)
 
 
 def spread(key: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
@@ -186,12 +186,12 @@ def spread(key: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
 
     Each but the last holds 65,000 bytes. An empty value is one pair.
     """
-    if len(value) <= PIECE_BYTES:
+    if len(value) <= CHUNK_BYTES:
         return [(key, value)]
     return [
-        (key if offset == 0 else b"%b.%d" % (key, offset // PIECE_BYTES),
-         value[offset : offset + PIECE_BYTES])
-        for offset in range(0, len(value), PIECE_BYTES)
+        (key if offset == 0 else b"%b.%d" % (key, offset // CHUNK_BYTES),
+         value[offset : offset + CHUNK_BYTES])
+        for offset in range(0, len(value), CHUNK_BYTES)
     ]  # fmt: skip
 
 
@@ -203,7 +203,7 @@ def close_box(head: bytes, key: bytes, value: Piece) -> bytes:
 def answer_box(ask: bytes, results: bytes) -> bytes:
     """Return the box of a batch's results, the answer to the question `ask`."""
     size = len(results)
-    if size > PIECE_BYTES:
+    if size > CHUNK_BYTES:
         return close_box(pair(b"_answer", ask), b"results", results)
     # As above, in one step: a thousand clients with a write each get a box each.
     tail = (len(ask), ask, size >> 8, size & 255, results)
@@ -217,18 +217,18 @@ def cut_box(head: bytes, key: bytes, value: Piece) -> list[Piece]:
     rest of a box.
     """
     size = len(value)
-    if size <= PIECE_BYTES:
+    if size <= CHUNK_BYTES:
         tail = (len(key), key, size >> 8, size & 255, bytes(value))
         return [b"%b\0%c%b%c%c%b\0\0" % (head, *tail)]
-    pieces: list[Piece] = [head]
+    chunks: list[Piece] = [head]
     view = memoryview(value)
-    for offset in range(0, size, PIECE_BYTES):
-        name = key if offset == 0 else b"%b.%d" % (key, offset // PIECE_BYTES)
-        piece = view[offset : offset + PIECE_BYTES]
-        size = len(piece)
-        pieces += (b"%c%c%b%c%c" % (0, len(name), name, size >> 8, size & 255), piece)
-    pieces.append(b"\0\0")
-    return pieces
+    for offset in range(0, size, CHUNK_BYTES):
+        name = key if offset == 0 else b"%b.%d" % (key, offset // CHUNK_BYTES)
+        chunk = view[offset : offset + CHUNK_BYTES]
+        size = len(chunk)
+        chunks += (b"%c%c%b%c%c" % (0, len(name), name, size >> 8, size & 255), chunk)
+    chunks.append(b"\0\0")
+    return chunks
 
 
 def gather(fields: Box, key: bytes) -> bytes:
@@ -242,9 +242,9 @@ def gather(fields: Box, key: bytes) -> bytes:
     more = fields.get(b"%b.1" % key)
     if more is None:
         return first
-    pieces = [first]
+    chunks = [first]
     while more is not None:
-        pieces.append(more)
+        chunks.append(more)
         number += 1
         more = fields.get(b"%b.%d" % (key, number))
-    return b"".join(pieces)
+    return b"".join(chunks)

@@ -153,7 +153,7 @@ class BoxConnection(Protocol):
             self.is_proven = self.tls.certificate is not None
             if can_bypass_tls(self.transport):
                 self._fast_path = TlsFastPath(self.transport, self)
-                self._write = self._fast_path.write_pieces
+                self._write = self._fast_path.write_chunks
             self.channel_known()
             self.resumeProducing()
 
@@ -238,10 +238,10 @@ class BoxConnection(Protocol):
         self._queue.append(box_bytes)
         self.queued_bytes += len(box_bytes)
 
-    def post_pieces(self, pieces: list[Piece]) -> None:
+    def post_chunks(self, chunks: list[Piece]) -> None:
         """Queue a box in pieces, as `cut_box` makes them."""
-        self._queue += pieces
-        self.queued_bytes += sum(map(len, pieces))
+        self._queue += chunks
+        self.queued_bytes += sum(map(len, chunks))
 
     def flush(self) -> None:
         """Write the queue while the transport takes it: all of a turn in one write."""
@@ -249,21 +249,21 @@ class BoxConnection(Protocol):
         while queue and not self.is_paused and self.is_open:
             size_bytes = self.queued_bytes
             if size_bytes <= JOINED_BYTES:
-                pieces: list[Piece] = [b"".join(queue)]
+                chunks: list[Piece] = [b"".join(queue)]
                 queue.clear()
             else:
-                size_bytes, pieces = self._portion()
+                size_bytes, chunks = self._portion()
             self.queued_bytes -= size_bytes
             self.written_bytes += size_bytes
-            self._write(pieces)
+            self._write(chunks)
 
     def _portion(self) -> tuple[int, list[Piece]]:
-        pieces: list[Piece] = []
+        chunks: list[Piece] = []
         size_bytes = 0
         while self._queue and size_bytes < WRITE_BYTES:
             size_bytes += len(self._queue[0])
-            pieces.append(self._queue.popleft())
-        return size_bytes, pieces
+            chunks.append(self._queue.popleft())
+        return size_bytes, chunks
 
     def pauseProducing(self) -> None:
         """Write no more: the other side reads slowly, or not at all."""

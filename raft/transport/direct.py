@@ -21,41 +21,41 @@ from raft.transport.boxes import Piece
 Write = Callable[[list[Piece]], object]
 """Writes pieces end to end."""
 
-MOST_PIECES: Final = 512
+MOST_CHUNKS: Final = 512
 """Stays below the smallest limit on buffers in one call (IOV_MAX is 1024 on Linux)."""
 
 
 def direct_write(transport: Any) -> Write:
     """Return a function that writes to `transport` in order, and at once if possible."""
     if not (isinstance(transport, tcp.Connection) and can_bypass(transport)):
-        return lambda pieces: transport.write(b"".join(pieces))
+        return lambda chunks: transport.write(b"".join(chunks))
 
-    def write_at_once(pieces: list[Piece]) -> None:
+    def write_at_once(chunks: list[Piece]) -> None:
         if (
             write_buffers(transport) != EMPTY_BUFFERS
             or transport.disconnecting
             or not transport.connected
             or transport.TLS
         ):
-            transport.write(b"".join(pieces))
+            transport.write(b"".join(chunks))
             return
-        if len(pieces) > MOST_PIECES:
-            pieces = [b"".join(pieces)]
+        if len(chunks) > MOST_CHUNKS:
+            chunks = [b"".join(chunks)]
         try:
-            done = transport.socket.sendmsg(pieces)
+            done = transport.socket.sendmsg(chunks)
         except OSError:
             # The socket is full, or broken: the reactor will report that.
             done = 0
-        if (len(pieces) != 1 or done < len(pieces[0])) and (rest := _behind(pieces, done)):
+        if (len(chunks) != 1 or done < len(chunks[0])) and (rest := _behind(chunks, done)):
             transport.write(b"".join(rest))
 
     return write_at_once
 
 
-def _behind(pieces: list[Piece], done: int) -> list[Piece]:
-    """Return the pieces after the first `done` bytes of `pieces`."""
-    for at, piece in enumerate(pieces):
-        if done < len(piece):
-            return [memoryview(piece)[done:], *pieces[at + 1 :]]
-        done -= len(piece)
+def _behind(chunks: list[Piece], done: int) -> list[Piece]:
+    """Return the pieces after the first `done` bytes of `chunks`."""
+    for at, chunk in enumerate(chunks):
+        if done < len(chunk):
+            return [memoryview(chunk)[done:], *chunks[at + 1 :]]
+        done -= len(chunk)
     return []

@@ -86,7 +86,7 @@ class Fragment:
     term: int
     sequence: int
     offset_bytes: int
-    piece: bytes
+    chunk: bytes
 
 
 @frozen
@@ -157,7 +157,7 @@ def cut_append(message: AppendEntries, records: Piece, fragment_bytes: int = 0) 
     return cut_box(head, b"records", records)
 
 
-def encode_fragment(message: AppendEntries, offset_bytes: int, piece: Piece) -> bytes:
+def encode_fragment(message: AppendEntries, offset_bytes: int, chunk: Piece) -> bytes:
     """Return the box of one piece of the records of `message`."""
     head = b"%b%b%b%b" % (
         _FRAGMENT,
@@ -165,7 +165,7 @@ def encode_fragment(message: AppendEntries, offset_bytes: int, piece: Piece) -> 
         pair(b"sequence", b"%d" % message.sequence),
         pair(b"offset_bytes", b"%d" % offset_bytes),
     )
-    return close_box(head, b"piece", piece)
+    return close_box(head, b"piece", chunk)
 
 
 _FRAGMENT: Final = pair(b"_command", b"AppendFragment")

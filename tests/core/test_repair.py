@@ -217,9 +217,7 @@ def wander(seed: int, members: str) -> int:
     """Do whatever may happen to a cluster; return how many logs were damaged and repaired."""
     rng = random.Random(seed)
     known = configuration(members)
-    cluster = Cluster.of(
-        **{id: build(id, members=known, seed=rng.randrange(99)) for id in members}
-    )
+    cluster = Cluster.of(**{id: build(id, members=known, seed=rng.randrange(99)) for id in members})
     committed: list[object] = []
     led: dict[int, str] = {}
     repaired = 0

@@ -313,22 +313,22 @@ def mended_snapshot(octets: bytes) -> bytes:
     at = snapshot_files.HEADER.size + u32(content, 24)
     checksum = crc32(content[16:at], crc32(content[:12]))
     put(content, 12, checksum)
-    return _mended_chunks(content, at, checksum, lambda pieces: b"")
+    return _mended_chunks(content, at, checksum, lambda chunks: b"")
 
 
 def _mended_chunks(
     content: bytearray, at: int, checksum: int, more: Callable[[list[bytes]], bytes]
 ) -> bytes:
-    pieces = []
+    chunks = []
     while at + 8 <= len(content) and u32(content, at):
         end = at + 8 + u32(content, at)
         if end > len(content):
             return bytes(content)
-        pieces.append(bytes(content[at + 8 : end]))
-        checksum = crc32(pieces[-1], checksum)
+        chunks.append(bytes(content[at + 8 : end]))
+        checksum = crc32(chunks[-1], checksum)
         put(content, at + 4, checksum)
         at = end
-    footer = struct.pack("<IIQQ", 0, checksum, len(pieces), sum(map(len, pieces))) + more(pieces)
+    footer = struct.pack("<IIQQ", 0, checksum, len(chunks), sum(map(len, chunks))) + more(chunks)
     return bytes(content[:at]) + footer + crc32(footer).to_bytes(4, "little")
 
 
@@ -430,7 +430,7 @@ def mended_backup(octets: bytes) -> bytes:
     checksum = crc32(content[16:at], crc32(content[:12]))
     put(content, 12, checksum)
     return _mended_chunks(
-        content, at, checksum, lambda pieces: hashlib.sha256(meta + b"".join(pieces)).digest()
+        content, at, checksum, lambda chunks: hashlib.sha256(meta + b"".join(chunks)).digest()
     )
 
 

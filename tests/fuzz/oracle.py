@@ -62,8 +62,8 @@ SEPARATOR = b"\xfe\n"
 def fields(octets: bytes) -> list[tuple[bytes, bytes]]:
     """Read `key=value` pieces as the fields of a box."""
     found = []
-    for piece in octets.split(SEPARATOR):
-        key, _, value = piece.partition(b"=")
+    for chunk in octets.split(SEPARATOR):
+        key, _, value = chunk.partition(b"=")
         if 0 < len(key) < 256 and len(value) < 65536:
             found.append((key, value))
     return found

@@ -86,7 +86,7 @@ def mutated(draw: st.DrawFn, name: str) -> bytes:
     known = inputs(name)
     content = draw(st.sampled_from(known))
     words = [*TARGETS[name].words, b"\0", b"\xff\xff\xff\xff", b"\x7f\xff", b"\xc1"]
-    pieces = st.one_of(
+    chunks = st.one_of(
         st.sampled_from(words),
         st.binary(max_size=8),
         st.sampled_from(known).map(lambda other: other[len(other) // 3 : len(other) // 2]),
@@ -94,7 +94,7 @@ def mutated(draw: st.DrawFn, name: str) -> bytes:
     for _ in range(draw(st.integers(0, 4))):
         at = draw(st.integers(0, len(content)))
         gone = draw(st.integers(0, 12))
-        content = content[:at] + draw(pieces) + content[at + gone :]
+        content = content[:at] + draw(chunks) + content[at + gone :]
     return content
 
 

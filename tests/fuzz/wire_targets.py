@@ -69,8 +69,8 @@ def boxes(octets: bytes) -> object:
     source = Source(octets)
     step, rest = 1 + source.byte() % 64, source.rest()
     whole = _parsed([rest])
-    pieces = _parsed([rest[at : at + step] for at in range(0, len(rest), step)])
-    check(whole == pieces, "another chunking gave other boxes")
+    chunks = _parsed([rest[at : at + step] for at in range(0, len(rest), step)])
+    check(whole == chunks, "another chunking gave other boxes")
     for box in whole[0]:
         written = encode_box(box.items())
         check(len(written) <= BOX_LIMIT and len(box) <= KEY_LIMIT, "a box past the bounds")
@@ -284,7 +284,7 @@ class Service:
     def begin_restore(self, id: bytes, meta: bytes, replace: bool) -> None:
         return None
 
-    def restore_piece(self, id: bytes, offset: int, piece: bytes, seconds: float) -> object:
+    def restore_piece(self, id: bytes, offset: int, chunk: bytes, seconds: float) -> object:
         return succeed(None)
 
     def end_restore(self, id: bytes, size: int, digest: bytes, seconds: float) -> object:

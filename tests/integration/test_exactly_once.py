@@ -44,9 +44,7 @@ class Appender:
         from twisted.internet import reactor
 
         while self.running:
-            await gatherResults(
-                [self.write() for _ in range(self.rng.randrange(1, OUTSTANDING))]
-            )
+            await gatherResults([self.write() for _ in range(self.rng.randrange(1, OUTSTANDING))])
             await deferLater(reactor, 0.002)
 
     def write(self) -> Deferred[None]:

@@ -181,8 +181,8 @@ def on_a_terminal(cluster: ProcessCluster, *words: Any, typed: bytes = b"") -> b
         os.close(theirs)
         os.write(ours, typed)
         try:
-            while piece := os.read(ours, 4096):
-                shown += piece
+            while chunk := os.read(ours, 4096):
+                shown += chunk
         except OSError:
             pass
     os.close(ours)

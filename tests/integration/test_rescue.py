@@ -34,11 +34,11 @@ async def midway(cluster: ProcessCluster, client: RaftClient, leader: str) -> No
     """Wait until some pieces are in the log."""
     begun = (await client.status(leader))["last_index"]
 
-    async def some_pieces() -> bool:
+    async def some_chunks() -> bool:
         found = await cluster.status(leader)
         return bool(found) and found["last_index"] >= begun + 4  # type: ignore[index,operator]
 
-    await cluster.until(some_pieces, 30.0, "no pieces came into the log")
+    await cluster.until(some_chunks, 30.0, "no pieces came into the log")
 
 
 @pytest_twisted.ensureDeferred

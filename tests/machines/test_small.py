@@ -78,7 +78,7 @@ def test_slices_find_their_borders_again() -> None:
     content = b"".join(packed(values))
     for size in (1_000, 70_001, len(content)):
         chunks = (content[at : at + size] for at in range(0, len(content), size))
-        assert [value for piece in unpacked(chunks) for value in piece] == values
+        assert [value for chunk in unpacked(chunks) for value in chunk] == values
     with pytest.raises(ValueError, match="ends within a slice"):
         list(unpacked([content[:-1]]))
     assert list(packed([])) == []

@@ -12,7 +12,7 @@ from raft.formats.backup_file import BackupMeta, encode_meta
 from raft.formats.records import Kind, encode
 from raft.machines.sqlite import SQLiteDatabase
 from raft.replica import Replica
-from raft.replica.restoration import PIECE_BYTES, End, Piece, encode_step
+from raft.replica.restoration import CHUNK_BYTES, End, Piece, encode_step
 from tests.machines.sqlite_node import TABLE, TIME_US, Node
 
 ID = b"sixteen bytes id"
@@ -38,9 +38,9 @@ def send_backup(source: Node, node: Node) -> bytes:
     meta = encode_meta(BackupMeta("other", taken.index, 1, TIME_US, "sqlite", 1))
     content = b"".join(chunks)
     node.execute(TABLE)
-    for offset in range(0, len(content), PIECE_BYTES):
-        piece = encode_step(Piece(ID, offset, content[offset : offset + PIECE_BYTES]))
-        node.apply(encode(len(node.log) + 1, 1, TIME_US, Kind.RESTORE, piece), 1)
+    for offset in range(0, len(content), CHUNK_BYTES):
+        chunk = encode_step(Piece(ID, offset, content[offset : offset + CHUNK_BYTES]))
+        node.apply(encode(len(node.log) + 1, 1, TIME_US, Kind.RESTORE, chunk), 1)
     end = encode_step(End(ID, len(content), hashlib.sha256(meta + content).digest(), meta))
     return encode(len(node.log) + 1, 1, TIME_US, Kind.RESTORE, end)
 

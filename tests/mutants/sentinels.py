@@ -832,12 +832,12 @@ SENTINELS = (
         "the checker believes what is impossible",
         "I18",
         "raft.testing.linearizability",
-        "            if outcome is Outcome.NONE:\n                piece = tuple(",
+        "            if outcome is Outcome.NONE:\n                chunk = tuple(",
         (
             "            if outcome is Outcome.NONE:\n"
             "                outcome = Outcome.FOUND\n"
             "            if False:\n"
-            "                piece = tuple("
+            "                chunk = tuple("
         ),
         "tests/testing/test_linearizability.py::test_a_stale_read_is_found",
     ),

@@ -94,11 +94,11 @@ def test_slices_and_wanted_results_change_no_digest() -> None:
     seen: dict[int, int | None] = {}
     while cut.last_applied < len(values):
         start = cut.last_applied + 1
-        piece = commands(start, values[start - 1 : start - 1 + dice.randrange(1, 90)])
+        chunk = commands(start, values[start - 1 : start - 1 + dice.randrange(1, 90)])
         offset = 0
-        while offset < len(piece):
+        while offset < len(chunk):
             wanted = dice.randrange(500)
-            offset = cut.apply(piece, offset, wanted, wanted + dice.randrange(99)).offset
+            offset = cut.apply(chunk, offset, wanted, wanted + dice.randrange(99)).offset
             assert cut.rolling.at(cut.last_applied) == cut.rolling.value
             seen[cut.last_applied] = cut.rolling.value
     assert len(seen) > 20

@@ -464,10 +464,10 @@ def test_slices_and_batches_leave_the_same_digest() -> None:
     position = 0
     while position < len(values):
         size = dice.randrange(1, 40)
-        piece = commands(position + 1, *values[position : position + size])
+        chunk = commands(position + 1, *values[position : position + size])
         offset = 0
-        while offset < len(piece):
-            offset = cut.apply(piece, offset, 1, dice.randrange(400)).offset
+        while offset < len(chunk):
+            offset = cut.apply(chunk, offset, 1, dice.randrange(400)).offset
         position += size
     assert cut.digest == whole.digest
     other = Replica(KeyValueStore())

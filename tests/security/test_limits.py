@@ -9,8 +9,8 @@ from twisted.internet.task import Clock, LoopingCall
 from raft.codec import PLAIN
 from raft.errors import NotAppended, Overloaded
 from raft.transport.server.protocol import ClientLimits
-from raft.transport.unauthenticated import ACCEPTS
 from raft.transport.tls.handshakes import HandshakeTurns
+from raft.transport.unauthenticated import ACCEPTS
 from tests.node.running import until
 from tests.security.crowd import Crowd
 from tests.security.secured import ask, client_hello

@@ -427,9 +427,7 @@ def _tears(write: Operation, rng: random.Random, tears: int) -> Iterator[list[Op
             yield [Operation("write", write.file, write.offset, write.content[:middle])]
 
 
-def _some_changes(
-    renames: Sequence[Operation], rng: random.Random
-) -> list[tuple[str, int | None]]:
+def _some_changes(renames: Sequence[Operation], rng: random.Random) -> list[tuple[str, int | None]]:
     """Draw which changes of names survive; of a rename, one half may."""
     changes = [change for rename in renames for change in rename.name_changes]
     if rng.random() < 0.7:

@@ -74,9 +74,9 @@ def test_large_chunks_are_cut_and_come_back_whole(disk):
     """No reader needs more memory than for one piece."""
     chunk = bytes(range(256)) * (MOST_CHUNK_BYTES // 128) + b"rest"
     files = committed(disk, chunk, b"", b"after")
-    pieces = list(files.open(4)[1])
-    assert b"".join(pieces) == chunk + b"after"
-    assert list(map(len, pieces)) == [MOST_CHUNK_BYTES, MOST_CHUNK_BYTES, 4, 5]
+    chunks = list(files.open(4)[1])
+    assert b"".join(chunks) == chunk + b"after"
+    assert list(map(len, chunks)) == [MOST_CHUNK_BYTES, MOST_CHUNK_BYTES, 4, 5]
     assert files.size_bytes(4) == len(disk.contents()[NAME])
     assert disk._open == {}
 

@@ -11,7 +11,7 @@ from twisted.internet.testing import StringTransport
 from twisted.protocols import amp
 
 from raft.transport.boxes import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
     BadBox,
     Box,
     BoxParser,
@@ -195,7 +195,7 @@ def test_a_box_that_announces_too_much_is_refused_before_it_arrives() -> None:
 
 
 @settings(max_examples=30)
-@given(st.integers(0, 4 * PIECE_BYTES), st.binary(min_size=1, max_size=20))
+@given(st.integers(0, 4 * CHUNK_BYTES), st.binary(min_size=1, max_size=20))
 def test_a_large_value_comes_back_from_its_numbered_keys(size: int, key: bytes) -> None:
     """A value over 65,535 bytes spreads over keys of the same box."""
     value = (b"0123456789abcdef" * (size // 16 + 1))[:size]

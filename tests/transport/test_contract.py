@@ -114,7 +114,7 @@ def test_every_message_has_golden_bytes() -> None:
 
 def test_the_page_tells_the_bounds_that_hold() -> None:
     text = PAGE.read_text(encoding="utf-8")
-    for number in (boxes.PIECE_BYTES, boxes.VALUE_BYTES):
+    for number in (boxes.CHUNK_BYTES, boxes.VALUE_BYTES):
         assert f"{number:,} bytes" in text
     assert outgoing.FRAGMENT_BYTES == 256 << 10
     assert outgoing.WHOLE_BYTES == (1 << 20) + (2 << 10)

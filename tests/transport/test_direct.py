@@ -17,7 +17,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from raft.transport.direct import MOST_PIECES, direct_write
+from raft.transport.direct import MOST_CHUNKS, direct_write
 
 
 class End(Protocol):
@@ -77,12 +77,12 @@ async def test_what_the_socket_does_not_take_follows_in_order(
     here, there = await ends()
     there.transport.pauseProducing()
     write, rng = direct_write(here.transport), random.Random(1)
-    pieces = [rng.randbytes(rng.choice((1, 70_000, 130_000))) for _ in range(150)]
+    chunks = [rng.randbytes(rng.choice((1, 70_000, 130_000))) for _ in range(150)]
     for at in range(0, 150, 3):
-        write([pieces[at], memoryview(pieces[at + 1]), pieces[at + 2]])
+        write([chunks[at], memoryview(chunks[at + 1]), chunks[at + 2]])
     assert here.transport.dataBuffer or here.transport._tempDataLen
     there.transport.resumeProducing()
-    sent = b"".join(pieces)
+    sent = b"".join(chunks)
     await until(lambda: len(there.received) >= len(sent))
     write([b"end"])
     await until(lambda: len(there.received) > len(sent) + 2)
@@ -99,7 +99,7 @@ async def test_of_pieces_that_are_taken_in_part_only_the_rest_goes_to_the_transp
     here.transport.write = given.append
     real, here.transport.socket = (
         here.transport.socket,
-        SimpleNamespace(sendmsg=lambda _pieces: taken),
+        SimpleNamespace(sendmsg=lambda _chunks: taken),
     )
     direct_write(here.transport)([b"012", memoryview(b"3456"), b"", b"789"])
     here.transport.socket = real
@@ -111,10 +111,10 @@ async def test_more_pieces_than_a_system_takes_are_joined(
     ends: Any, until: Callable[..., Any]
 ) -> None:
     here, there = await ends()
-    pieces = [b"%d," % number for number in range(4 * MOST_PIECES)]
-    direct_write(here.transport)([*pieces])
-    await until(lambda: len(there.received) >= sum(map(len, pieces)))
-    assert bytes(there.received) == b"".join(pieces)
+    chunks = [b"%d," % number for number in range(4 * MOST_CHUNKS)]
+    direct_write(here.transport)([*chunks])
+    await until(lambda: len(there.received) >= sum(map(len, chunks)))
+    assert bytes(there.received) == b"".join(chunks)
 
 
 @pytest_twisted.ensureDeferred

@@ -11,19 +11,19 @@ from twisted.internet.testing import StringTransport
 from raft.core.messages import AppendEntries, Entries
 from raft.transport import wire
 from raft.transport.arguments import NUMBER_END
-from raft.transport.boxes import PIECE_BYTES, Box, BoxParser, close_box, cut_box, encode_box, gather
+from raft.transport.boxes import CHUNK_BYTES, Box, BoxParser, close_box, cut_box, encode_box, gather
 from raft.transport.connection import FULL_BYTES, READ_BYTES, BoxConnection, Counters
 from raft.transport.peer.outgoing import WHOLE_BYTES
 
 
-@pytest.mark.parametrize("size", [PIECE_BYTES + 1, 1 << 20])
+@pytest.mark.parametrize("size", [CHUNK_BYTES + 1, 1 << 20])
 def test_a_large_value_is_written_from_where_it_stands(size: int) -> None:
     value = bytes(range(256)) * (size // 256 + 1)
-    pieces = cut_box(b"", b"value", value)
-    viewed = [each for each in pieces if isinstance(each, memoryview)]
+    chunks = cut_box(b"", b"value", value)
+    viewed = [each for each in chunks if isinstance(each, memoryview)]
     assert sum(map(len, viewed)) == len(value)
     assert all(each.obj is value for each in viewed)
-    assert b"".join(pieces) == close_box(b"", b"value", memoryview(value))
+    assert b"".join(chunks) == close_box(b"", b"value", memoryview(value))
 
 
 def test_records_that_travel_whole_fit_into_one_box_of_any_message() -> None:

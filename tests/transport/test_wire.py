@@ -65,7 +65,7 @@ snapshots = st.builds(
     numbers,
     flags,
 )
-pieces = st.builds(
+chunks = st.builds(
     wire.SnapshotChunk.of,
     numbers,
     st.binary(max_size=200),
@@ -94,7 +94,7 @@ def test_append_entries_round_trips_with_its_records(
     assert wire.decode(parse(wire.encode(message, records))) == (message, records, None)
 
 
-@given(snapshots, pieces)
+@given(snapshots, chunks)
 def test_install_snapshot_round_trips_with_its_chunk(
     message: m.InstallSnapshot, chunk: wire.SnapshotChunk
 ) -> None:
@@ -108,7 +108,7 @@ def test_records_over_64_kib_travel_in_one_box() -> None:
     assert wire.decode(parse(wire.encode(message, records)))[1] == records
 
 
-@given(st.one_of(plain, appends, snapshots), pieces, st.binary(max_size=80))
+@given(st.one_of(plain, appends, snapshots), chunks, st.binary(max_size=80))
 def test_the_declared_commands_read_what_the_fast_path_writes(
     message: m.Message, chunk: wire.SnapshotChunk, records: bytes
 ) -> None:

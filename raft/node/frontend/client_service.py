@@ -200,7 +200,7 @@ class ClientService:
 
     def backup_piece(self, name: str, number: int) -> Deferred[bytes]:
         """Return a piece of a backup."""
-        return Deferred.fromCoroutine(self.backups.piece(name, number))
+        return Deferred.fromCoroutine(self.backups.chunk(name, number))
 
     def end_backup(self, name: str) -> None:
         """Forget a backup."""
@@ -211,10 +211,10 @@ class ClientService:
         self.restorations.begin(id, meta, replace)
 
     def restore_piece(
-        self, id: bytes, offset: int, piece: bytes, timeout_seconds: float
+        self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float
     ) -> Deferred[None]:
         """Append a piece of a backup."""
-        piecewise = self.restorations.piece(id, offset, piece, timeout_seconds)
+        piecewise = self.restorations.chunk(id, offset, chunk, timeout_seconds)
         return Deferred.fromCoroutine(piecewise)
 
     def end_restore(

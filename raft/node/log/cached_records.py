@@ -32,7 +32,7 @@ def offset_of(records: bytes, start: int, index: int, offset: int = 0) -> int:
 class RecordCache:
     """Consecutive pieces of records; `read` of storage stands behind it.
 
-    Invariant: `_starts[i]` is the first index of `_pieces[i]`, and the next piece begins
+    Invariant: `_starts[i]` is the first index of `_chunks[i]`, and the next piece begins
     where it ends; the last one ends at `end`.
     """
 
@@ -42,7 +42,7 @@ class RecordCache:
     end: int = 1
     size_bytes: int = 0
     _starts: list[int] = Factory(list)
-    _pieces: list[bytes] = Factory(list)
+    _chunks: list[bytes] = Factory(list)
     _known: tuple[int, int, int] = (0, 0, 0)
     """(start of a piece, an index in it, its offset): where the last slice ended. Without
     it, each slice of a large piece would be searched from the beginning of the piece."""
@@ -54,7 +54,7 @@ class RecordCache:
         if start == end:
             return
         self._starts.append(start)
-        self._pieces.append(records)
+        self._chunks.append(records)
         self.size_bytes += len(records)
         self.end = end
 
@@ -63,19 +63,19 @@ class RecordCache:
         self._known = (0, 0, 0)
         while self._starts and self._starts[-1] >= start:
             self._starts.pop()
-            self.size_bytes -= len(self._pieces.pop())
+            self.size_bytes -= len(self._chunks.pop())
         if self._starts and self.end > start:
-            piece = self._pieces[-1]
-            kept = piece[: offset_of(piece, self._starts[-1], start)]
-            self.size_bytes -= len(piece) - len(kept)
-            self._pieces[-1] = kept
+            chunk = self._chunks[-1]
+            kept = chunk[: offset_of(chunk, self._starts[-1], start)]
+            self.size_bytes -= len(chunk) - len(kept)
+            self._chunks[-1] = kept
         self.end = min(self.end, start) if self._starts else start
 
     def restart_after(self, index: int) -> None:
         """Drop everything: the next entry is `index` + 1."""
         self._known = (0, 0, 0)
         self._starts.clear()
-        self._pieces.clear()
+        self._chunks.clear()
         self.size_bytes, self.end = 0, index + 1
 
     def evict(self, below: int) -> None:
@@ -84,10 +84,10 @@ class RecordCache:
         while self.size_bytes > self.limit_bytes and drop + 1 < len(self._starts):
             if self._starts[drop + 1] > below:
                 break
-            self.size_bytes -= len(self._pieces[drop])
+            self.size_bytes -= len(self._chunks[drop])
             drop += 1
         if drop:
-            del self._starts[:drop], self._pieces[:drop]
+            del self._starts[:drop], self._chunks[:drop]
 
     def slice(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
         """Return (end, records) of the entries from `start` on, at most up to `end`.
@@ -101,17 +101,17 @@ class RecordCache:
         if start >= self.end:
             raise KeyError(start)
         at = bisect_right(self._starts, start) - 1
-        piece, borders = self._pieces[at], [*self._starts[at : at + 2], self.end]
-        if borders[:2] == [start, end] and len(piece) <= limit_bytes:
-            return end, piece
+        chunk, borders = self._chunks[at], [*self._starts[at : at + 2], self.end]
+        if borders[:2] == [start, end] and len(chunk) <= limit_bytes:
+            return end, chunk
         taken: list[bytes] = []
         left, reached = limit_bytes, start
         while reached < end and at < len(self._starts):
             stop = min(end, self._end_of(at))
-            upto, piece = self._cut(at, reached, stop, left, at_least_one=not taken)
-            if piece:
-                taken.append(piece)
-            left -= len(piece)
+            upto, chunk = self._cut(at, reached, stop, left, at_least_one=not taken)
+            if chunk:
+                taken.append(chunk)
+            left -= len(chunk)
             reached, at = upto, at + 1
             if upto < stop:
                 break
@@ -124,21 +124,21 @@ class RecordCache:
         self, at: int, start: int, stop: int, limit_bytes: int, at_least_one: bool
     ) -> tuple[int, bytes]:
         """Return (end, records) of entries [start, stop) of one piece, as many as fit."""
-        piece, piece_start = self._pieces[at], self._starts[at]
+        chunk, chunk_start = self._chunks[at], self._starts[at]
         whole = stop == self._end_of(at)
-        if whole and start == piece_start and len(piece) <= limit_bytes:
-            return stop, piece
-        known_piece, known_index, known_offset = self._known
-        if known_piece != piece_start or known_index > start:
-            known_index, known_offset = piece_start, 0
-        first = offset_of(piece, known_index, start, known_offset)
-        if whole and len(piece) - first <= limit_bytes:
-            return stop, piece[first:]
+        if whole and start == chunk_start and len(chunk) <= limit_bytes:
+            return stop, chunk
+        known_chunk, known_index, known_offset = self._known
+        if known_chunk != chunk_start or known_index > start:
+            known_index, known_offset = chunk_start, 0
+        first = offset_of(chunk, known_index, start, known_offset)
+        if whole and len(chunk) - first <= limit_bytes:
+            return stop, chunk[first:]
         index, offset = start, first
         while index < stop:
-            following = offset + HEADER_BYTES + int(_length_at(piece, offset)[0])
+            following = offset + HEADER_BYTES + int(_length_at(chunk, offset)[0])
             if following - first > limit_bytes and not (at_least_one and index == start):
                 break
             index, offset = index + 1, following
-        self._known = (piece_start, index, offset)
-        return index, piece[first:offset]
+        self._known = (chunk_start, index, offset)
+        return index, chunk[first:offset]

@@ -66,18 +66,18 @@ class NodeLog:
 
     def save(self, save: out.Save, commands: Commands) -> None:
         """Make records of the entries that the core has appended, and prepare their save."""
-        pieces, start, end = [], 0, 0
+        chunks, start, end = [], 0, 0
         for entry in save.append:
             if isinstance(entry, _RANGES):
                 start, end = start or entry.start, entry.end
             else:
                 start, end = start or entry.index, entry.index + 1
             if type(entry) is out.Proposed:
-                pieces.append(self.encoding.records_of(entry, *commands(entry.request)))
+                chunks.append(self.encoding.records_of(entry, *commands(entry.request)))
             else:
-                pieces.append(self.encoding.records_of(entry, []))
-        records = b"".join(pieces)
-        if pieces:
+                chunks.append(self.encoding.records_of(entry, []))
+        records = b"".join(chunks)
+        if chunks:
             self.cache.append(start, end, records)
         self.saves.save(save, start, end, records)
 

@@ -25,7 +25,7 @@ from raft.node.requests.pending import PendingRequests
 from raft.node.requests.reads import ReadBatch
 from raft.node.snapshots.snapshots import Snapshots
 
-PIECE_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 IDLE_SECONDS: Final = 60.0
 """A backup of which nobody asks for the next piece for so long is given up."""
 MOST_TRIES: Final = 5
@@ -46,15 +46,15 @@ class Source:
     is_busy: bool = False
     is_dropped: bool = False
 
-    def next_piece(self) -> bytes:
+    def next_chunk(self) -> bytes:
         """Return the next piece, or nothing at the end. Blocks."""
-        pieces, size = [self.held], len(self.held)
-        while size < PIECE_BYTES and (chunk := next(self.chunks, None)) is not None:
-            pieces.append(chunk)
+        chunks, size = [self.held], len(self.held)
+        while size < CHUNK_BYTES and (chunk := next(self.chunks, None)) is not None:
+            chunks.append(chunk)
             size += len(chunk)
-        joined = b"".join(pieces)
-        self.held = joined[PIECE_BYTES:]
-        return joined[:PIECE_BYTES]
+        joined = b"".join(chunks)
+        self.held = joined[CHUNK_BYTES:]
+        return joined[:CHUNK_BYTES]
 
     def close(self) -> None:
         """Close the snapshot's file, unless a thread reads it; then it is closed afterwards."""
@@ -141,7 +141,7 @@ class Backups:
                     return self.context.storage.open_snapshot(index)
         raise NotFound(f"no snapshot up to entry {wanted} or later could be kept; try again")
 
-    async def piece(self, name: str, number: int) -> bytes:
+    async def chunk(self, name: str, number: int) -> bytes:
         """Return piece `number` of a backup, counted from 0; nothing after the last one.
 
         Pieces are asked for in order. The last one that was given may be asked for again: its
@@ -168,8 +168,8 @@ class Backups:
 
     async def _read(self, source: Source) -> bytes:
         try:
-            piece: Any = await self.snapshots.threads.call(source.next_piece)
-            return bytes(piece)
+            chunk: Any = await self.snapshots.threads.call(source.next_chunk)
+            return bytes(chunk)
         except StorageDamaged:
             # The next try gets another one.
             self.snapshots.take_anew()
@@ -206,8 +206,8 @@ class Backups:
         try:
             writer = await call(BackupWriter.open, path, meta_bytes, self.context.settings.keys)
             number = 0
-            while piece := await self.piece(name, number):
-                await call(writer.write, piece)
+            while chunk := await self.chunk(name, number):
+                await call(writer.write, chunk)
                 number += 1
             await call(writer.commit)
         except BaseException:

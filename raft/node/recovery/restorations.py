@@ -31,7 +31,7 @@ from raft.errors import (
     WouldReplace,
     cause_of,
 )
-from raft.formats.backup_file import BackupMeta, BackupReader, decode_meta, pieces, verify
+from raft.formats.backup_file import BackupMeta, BackupReader, chunks, decode_meta, verify
 from raft.formats.records import Kind, decode
 from raft.node.context import NodeContext, Serving
 from raft.node.log.node_log import NodeLog
@@ -42,7 +42,7 @@ from raft.node.requests.batches import Batch
 from raft.node.requests.pending import PendingRequests
 from raft.node.requests.refusals import refusal
 from raft.replica.backups import IBackupCheckingStateMachine, machine_chunks
-from raft.replica.restoration import ID_BYTES, PIECE_BYTES, End, GiveUp, Piece, Step, encode_step
+from raft.replica.restoration import CHUNK_BYTES, ID_BYTES, End, GiveUp, Piece, Step, encode_step
 
 IDLE_SECONDS: Final = 60.0
 """A restoration of which nothing is heard for so long is given up."""
@@ -114,16 +114,16 @@ class Restorations:
         self._current = Current(id, meta, meta_bytes, server.current_term, None)
         self._wait(self._current)
 
-    async def piece(self, id: bytes, offset: int, piece: bytes, timeout_seconds: float) -> None:
+    async def chunk(self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float) -> None:
         """Append a piece of the backup's content; return once it is applied.
 
         Raises:
             RestoreAbandoned: it does not follow the one before: begin anew.
             RaftError: as a write.
         """
-        if not 0 < len(piece) <= PIECE_BYTES:
-            raise BadCommand(f"a piece of {len(piece)} bytes; give 1 to {PIECE_BYTES}")
-        await self._propose(self._of(id), Piece(id, offset, piece), timeout_seconds)
+        if not 0 < len(chunk) <= CHUNK_BYTES:
+            raise BadCommand(f"a piece of {len(chunk)} bytes; give 1 to {CHUNK_BYTES}")
+        await self._propose(self._of(id), Piece(id, offset, chunk), timeout_seconds)
 
     async def end(self, id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float) -> int:
         """Let the backup replace the state; return the index from which on it has.
@@ -313,11 +313,11 @@ async def restore_file(
     id = secrets.token_bytes(ID_BYTES)
     with BackupReader.open(path, keys) as reader:
         restorations.begin(id, reader.meta_bytes, replace)
-        offset, content = 0, pieces(reader, PIECE_BYTES)
+        offset, content = 0, chunks(reader, CHUNK_BYTES)
         while True:
-            piece: Any = await call(next, content, b"")
-            if not piece:
+            chunk: Any = await call(next, content, b"")
+            if not chunk:
                 break
-            await restorations.piece(id, offset, piece, timeout)
-            offset += len(piece)
+            await restorations.chunk(id, offset, chunk, timeout)
+            offset += len(chunk)
     return await restorations.end(id, found.size_bytes, found.digest, timeout)

@@ -47,22 +47,22 @@ class SequenceRange:
     end: int
     low_mark: int
     whole: bool = True
-    line: Queue | None = None
+    pending_session: Queue | None = None
     is_early: bool = False
     is_copy: bool = False
     copies: int = 0
 
     def closed(self, batch: Batch) -> None:
         """Forget `batch`, which has this place: it is answered."""
-        line, self.line = self.line, None
-        if line is not None:
-            line.closed(batch, self)
+        pending_session, self.pending_session = self.pending_session, None
+        if pending_session is not None:
+            pending_session.closed(batch, self)
 
     def lengthen(self) -> None:
         """One more command follows."""
         self.end += 1
-        if self.line is not None:
-            self.line.end = max(self.line.end, self.end)
+        if self.pending_session is not None:
+            self.pending_session.end = max(self.pending_session.end, self.end)
 
 
 def too_early(sequence_range: SequenceRange) -> NotAppended:

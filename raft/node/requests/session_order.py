@@ -26,8 +26,8 @@ from attrs import Factory, define
 from raft.errors import NotAppended, OutcomeUnknown, Overloaded, RaftError, Timeout
 from raft.node.bounds import Bounds
 from raft.node.requests.answers import Answered, Outcome
-from raft.node.requests.batches import Batch, SequenceRange, Queue, too_early
-from raft.node.requests.outcome_collector import Gathering
+from raft.node.requests.batches import Batch, Queue, SequenceRange, too_early
+from raft.node.requests.outcome_collector import OutcomeCollector
 from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
 
@@ -55,7 +55,9 @@ class PendingSession:
     pending: dict[SequenceRange, Batch] = Factory(dict)
     early: dict[SequenceRange, Batch] = Factory(dict)
 
-    def covering(self, sequence_range: SequenceRange) -> list[tuple[SequenceRange, Batch, int, int]]:
+    def covering(
+        self, sequence_range: SequenceRange
+    ) -> list[tuple[SequenceRange, Batch, int, int]]:
         """Return what has the numbers of `sequence_range`, all of them, or nothing.
 
         Each with the range of its commands, from 0, that are meant.
@@ -118,7 +120,9 @@ class SessionOrder:
         """Queue a batch, let it join others or wait for them, or refuse it."""
         pending_session = self.pending_sessions.get(sequence_range.session)
         if pending_session is None:
-            pending_session = self.pending_sessions[sequence_range.session] = PendingSession(sequence_range.session, self)
+            pending_session = self.pending_sessions[sequence_range.session] = PendingSession(
+                sequence_range.session, self
+            )
         if sequence_range.whole and sequence_range.first < pending_session.end:
             covering = pending_session.covering(sequence_range)
             if covering:
@@ -140,16 +144,21 @@ class SessionOrder:
     def _is_next(self, sequence_range: SequenceRange, pending_session: Queue) -> bool:
         first = sequence_range.first
         return (
-            first <= pending_session.end or first <= sequence_range.low_mark or first <= self.applied_end(sequence_range.session)
+            first <= pending_session.end
+            or first <= sequence_range.low_mark
+            or first <= self.applied_end(sequence_range.session)
         )
 
     def _join(
-        self, batch: Batch, sequence_range: SequenceRange, covering: list[tuple[SequenceRange, Batch, int, int]]
+        self,
+        batch: Batch,
+        sequence_range: SequenceRange,
+        covering: list[tuple[SequenceRange, Batch, int, int]],
     ) -> None:
         """Let `batch` get the outcomes of those that have its numbers [RULES S8]."""
         answers, count = self.writes.answers, len(batch.payloads)
-        gathering = Gathering(lambda result: answers.put(batch, result), {})
-        takers = [gathering.part(end - begin) for _, _, begin, end in covering]
+        collector = OutcomeCollector(lambda result: answers.put(batch, result), {})
+        takers = [collector.part(end - begin) for _, _, begin, end in covering]
         for taker, (own, first, begin, end) in zip(takers, covering, strict=True):
             own.copies += 1
             first.answer = _telling(first, first.answer, batch, count, taker, begin, end)
@@ -158,7 +167,9 @@ class SessionOrder:
         self.joined_count += 1
         self.writes.deadlines.add(batch.deadline, batch)
 
-    def _hold(self, batch: Batch, sequence_range: SequenceRange, pending_session: PendingSession) -> None:
+    def _hold(
+        self, batch: Batch, sequence_range: SequenceRange, pending_session: PendingSession
+    ) -> None:
         """Let a batch wait for the numbers before it, if there is room [RULES S9]."""
         size_bytes = _early_bytes(batch)
         bounds = self.bounds
@@ -181,14 +192,20 @@ class SessionOrder:
     def release(self) -> bool:
         """Queue the early ones whose turn has come because others were applied; tell if any."""
         before = self.early_bytes
-        for pending_session in [pending_session for pending_session in self.pending_sessions.values() if pending_session.early]:
+        for pending_session in [
+            pending_session
+            for pending_session in self.pending_sessions.values()
+            if pending_session.early
+        ]:
             self._release(pending_session)
         return self.early_bytes < before
 
     def in_order(self, batches: list[Batch]) -> list[Batch]:
         """Return those of `batches`, about to be proposed, that are still next in their line."""
         return [
-            batch for batch in batches if batch.sequence_range is None or self._may_go(batch.sequence_range, batch)
+            batch
+            for batch in batches
+            if batch.sequence_range is None or self._may_go(batch.sequence_range, batch)
         ]
 
     def _may_go(self, sequence_range: SequenceRange, batch: Batch) -> bool:
@@ -208,7 +225,11 @@ class SessionOrder:
 
     def leave(self, pending_session: PendingSession) -> None:
         """Keep nothing of a line in which nothing is."""
-        if not pending_session.pending and not pending_session.early and self.pending_sessions.get(pending_session.session) is pending_session:
+        if (
+            not pending_session.pending
+            and not pending_session.early
+            and self.pending_sessions.get(pending_session.session) is pending_session
+        ):
             del self.pending_sessions[pending_session.session]
 
     def forget(self, error: RaftError) -> None:

@@ -51,11 +51,11 @@ class Arrival:
     offset_bytes: int = 0
     finished: bool = False
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """Add what follows."""
-        self.writer.write(piece)
-        self.hash.update(piece)
-        self.offset_bytes += len(piece)
+        self.writer.write(chunk)
+        self.hash.update(chunk)
+        self.offset_bytes += len(chunk)
 
     def check_whole(self, last: SnapshotChunk) -> None:
         """Raise `StateMachineFailed` if what arrived is not what was sent, from end to end.

@@ -33,9 +33,9 @@ from raft.transport.wire import SnapshotChunk
 
 _log = Logger()
 
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 << 20
-PIECES_A_SECOND = 10
+CHUNKS_PER_SECOND = 10
 """If a rate is set, at least this many pieces leave in a second."""
 STALL_SECONDS = 1.0
 """Without progress for so long, sending goes back to where the receiver stands."""
@@ -231,19 +231,19 @@ class SendingSnapshots:
         message = _message(transfer, meta)
         offset = 0
         while (found := await reading.next()) is not None:
-            for piece in self._pieces(found):
-                offset += len(piece)
+            for chunk in self._chunks(found):
+                offset += len(chunk)
                 # It may have had more than was known when this began, from before a restart here.
                 if offset <= transfer.acknowledged_bytes:
                     continue
-                if delay := self.rate_limiter.claim(len(piece)):
+                if delay := self.rate_limiter.claim(len(chunk)):
                     await self._wait(delay)
                 if not await self._has_window(transfer, offset):
                     return
-                chunk = SnapshotChunk.of(offset - len(piece), piece, -1, origin)
-                if not network.send(transfer.peer, message, b"", chunk):
+                box = SnapshotChunk.of(offset - len(chunk), chunk, -1, origin)
+                if not network.send(transfer.peer, message, b"", box):
                     return
-                self.sent_bytes += len(piece)
+                self.sent_bytes += len(chunk)
                 await self._wait(0)
         last = SnapshotChunk.of(offset, b"", offset, origin, reading.hash.digest())
         network.send(transfer.peer, evolve(message, done=True), b"", last)
@@ -258,9 +258,9 @@ class SendingSnapshots:
             await self._wait(WAIT_SECONDS)
         return not (transfer.fell_back or transfer.installed)
 
-    def _pieces(self, chunk: bytes) -> Iterator[bytes]:
-        rate = self.rate_limiter.bytes_per_second or PIECE_BYTES * PIECES_A_SECOND
-        most_bytes = max(1, min(rate // PIECES_A_SECOND, PIECE_BYTES))
+    def _chunks(self, chunk: bytes) -> Iterator[bytes]:
+        rate = self.rate_limiter.bytes_per_second or CHUNK_BYTES * CHUNKS_PER_SECOND
+        most_bytes = max(1, min(rate // CHUNKS_PER_SECOND, CHUNK_BYTES))
         for start in range(0, len(chunk), most_bytes):
             yield chunk[start : start + most_bytes]
 

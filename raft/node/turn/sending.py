@@ -57,12 +57,12 @@ class Sending:
 
     def _read(self, start: int, end: int) -> bytes | None:
         """Return the records of the entries [start, end); None if they are gone."""
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         reached = start
         try:
             while reached < end:
-                reached, piece = self.log.cache.slice(reached, end, 1 << 30)
-                pieces.append(piece)
+                reached, chunk = self.log.cache.slice(reached, end, 1 << 30)
+                chunks.append(chunk)
         except KeyError:
             return None
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)

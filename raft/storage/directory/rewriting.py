@@ -93,14 +93,14 @@ def _copy(files: Files, segment: Segment, incarnation: int, checksum: int) -> in
     finally:
         segments.close_fd(files, segment)
     cipher = FileCipher.new(keys_of(files), segments.MAGIC)
-    pieces, offset = [], HEADER_BLOCK_BYTES
+    chunks, offset = [], HEADER_BLOCK_BYTES
     while (frame := frames.find(memoryview(content), offset, segment.id)) is not None:
         body, offset = frames.plain_body(content, frame, segment.cipher), frame.end
         if body and cipher is not None:
             body = cipher.encrypt(frame.sequence, body)
         header, checksum = frames.encode_header(segment.id, frame.sequence, checksum, [body])
-        pieces += [header, body]
-    rest = b"".join(pieces).ljust(segment.size_bytes - HEADER_BLOCK_BYTES, b"\0")
+        chunks += [header, body]
+    rest = b"".join(chunks).ljust(segment.size_bytes - HEADER_BLOCK_BYTES, b"\0")
     size_bytes = HEADER_BLOCK_BYTES + len(rest)
     header = segments.encode_header(segment.id, segment.number, incarnation, size_bytes, cipher)
     fd = files.open(segment.path + _SUFFIX, create=True)

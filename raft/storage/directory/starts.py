@@ -1,17 +1,17 @@
 """The start history, in files: a directory's own starts, and the last of each of its peers.
 
-Each start adds one name to the file `start_history`. `peer-start_history` has the last start that was seen of every
+Each start adds one name to the file `lives`. `peer-lives` has the last start that was seen of every
 other member: a server that forgot it in a restart of its own would let an old copy of that member's
 directory in [RULES M9].
 
-`start_history` is one JSON object:
+`lives` is one JSON object:
 
     format_version  1
     count           how often the server was started
     names           of each of the last 16 starts 8 random hexadecimal digits, the newest first
     checksum        CRC-32 of count and names, joined by zero bytes, as 8 hexadecimal digits
 
-`peer-start_history` has `format_version` (1), `servers` and `checksum`. `servers` maps the id of a server
+`peer-lives` has `format_version` (1), `servers` and `checksum`. `servers` maps the id of a server
 to its `incarnation` and to `count` and `name` of its last start. The checksum is made in the same
 way of id, incarnation, count and name of each server, in the order of their ids.
 """

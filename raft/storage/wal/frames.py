@@ -46,8 +46,8 @@ def encode_header(
     """Return the header of a frame around the pieces of `body`, and its checksum."""
     covered = _COVERED.pack(previous, sum(map(len, body)), segment, sequence)
     checksum = crc32(covered)
-    for piece in body:
-        checksum = crc32(piece, checksum)
+    for chunk in body:
+        checksum = crc32(chunk, checksum)
     return MAGIC + checksum.to_bytes(4, "little") + covered, checksum
 
 

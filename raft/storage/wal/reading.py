@@ -94,17 +94,17 @@ class EntryReader:
         were written.
         """
         index = start
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         size_bytes = 0
         end = min(end, self.segment_index.next_index)
         while index < end:
             before = index
-            index, size_bytes = self._read_span(index, end, limit_bytes, pieces, size_bytes)
+            index, size_bytes = self._read_span(index, end, limit_bytes, chunks, size_bytes)
             if index == before or size_bytes >= limit_bytes:
                 break
-        if not pieces:
+        if not chunks:
             raise KeyError(start)
-        return index, b"".join(pieces)
+        return index, b"".join(chunks)
 
     def term_at(self, index: int) -> int:
         """Return the term of entry `index`, or of the one before the first."""
@@ -113,7 +113,7 @@ class EntryReader:
         return int(HEADER.unpack_from(self.read(index, index + 1, 0)[1])[3])
 
     def _read_span(
-        self, index: int, end: int, limit_bytes: int, pieces: list[bytes], size_bytes: int
+        self, index: int, end: int, limit_bytes: int, chunks: list[bytes], size_bytes: int
     ) -> tuple[int, int]:
         located = self.segment_index.locate(index)
         if located is None:
@@ -133,7 +133,7 @@ class EntryReader:
         ):
             cursor = Cursor(span.segment, span.offset, span.offset)
         try:
-            return self._walk(window, cursor, index, end, limit_bytes, pieces, size_bytes)
+            return self._walk(window, cursor, index, end, limit_bytes, chunks, size_bytes)
         except EOFError as error:
             raise self._damaged(span.segment, error.args[0]) from error
 
@@ -144,7 +144,7 @@ class EntryReader:
         # The last span grows.
         begin = span.offset + len(known)
         content = read_all(self.files, fd, size_bytes - len(known), begin)
-        pieces, at = [known], 0
+        chunks, at = [known], 0
         while begin + at < span.stop:
             frame = frames.find(memoryview(content), at, segment.id)
             if frame is None:
@@ -153,9 +153,9 @@ class EntryReader:
                 body = frames.plain_body(content, frame, segment.cipher)
             except NotAuthentic as error:
                 raise self._damaged(segment, begin + at) from error
-            pieces += [content[at : frame.body], bytes(ADDED_BYTES if body else 0), body]
+            chunks += [content[at : frame.body], bytes(ADDED_BYTES if body else 0), body]
             at = frame.end
-        self._decrypted = span, b"".join(pieces)
+        self._decrypted = span, b"".join(chunks)
         return self._decrypted[1]
 
     def _fd(self, segment: Segment) -> int:
@@ -175,7 +175,7 @@ class EntryReader:
         index: int,
         end: int,
         limit_bytes: int,
-        pieces: list[bytes],
+        chunks: list[bytes],
         size_bytes: int,
     ) -> tuple[int, int]:
         offset, frame_end = cursor.offset, cursor.frame_end
@@ -190,10 +190,10 @@ class EntryReader:
             if window.content[at + HEADER_BYTES - 1] < 128 and found >= index:
                 if found != index:
                     raise self._damaged(cursor.segment, offset)
-                if pieces and size_bytes + size > limit_bytes:
+                if chunks and size_bytes + size > limit_bytes:
                     break
                 at = window.need(offset, size)
-                pieces.append(window.content[at : at + size])
+                chunks.append(window.content[at : at + size])
                 size_bytes += size
                 index += 1
             offset += size

@@ -322,9 +322,9 @@ class LogWriter:
             body = [segment.cipher.encrypt(self.sequence + 1, b"".join(body))]
         header, checksum = frames.encode_header(segment.id, self.sequence + 1, self.checksum, body)
         fd = segment.fd or segments.open_fd(self.files, segment)
-        pieces = [header, *body]
-        if len(body) != 1 or self.files.pwrite_synced(fd, pieces, offset) != size_bytes:
-            write_all(self.files, fd, pieces, offset)
+        chunks = [header, *body]
+        if len(body) != 1 or self.files.pwrite_synced(fd, chunks, offset) != size_bytes:
+            write_all(self.files, fd, chunks, offset)
             sync(self.files, fd)
         self.sync_count += 1
         self.frame_bytes += (size_bytes - self.frame_bytes) / RECENT_FRAMES

@@ -165,9 +165,7 @@ class Storm:
 
     def _partition(self) -> bool:
         ids = self.cluster.ids
-        self.cluster.partition(
-            self.rng.sample(ids, self.rng.randint(1, max(1, len(ids) // 2)))
-        )
+        self.cluster.partition(self.rng.sample(ids, self.rng.randint(1, max(1, len(ids) // 2))))
         return True
 
     def _heal(self) -> bool:

@@ -31,7 +31,7 @@ from raft.transport.arguments import (
     unpack_present,
 )
 from raft.transport.boxes import (
-    PIECE_BYTES,
+    CHUNK_BYTES,
     Box,
     BoxParser,
     Piece,
@@ -120,7 +120,7 @@ class ClientConnection(BoxConnection):
 
     def __init__(self, reactor: Any) -> None:
         """Wait for a transport; `dial` makes and connects it."""
-        keys = 64 + ANSWER_BYTES // PIECE_BYTES
+        keys = 64 + ANSWER_BYTES // CHUNK_BYTES
         super().__init__(BoxParser(ANSWER_BYTES, keys), Counters())
         self.handshake: Handshake | None = None
         self.lost: Deferred[str] = Deferred()

@@ -61,9 +61,9 @@ class Assembly:
                 f"a fragment at {fragment.offset_bytes} of message {fragment.sequence} after "
                 f"{self.size_bytes} bytes of message {self.sequence}"
             )
-        if self.size_bytes + len(fragment.piece) > limit_bytes:
+        if self.size_bytes + len(fragment.chunk) > limit_bytes:
             raise wire.BadMessage(f"fragments of more than {limit_bytes} bytes")
-        self._content += fragment.piece
+        self._content += fragment.chunk
 
     def take(self, box: Box) -> bytes:
         """Return the fragments before the rest in `box`, and forget them."""

@@ -160,7 +160,7 @@ class Outgoing(BoxConnection):
             self._chunks.append(box)
             self._bulk_bytes += len(box)
         elif type(message) is AppendEntries:
-            self.post_pieces(wire.cut_append(message, records))
+            self.post_chunks(wire.cut_append(message, records))
         elif type(message) is AppendEntriesResult:
             self.post(wire.encode_append_result(message))
         elif type(message) is KeepAlive:
@@ -194,7 +194,7 @@ class Outgoing(BoxConnection):
             self._bulk_bytes -= sum(len(each.records) - each.offset for each in self._ordered)
             self._ordered.clear()
         if not self._ordered and len(records) <= WHOLE_BYTES:
-            self.post_pieces(wire.cut_append(message, records))
+            self.post_chunks(wire.cut_append(message, records))
         elif records:
             self._ordered.append(_Ordered(message, records))
             self._bulk_bytes += len(records)
@@ -232,10 +232,10 @@ class Outgoing(BoxConnection):
         """
         is_drained = send_buffered(self.transport)
         while is_drained and self._queue:
-            size_bytes, pieces = self._portion()
+            size_bytes, chunks = self._portion()
             self.queued_bytes -= size_bytes
             self.written_bytes += size_bytes
-            octets = b"".join(pieces)
+            octets = b"".join(chunks)
             try:
                 octets = octets if self._fast_path is None else self._fast_path.encrypt(octets)
             except SSL.Error:
@@ -261,12 +261,12 @@ class Outgoing(BoxConnection):
         if rest <= FRAGMENT_BYTES or (not first.offset and rest <= WHOLE_BYTES):
             self._ordered.popleft()
             self._bulk_bytes -= rest
-            piece = memoryview(first.records)[first.offset :]
-            return wire.encode_append(first.message, piece, first.offset)
-        piece = memoryview(first.records)[first.offset : first.offset + FRAGMENT_BYTES]
-        box = wire.encode_fragment(first.message, first.offset, piece)
-        first.offset += len(piece)
-        self._bulk_bytes -= len(piece)
+            chunk = memoryview(first.records)[first.offset :]
+            return wire.encode_append(first.message, chunk, first.offset)
+        chunk = memoryview(first.records)[first.offset : first.offset + FRAGMENT_BYTES]
+        box = wire.encode_fragment(first.message, first.offset, chunk)
+        first.offset += len(chunk)
+        self._bulk_bytes -= len(chunk)
         return box
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:

@@ -26,8 +26,8 @@ from raft.transport import commands
 from raft.transport.arguments import BadValue, describe_error, unpack_commands
 from raft.transport.boxes import (
     BOX_KEYS,
+    CHUNK_BYTES,
     KEY_BYTES,
-    PIECE_BYTES,
     Box,
     BoxParser,
     answer_box,
@@ -106,7 +106,7 @@ class ClientServer(ThrottledConnection):
 
         `answered` is called when there is something to `flush` at the end of the turn.
         """
-        keys = max(BOX_KEYS, 64 + limits.box_bytes // PIECE_BYTES)
+        keys = max(BOX_KEYS, 64 + limits.box_bytes // CHUNK_BYTES)
         super().__init__(BoxParser(limits.box_bytes, keys), counters, turns)
         self._service = service
         self._identity = identity

@@ -36,33 +36,33 @@ class TlsFastPath:
         self._tls: SSL.Connection = layer.getHandle()
         layer.dataReceived = self._received
         # Bytes that waited in the layer would be overtaken.
-        layer.write = lambda octets: self.write_pieces([octets])
+        layer.write = lambda octets: self.write_chunks([octets])
 
     def _received(self, octets: bytes) -> None:
         tls, size = self._tls, len(octets)
         tls.bio_write(octets)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         failure = None
         try:
-            pieces += (tls.recv(RECORD_BYTES),)
-            is_all = size == len(pieces[0]) + ADDED_BYTES and (
+            chunks += (tls.recv(RECORD_BYTES),)
+            is_all = size == len(chunks[0]) + ADDED_BYTES and (
                 octets[:5] == b"\x17\3\3%c%c" % ((size - 5) >> 8, (size - 5) & 255)
             )
             while not is_all:
-                pieces += (tls.recv(RECORD_BYTES),)
+                chunks += (tls.recv(RECORD_BYTES),)
         except SSL.WantReadError:
             pass
         except SSL.Error:
             failure = Failure()
-        if pieces:
-            self._protocol.dataReceived(b"".join(pieces))
+        if chunks:
+            self._protocol.dataReceived(b"".join(chunks))
         if failure is not None:
             end_tls(self._layer, failure)
 
-    def write_pieces(self, pieces: list[Piece]) -> None:
-        """Encrypt `pieces`, and give them to the socket at once if nothing waits before them."""
+    def write_chunks(self, chunks: list[Piece]) -> None:
+        """Encrypt `chunks`, and give them to the socket at once if nothing waits before them."""
         layer, transport, tls = self._layer, self._transport, self._tls
-        plain = b"".join(pieces)
+        plain = b"".join(chunks)
         if layer.disconnecting or transport.disconnecting or not transport.connected or not plain:
             return
         try:

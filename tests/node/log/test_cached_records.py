@@ -34,12 +34,12 @@ class CacheAgainstList(RuleBasedStateMachine):
         end = min(end, self.saved)
         if not self.first <= start < end:
             raise KeyError(start)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         for each in self.log[start - self.first : end - self.first]:
-            if pieces and sum(map(len, pieces)) + len(each) > limit_bytes:
+            if chunks and sum(map(len, chunks)) + len(each) > limit_bytes:
                 break
-            pieces.append(each)
-        return start + len(pieces), b"".join(pieces)
+            chunks.append(each)
+        return start + len(chunks), b"".join(chunks)
 
     @rule(sizes=st.lists(st.integers(0, 200), min_size=1, max_size=12), back=st.integers(0, 5))
     def append(self, sizes: list[int], back: int) -> None:
@@ -85,8 +85,8 @@ class CacheAgainstList(RuleBasedStateMachine):
     def walk_by_slices(self, limit: int) -> None:
         start, found = self.first, b""
         while start < self.end:
-            start, piece = self.cache.slice(start, self.end, limit)
-            found += piece
+            start, chunk = self.cache.slice(start, self.end, limit)
+            found += chunk
         assert found == b"".join(self.log)
 
     @rule()
@@ -97,7 +97,7 @@ class CacheAgainstList(RuleBasedStateMachine):
     @invariant()
     def sizes_agree(self) -> None:
         assert self.cache.end == self.end
-        assert self.cache.size_bytes == sum(map(len, self.cache._pieces))
+        assert self.cache.size_bytes == sum(map(len, self.cache._chunks))
 
 
 CacheAgainstList.TestCase.settings = settings(
@@ -118,9 +118,9 @@ def test_a_large_piece_is_cut_where_the_limit_says() -> None:
     cache = RecordCache(1 << 20, lambda *_: (0, b""))
     records = b"".join(record(n, 1, 10) for n in range(1, 1001))
     cache.append(1, 1001, records)
-    reached, piece = cache.slice(1, 1001, 4096)
-    assert len(piece) <= 4096
-    assert cache._known == (1, reached, len(piece))
+    reached, chunk = cache.slice(1, 1001, 4096)
+    assert len(chunk) <= 4096
+    assert cache._known == (1, reached, len(chunk))
 
 
 def test_where_a_slice_ended_is_forgotten_with_its_piece() -> None:
@@ -129,5 +129,5 @@ def test_where_a_slice_ended_is_forgotten_with_its_piece() -> None:
         records = [record(n, 1, size) for n in range(1, 21)]
         cache.append(1, 21, b"".join(records))
         for start in starts:
-            reached, piece = cache.slice(start, start + 3, 1 << 20)
-            assert (reached, piece) == (start + 3, b"".join(records[start - 1 : start + 2]))
+            reached, chunk = cache.slice(start, start + 3, 1 << 20)
+            assert (reached, chunk) == (start + 3, b"".join(records[start - 1 : start + 2]))

@@ -128,7 +128,7 @@ async def test_a_restored_backup_moves_the_time_and_not_the_date(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A wall clock that is set meanwhile does not end the restoration."""
-    monkeypatch.setattr(restore_file, "PIECE_BYTES", 10)
+    monkeypatch.setattr(restore_file, "CHUNK_BYTES", 10)
     nodes, year_us = Nodes(tmp_path), 365 * 86_400_000_000
     try:
         (node,) = await nodes.found("a", machine=Diary())

@@ -61,10 +61,10 @@ GOLDEN = bytes.fromhex(
 )
 
 
-def written(path: Path, *pieces: bytes) -> Path:
+def written(path: Path, *chunks: bytes) -> Path:
     writer = BackupWriter.open(str(path), encode_meta(META))
-    for piece in pieces:
-        writer.write(piece)
+    for chunk in chunks:
+        writer.write(chunk)
     writer.commit()
     return path
 
@@ -244,23 +244,23 @@ async def test_a_damaged_snapshot_spoils_one_backup_and_not_the_next(
 async def test_large_states_travel_in_pieces_and_are_resumed(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backups, "PIECE_BYTES", 1000)
+    monkeypatch.setattr(backups, "CHUNK_BYTES", 1000)
     (node,) = await nodes.found("a")
     for number in range(20):
         await node.write(["set", f"k{number}", "v" * 500])
     client = client_of(node)
-    given = Backups.piece
+    given = Backups.chunk
     asked: list[int] = []
 
     async def losing(self: Backups, name: str, number: int) -> bytes:
-        piece = await given(self, name, number)
+        chunk = await given(self, name, number)
         asked.append(number)
         if asked.count(number) == 1 and number in (0, 3):
             for connection in list(node.listener._connections):
                 connection.abandon("the network failed")
-        return piece
+        return chunk
 
-    monkeypatch.setattr(Backups, "piece", losing)
+    monkeypatch.setattr(Backups, "chunk", losing)
     path = tmp_path / "x"
     saved = await client.backup(str(path))
     await client.close()
@@ -277,14 +277,14 @@ async def test_a_backup_that_nobody_reads_is_given_up(
     (node,) = await nodes.found("a")
     await node.write(["set", "k", 1])
     with pytest.raises(NotFound):
-        await node.backups.piece("none", 0)
+        await node.backups.chunk("none", 0)
     name, _ = await node.backups.begin(3.0)
-    assert await node.backups.piece(name, 0)
+    assert await node.backups.chunk(name, 0)
     with pytest.raises(NotFound, match="begin anew"):
-        await node.backups.piece(name, 2)
-    assert await node.backups.piece(name, 1) == b""
+        await node.backups.chunk(name, 2)
+    assert await node.backups.chunk(name, 1) == b""
     monkeypatch.setattr(backups, "IDLE_SECONDS", 0.01)
-    assert await node.backups.piece(name, 1) == b""
+    assert await node.backups.chunk(name, 1) == b""
     await until(lambda: not node.backups._open)
     node.context.settings = evolve(node.context.settings, bounds=Bounds(backups=0))
     assert "0 backups" in str(await outcome(node.backup("x")))

@@ -35,7 +35,7 @@ from raft.numbering import Numbering
 from tests.node.recovery.test_backups import client_of, written
 from tests.node.running import Nodes, outcome, until
 
-PIECE = 500
+CHUNK = 500
 """How small pieces are cut here."""
 
 
@@ -45,9 +45,9 @@ def nodes(tmp_path: Path) -> Any:
 
 
 @pytest.fixture(autouse=True)
-def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restore_file, "PIECE_BYTES", PIECE)
-    monkeypatch.setattr("raft.client.backups.RESTORE_PIECE_BYTES", PIECE)
+def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(restore_file, "CHUNK_BYTES", CHUNK)
+    monkeypatch.setattr("raft.client.backups.RESTORE_CHUNK_BYTES", CHUNK)
 
 
 async def backed_up(nodes: Nodes, path: Path) -> RaftService:
@@ -170,17 +170,17 @@ async def test_a_new_leader_ends_it_and_the_client_begins_anew(
 ) -> None:
     path = tmp_path / "x"
     leader = await backed_up(nodes, path)
-    take = Restorations.piece
+    take = Restorations.chunk
     moved = False
 
     async def moving(self: Restorations, id: bytes, offset: int, *rest: Any) -> None:
         nonlocal moved
-        if offset > 2 * PIECE and not moved:
+        if offset > 2 * CHUNK and not moved:
             moved = True
             await leader.transfer_leadership()
         await take(self, id, offset, *rest)
 
-    monkeypatch.setattr(Restorations, "piece", moving)
+    monkeypatch.setattr(Restorations, "chunk", moving)
     client = client_of(leader)
     await client.restore(str(path), replace=True)
     assert await client.read(["get", "later"]) is None
@@ -210,17 +210,17 @@ async def test_a_client_that_dies_midway_holds_up_snapshots_for_a_while_only(
         meta_bytes = reader.meta_bytes
     own = node.restorations
     own.begin(b"1" * 16, meta_bytes, True)
-    await own.piece(b"1" * 16, 0, b"some", 3.0)
+    await own.chunk(b"1" * 16, 0, b"some", 3.0)
     with pytest.raises(RestoreInProgress):
         own.begin(b"2" * 16, meta_bytes, True)
     assert isinstance(await outcome(node.take_snapshot()), RestoreInProgress)
     with pytest.raises(RestoreAbandoned):
-        await own.piece(b"2" * 16, 0, b"some", 3.0)
-    for id, piece in ((b"1", b"x"), (b"1" * 16, b""), (b"1" * 16, b"x" * (1 << 19))):
+        await own.chunk(b"2" * 16, 0, b"some", 3.0)
+    for id, chunk in ((b"1", b"x"), (b"1" * 16, b""), (b"1" * 16, b"x" * (1 << 19))):
         with pytest.raises((BadCommand, RestoreAbandoned)):
-            await own.piece(id, 4, piece, 3.0)
+            await own.chunk(id, 4, chunk, 3.0)
     monkeypatch.setattr(restorations, "IDLE_SECONDS", 0.01)
-    await own.piece(b"1" * 16, 4, b"more", 3.0)
+    await own.chunk(b"1" * 16, 4, b"more", 3.0)
     await until(lambda: node.replica.restorations.current is None)
     assert await node.take_snapshot() == node.replica.last_applied
     with pytest.raises(RestoreAbandoned):
@@ -235,7 +235,7 @@ async def test_a_snapshot_that_falls_due_waits_for_the_end_of_a_restoration(
 ) -> None:
     """A large backup fills the log. That is no failure, and the log is freed afterwards."""
     (node,) = await nodes.found("a", bounds=Bounds(snapshot_entries=10))
-    await node.write(["set", "k", "v" * 30 * PIECE])
+    await node.write(["set", "k", "v" * 30 * CHUNK])
     await node.backup(str(tmp_path / "x"))
     index = await node.restore(str(tmp_path / "x"), replace=True)
     await until(lambda: node.context.server.snapshot_index >= index)
@@ -256,7 +256,7 @@ async def test_a_restoration_is_given_up_once_the_log_takes_that(
     own, refused = node.restorations, node.pending.writes.refused_count
     own.begin(b"1" * 16, meta_bytes, True)
     monkeypatch.setattr(restorations, "IDLE_SECONDS", 0.01)
-    await own.piece(b"1" * 16, 0, b"some", 3.0)
+    await own.chunk(b"1" * 16, 0, b"some", 3.0)
     monkeypatch.setattr(type(node.pending), "is_behind", True)
     await until(lambda: node.pending.writes.refused_count > refused + 1)
     assert node.replica.restorations.current is not None
@@ -280,7 +280,7 @@ async def test_pieces_are_taken_one_at_a_time_and_in_one_term(nodes: Nodes, tmp_
     own, log = node.restorations, node.context.server.log
     own.begin(b"1" * 16, meta_bytes, True)
     last = log.last_index
-    both = [Deferred.fromCoroutine(own.piece(b"1" * 16, at, b"some", 3.0)) for at in (0, 4)]
+    both = [Deferred.fromCoroutine(own.chunk(b"1" * 16, at, b"some", 3.0)) for at in (0, 4)]
     first, second = [await outcome(each) for each in both]
     assert first is None
     assert isinstance(second, RestoreInProgress)
@@ -288,7 +288,7 @@ async def test_pieces_are_taken_one_at_a_time_and_in_one_term(nodes: Nodes, tmp_
     # It has led before, and has not seen that its restoration ended with that term.
     assert own._current is not None
     own._current.term -= 1
-    error = await outcome(own.piece(b"1" * 16, 4, b"more", 3.0))
+    error = await outcome(own.chunk(b"1" * 16, 4, b"more", 3.0))
     assert isinstance(error, RestoreAbandoned)
     assert log.last_index == last + 1
     await nodes.stop()
@@ -306,9 +306,9 @@ async def test_a_restoration_that_has_filled_the_disk_is_given_up_on_the_full_di
         meta_bytes = reader.meta_bytes
     own = node.restorations
     own.begin(b"1" * 16, meta_bytes, True)
-    await own.piece(b"1" * 16, 0, b"some", 3.0)
+    await own.chunk(b"1" * 16, 0, b"some", 3.0)
     monkeypatch.setattr(type(node.storage), "full", True)
-    assert isinstance(await outcome(own.piece(b"1" * 16, 4, b"more", 3.0)), StorageFull)
+    assert isinstance(await outcome(own.chunk(b"1" * 16, 4, b"more", 3.0)), StorageFull)
     last = node.context.server.log.last_index
     own.give_up()
     await until(lambda: node.replica.restorations.current is None)
@@ -331,7 +331,7 @@ async def test_a_backup_that_is_refused_at_its_end_does_not_move_the_time(
     numbering = Numbering(await node.open_session())
     id = b"1" * 16
     node.restorations.begin(id, meta_bytes, True)
-    await node.restorations.piece(id, 0, content, 3.0)
+    await node.restorations.chunk(id, 0, content, 3.0)
     refused = await outcome(node.restorations.end(id, len(content), b"another".ljust(32), 3.0))
     assert isinstance(refused, BadBackup)
     await node.write(["set", "k", 2], session=numbering.next())

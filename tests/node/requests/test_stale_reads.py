@@ -69,9 +69,7 @@ class Reader(Client):
         leaders = [node for node in wire.nodes.values() if node.leads]
         if self.open is None and leaders:
             self.open = self.recorder.begin(self.name, "get", "x")
-            asked = self.rng.choice(leaders).read(
-                ["get", "x"], READ_SECONDS, consistency="lease"
-            )
+            asked = self.rng.choice(leaders).read(["get", "x"], READ_SECONDS, consistency="lease")
             asked.deferred.addCallback(lambda _: self._ended(asked.value))
 
 

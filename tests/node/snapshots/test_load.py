@@ -13,7 +13,7 @@ from raft.errors import StorageFull
 from raft.machines.kv import KeyValueStore
 from raft.machines.overlaid import POUR_KEYS, Overlaid
 from raft.machines.slices import SLICE_BYTES, packed
-from raft.node.snapshots.sending import PIECE_BYTES
+from raft.node.snapshots.sending import CHUNK_BYTES
 from raft.storage.memory import MemorySnapshotWriter
 from tests.node.snapshots.test_snapshots import Bulky, Chunks
 from tests.node.world import Node, Outcome, Wire, World, cluster, leader_of, others
@@ -141,7 +141,7 @@ def test_a_follower_a_snapshot_behind_catches_up_under_load_by_one_snapshot() ->
             break
     assert behind.applied >= leader.applied - 20
     assert chunks.offsets.count(0) == 1
-    assert 0 < held <= WINDOW_BYTES + PIECE_BYTES
+    assert 0 < held <= WINDOW_BYTES + CHUNK_BYTES
     assert behind.context.server.log.first_index > 1
     assert not behind.failures
     # Once it is there, the leader goes on with its own.

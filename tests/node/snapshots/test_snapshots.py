@@ -322,7 +322,7 @@ def test_a_transfer_ends_with_the_term_too() -> None:
     assert not behind.failures
 
 
-def offered(leader: Node, offset: int, piece: bytes, **changes: Any) -> tuple[Any, SnapshotChunk]:
+def offered(leader: Node, offset: int, chunk: bytes, **changes: Any) -> tuple[Any, SnapshotChunk]:
     """Return a chunk of a snapshot far ahead, as the leader would send it."""
     origin = msgspec.msgpack.encode((7, "", 0))
     total = changes.pop("total", -1)
@@ -338,7 +338,7 @@ def offered(leader: Node, offset: int, piece: bytes, **changes: Any) -> tuple[An
         1 << 30,
         facts["done"],
     )
-    return message, SnapshotChunk.of(offset, piece, total, meta, digest)
+    return message, SnapshotChunk.of(offset, chunk, total, meta, digest)
 
 
 def test_gaps_duplicates_and_bad_descriptions_are_not_written() -> None:

@@ -99,10 +99,8 @@ class Copies:
         self.seconds_count += 1
         address = SECOND_NET + str(self.seconds_count)
         world.network.host_started(address)
-        rng = random.Random(f"{world.seed}/{host.id}/second/{host.start_history}")
-        process = Process(
-            world.timeline, world.network, address, rng, world.broke, world.entropy
-        )
+        rng = random.Random(f"{world.seed}/{host.id}/second/{host.lives}")
+        process = Process(world.timeline, world.network, address, rng, world.broke, world.entropy)
         self.second = second = Second(process)
         disk = ImaginedDisk.holding(host.disk.contents(), grows=True)
         process.enter(self._begin, second, host, disk)

@@ -58,24 +58,24 @@ class Socket:
 
     # What arrives.
 
-    def arrive(self, piece: bytes | Callable[[], object]) -> None:
+    def arrive(self, chunk: bytes | Callable[[], object]) -> None:
         """Take bytes, or do what comes in their place, once the process reads."""
-        self._held.append(piece)
+        self._held.append(chunk)
         self.take()
 
     def take(self) -> None:
         """Hand the protocol what is held."""
         while self._held and self.reads and not (self.is_closed or self.process.is_paused):
-            piece = self._held.pop(0)
-            if not isinstance(piece, bytes):
-                self.process.enter(piece)
+            chunk = self._held.pop(0)
+            if not isinstance(chunk, bytes):
+                self.process.enter(chunk)
             elif self.protocol is not None:
-                self._hand(piece)
+                self._hand(chunk)
 
-    def _hand(self, piece: bytes) -> None:
-        self.process.enter(self.protocol.dataReceived, piece)
+    def _hand(self, chunk: bytes) -> None:
+        self.process.enter(self.protocol.dataReceived, chunk)
         if not self.is_closed:
-            self.output.receiver.output.taken(len(piece))
+            self.output.receiver.output.taken(len(chunk))
 
     # What the protocol asks for.
 
@@ -187,10 +187,10 @@ class Stream:
 
     # Sending.
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         """Take bytes to send."""
-        self._buffer.append(piece)
-        self.waiting_bytes += len(piece)
+        self._buffer.append(chunk)
+        self.waiting_bytes += len(chunk)
         self._pump()
 
     def put(self, action: Callable[..., object], *args: object) -> None:
@@ -200,25 +200,25 @@ class Stream:
     def _pump(self) -> None:
         window, most = self.network.weather.window_bytes, self.network.weather.chunk_bytes
         while self._buffer and self._under_way < window and not self._is_over:
-            piece = self._buffer.pop(0)
+            chunk = self._buffer.pop(0)
             room = window - self._under_way
             if most:
                 room = min(room, self.link.rng.randint(1, most))
-            if len(piece) > room:
-                self._buffer.insert(0, piece[room:])
-                piece = piece[:room]
-            self.waiting_bytes -= len(piece)
-            self._under_way += len(piece)
-            self._send(piece)
+            if len(chunk) > room:
+                self._buffer.insert(0, chunk[room:])
+                chunk = chunk[:room]
+            self.waiting_bytes -= len(chunk)
+            self._under_way += len(chunk)
+            self._send(chunk)
         if self._has_finished and not self._buffer and not self._is_over:
             self._is_over = True
             self._send(lambda: self._ended(net.ConnectionDone()))
             self.sender.process.callLater(0, self.sender.end, net.ConnectionDone())
 
-    def _send(self, piece: bytes | Callable[[], object]) -> None:
-        size_bytes = len(piece) if isinstance(piece, bytes) else 0
+    def _send(self, chunk: bytes | Callable[[], object]) -> None:
+        size_bytes = len(chunk) if isinstance(chunk, bytes) else 0
         self._due = max(self._due, self.network.moment(self.link, size_bytes))
-        self._moving.append(piece)
+        self._moving.append(chunk)
         if not self._is_stuck:
             self.network.timeline.at(self._due, self._arrive, self._epoch)
 
@@ -237,13 +237,13 @@ class Stream:
             else:
                 self._lose_sender(net.ConnectionLost())
             return
-        piece = self._moving.pop(0)
+        chunk = self._moving.pop(0)
         if receiver.is_closed:
             self.network.streams.pop(self, None)
             return
-        if isinstance(piece, bytes):
-            self.network.sha.update(piece)
-        receiver.arrive(piece)
+        if isinstance(chunk, bytes):
+            self.network.sha.update(chunk)
+        receiver.arrive(chunk)
 
     def _stick(self) -> None:
         """Nothing passes: all that is under way waits to be sent again."""
