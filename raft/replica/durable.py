@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 from attrs import define, field
-from zope.interface import Interface
+from zope.interface import Attribute, Interface
 
 from raft.codec import UNREADABLE
 from raft.core.configuration import Configuration
@@ -62,6 +62,8 @@ class NeedsNewBatch(BaseException):
 
 class IPreviewingStateMachine(Interface):
     """A built-in machine that sees each command before the `apply` of a subclass does."""
+
+    _needs_preview = Attribute("Whether a subclass has its own `apply`.")
 
     def _preview(command: Value, index: int) -> None:
         """Prepare for the entry at `index`, or raise `NeedsNewBatch`; refuse nothing."""

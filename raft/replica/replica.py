@@ -899,7 +899,8 @@ class Replica:
 
     @cached_property
     def _previewing(self) -> IPreviewingStateMachine | None:
-        return IPreviewingStateMachine(self.machine, None)
+        machine = IPreviewingStateMachine(self.machine, None)
+        return machine if machine is not None and machine._needs_preview else None
 
     def _apply_previewed(self, command: Value, context: CommandContext) -> Value:
         if self._previewing is not None:

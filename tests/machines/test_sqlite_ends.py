@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import random
-import sqlite3
 import subprocess
 import sys
 from pathlib import Path
@@ -27,9 +26,9 @@ class Recorder:
         own = node.machine._own
         execute = node.machine._execute
 
-        def copying_own(sql: str, parameters: tuple[object, ...] = ()) -> sqlite3.Cursor:
+        def copying_own(sql, *given):
             self.copy()
-            return own(sql, parameters)  # type: ignore[arg-type]
+            return own(sql, *given)  # type: ignore[arg-type]
 
         def copying_execute(*arguments: object) -> Value:
             self.copy()

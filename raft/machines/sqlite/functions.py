@@ -60,8 +60,8 @@ class LogAnswers:
 
     def begin(self, context: Context) -> None:
         """Begin a command."""
-        self._context, self.told = context, Told()
-        self.repeat(self.told)
+        self._context, self._again = context, []
+        self.told = self._running = Told()
 
     def repeat(self, told: Told) -> None:
         """Give the answers in `told` again, before any new ones."""

@@ -34,13 +34,13 @@ import math
 import os
 import secrets
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from threading import Timer
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
-from attrs import frozen
+from attrs import define
 from zope.interface import implementer
 
 from raft.errors import CommandError, RaftError, StateMachineFailed
@@ -87,9 +87,9 @@ from raft.machines.sqlite.migrations import Migration, migration_of
 from raft.machines.sqlite.parameters import Parameters, Statement
 from raft.machines.sqlite.portability import doubtful_definitions
 from raft.machines.sqlite.queries import Queries
-from raft.machines.sqlite.rules import Scalar, may_command, refuse_words
+from raft.machines.sqlite.rules import may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
-from raft.machines.sqlite.statements import Room, parameters_of, run, run_portably
+from raft.machines.sqlite.statements import Room, checked_parameters, run, run_portably
 from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
 from raft.replica.durable import IPreviewingStateMachine, NeedsNewBatch
@@ -111,17 +111,19 @@ _SETTINGS = (
 
 _ANY_TEMPORARY = "SELECT 1 FROM temp.sqlite_schema LIMIT 1"
 _READ_NOTES = "SELECT key, value FROM _raft_notes"
-_STORE_NOTE = "INSERT OR REPLACE INTO _raft_notes VALUES (?, ?)"
+_STORE_NOTE = (
+    "INSERT INTO _raft_notes VALUES (?, ?) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
+)
 _REMOVE_NOTE = "DELETE FROM _raft_notes WHERE key = ?"
 MAKE_NOTES = (
     "CREATE TABLE IF NOT EXISTS _raft_notes (key BLOB PRIMARY KEY, value BLOB NOT NULL)"
     " WITHOUT ROWID"
 )
 
-Opened = TypeVar("Opened", sqlite3.Connection, Queries, Functions)
+Opened = TypeVar("Opened", sqlite3.Connection, sqlite3.Cursor, Queries, Functions)
 
 
-@frozen
+@define
 class _Command:
     """A command, with its entry and the version in force at it."""
 
@@ -162,6 +164,8 @@ class SQLiteDatabase:
         self._query_steps = query_steps
         self._generation = 0
         self._database: sqlite3.Connection | None = None
+        self._cursor: sqlite3.Cursor | None = None
+        """Runs the machine's own statements."""
         self._queries: Queries | None = None
         self._functions: Functions | None = None
         self._restored: Path | None = None
@@ -220,7 +224,7 @@ class SQLiteDatabase:
         database.execute(f"PRAGMA journal_size_limit = {_KEPT_WAL_BYTES}")
         for setting in _SETTINGS:
             database.execute(f"PRAGMA {setting}")
-        database.execute(MAKE_NOTES)
+        self._cursor = database.execute(MAKE_NOTES)
         self._known.clear()
         self._done.clear()
         self._has_foreign_keys = True
@@ -247,10 +251,14 @@ class SQLiteDatabase:
         self.progress += self._steps < math.inf
         return self._steps < 0
 
-    def _own(self, sql: str, parameters: Iterable[Scalar] = ()) -> list[Any]:
+    def _own(self, sql: str, parameters: Sequence[Any] = (), is_many: bool = False) -> list[Any]:
+        """Run a statement of the machine; if it `is_many`, once for each item of `parameters`."""
+        cursor = self._cursor or _open(self._cursor)
         self._is_own = True
         try:
-            return _open(self._database).execute(sql + self._mark, tuple(parameters)).fetchall()
+            if is_many:
+                return cursor.executemany(sql + self._mark, parameters).fetchall()
+            return cursor.execute(sql + self._mark, parameters).fetchall()
         except sqlite3.Error as error:
             # Nothing that a client sent can make one of the machine's own statements fail.
             raise StateMachineFailed(f"SQLite says {type(error).__name__}: {error}") from error
@@ -262,7 +270,7 @@ class SQLiteDatabase:
         for each in (self._queries, self._database, self._functions):
             if each is not None:
                 each.close()
-        self._queries = self._database = self._functions = None
+        self._queries = self._database = self._cursor = self._functions = None
         close_unused_descriptors()
 
     def switch(self, version: int) -> None:
@@ -291,24 +299,26 @@ class SQLiteDatabase:
         self._index_without_keys = self._postponed_index = -1
 
     def _store(self, notes: Mapping[bytes, bytes | None]) -> None:
-        for key, value in notes.items():
-            if value is None:
-                self._own(_REMOVE_NOTE, (key,))
-            else:
-                self._own(_STORE_NOTE, (key, value))
+        stored = [each for each in notes.items() if each[1] is not None]
+        self._own(_STORE_NOTE, stored, True)
+        if len(stored) < len(notes):
+            self._own(_REMOVE_NOTE, [(key,) for key in notes if notes[key] is None], True)
+
+    @property
+    def _needs_preview(self) -> bool:
+        return type(self).apply is not SQLiteDatabase.apply
 
     def _preview(self, command: Value, index: int) -> None:
         """See `IPreviewingStateMachine`."""
-        if type(self).apply is not SQLiteDatabase.apply:
-            has_foreign_keys = True
-            with suppress(CommandError):
-                if self.active_version >= 4 and (found := migration_of(_statements(command))):
-                    has_foreign_keys = found.has_foreign_keys
-            self._set_up_connection(has_foreign_keys, index)
+        has_foreign_keys = True
+        with suppress(CommandError):
+            if self.active_version >= 4 and (found := migration_of(_statements(command)[0])):
+                has_foreign_keys = found.has_foreign_keys
+        self._set_up_connection(has_foreign_keys, index)
 
     def apply(self, command: Value, context: Context) -> Value:
         """Run a command's statements; see the module."""
-        statements = _statements(command)
+        statements, is_single = _statements(command)
         try:
             results = self._apply(statements, context)
         except (RaftError, MemoryError, OSError):
@@ -320,7 +330,7 @@ class SQLiteDatabase:
             raise StateMachineFailed(f"{type(error).__name__} interrupted a command") from error
         finally:
             self._callbacks.check()
-        return results[0] if cast("list[Value]", command)[0] == "execute" else results
+        return results[0] if is_single else results
 
     def _apply(self, statements: list[Statement], context: Context) -> list[Value]:
         index, migration = context.index, None
@@ -379,7 +389,12 @@ class SQLiteDatabase:
     def _attempt(
         self, command: _Command, is_exact: bool = False, is_cleared: bool = False
     ) -> list[Value]:
-        self._own("SAVEPOINT command")
+        # To take back the first command of a batch is to take back the transaction.
+        has_savepoint = (
+            bool(self._done) or command.version < 4 or not _open(self._database).in_transaction
+        )
+        if has_savepoint:
+            self._own("SAVEPOINT command")
         self._suspects.clear()
         try:
             results = self._run(command, is_exact)
@@ -387,18 +402,19 @@ class SQLiteDatabase:
             full = ids.is_full(error)
             if isinstance(error, StateMachineFailed) and not full:
                 raise
-            self._take_back()
+            self._take_back(has_savepoint)
             if full and self._lacks_ids(command):
                 raise CommandError("sql", "the largest id of a table was used") from error
             raise
         if self._suspects and not is_cleared:
             suspects = sorted(self._suspects)
-            self._take_back()
+            self._take_back(has_savepoint)
             if self._meets_guard(command, suspects, "BEFORE", ids.HOLDS_THE_LARGEST):
                 raise CommandError("sql", "a row was inserted behind the largest id of its table")
             self._log.repeat(self._log.told)
             return self._attempt(command, is_exact=True, is_cleared=True)
-        self._own("RELEASE command")
+        if has_savepoint:
+            self._own("RELEASE command")
         return results
 
     def _run(self, command: _Command, is_exact: bool) -> list[Value]:
@@ -488,7 +504,7 @@ class SQLiteDatabase:
         # SQLite's counter has 32 bits and starts with the process.
         return {"changes": (database.total_changes - before) % 2**32, "rows": rows}
 
-    def _take_back(self) -> None:
+    def _take_back(self, has_savepoint: bool) -> None:
         """Restore the state before the command.
 
         If a statement that writes is interrupted, says OR ROLLBACK or finds no room, SQLite may
@@ -496,9 +512,11 @@ class SQLiteDatabase:
         before this one run again, and get the same answers from the log.
         """
         if _open(self._database).in_transaction:
-            self._own("ROLLBACK TO command")
-            self._own("RELEASE command")
-            return
+            if has_savepoint:
+                self._own("ROLLBACK TO command")
+                self._own("RELEASE command")
+                return
+            self._own("ROLLBACK")
         self._own("BEGIN IMMEDIATE")
         # After a failed ALTER TABLE, SQLite keeps the schema that was rolled back until it reads.
         self._own("SELECT 1 FROM sqlite_schema LIMIT 1")
@@ -524,7 +542,7 @@ class SQLiteDatabase:
         found = ids.meets_guard(
             self._own, tables, time, condition, lambda: self._run(command, True)
         )
-        self._take_back()
+        self._take_back(has_savepoint=True)
         return found
 
     # Queries.
@@ -660,17 +678,22 @@ def _open(opened: Opened | None) -> Opened:
     return opened
 
 
-def _statements(command: Value) -> list[Statement]:
+def _statements(command: Value) -> tuple[list[Statement], bool]:
+    """Return the statements of a command, and whether it is an `execute`."""
     match command:
-        case ["execute", str(sql), *rest] if len(rest) < 2:
-            return [(sql, parameters_of(rest))]
+        case ["execute", sql, given] if isinstance(sql, str):
+            return [(sql, checked_parameters(given))], True
+        case ["execute", str(sql)]:
+            return [(sql, [])], True
         case ["many", list(items)]:
-            return [_statement(item) for item in items]
+            return [_statement(item) for item in items], False
     raise CommandError("bad-command", 'expected ["execute", sql, parameters] or many')
 
 
 def _statement(item: Value) -> Statement:
     match item:
-        case [str(sql), *rest] if len(rest) < 2:
-            return sql, parameters_of(rest)
+        case [sql, given] if isinstance(sql, str):
+            return sql, checked_parameters(given)
+        case [str(sql)]:
+            return sql, []
     raise CommandError("bad-command", "each of many must be [sql, parameters]")

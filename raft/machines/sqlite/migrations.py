@@ -8,6 +8,7 @@ commit, so the machine does.
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterator
 from itertools import dropwhile, groupby
@@ -19,7 +20,7 @@ from raft.errors import CommandError, StateMachineFailed
 from raft.machines.sqlite.commands import Unclear, code_of
 from raft.machines.sqlite.parameters import Statement
 from raft.machines.sqlite.tables import Execute, quoted
-from raft.machines.sqlite.tokens import folded, tokens, unquoted, verb_of
+from raft.machines.sqlite.tokens import BEFORE_VERB, folded, tokens, unquoted, verb_of
 
 _SWITCH: Final = {
     **dict.fromkeys(("on", "true", "yes", "1"), True),
@@ -27,6 +28,7 @@ _SWITCH: Final = {
 }
 SETTINGS: Final = {"foreign_keys": True, "legacy_alter_table": False, "defer_foreign_keys": False}
 """The settings that a command may change, with the values that each command begins with."""
+_MAY_MIGRATE: Final = re.compile(rf"{BEFORE_VERB}(?ai:pragma|drop)", re.DOTALL)
 _UNAFFECTED: Final = frozenset({"", "pragma", "create", "select"})
 """These statements do the same with and without foreign keys."""
 
@@ -88,9 +90,13 @@ def migration_of(statements: list[Statement], are_keys_on: bool = True) -> Migra
     Raises:
         CommandError: its settings are refused.
     """
+    for sql, _ in statements:
+        if _MAY_MIGRATE.match(sql):
+            break
+    else:
+        if are_keys_on:
+            return None
     verbs = [verb_of(sql) for sql, _ in statements]
-    if are_keys_on and "pragma" not in verbs and "drop" not in verbs:
-        return None
     settings: dict[int, tuple[str, bool]] = {}
     replaced = list(statements)
     for at in (at for at, verb in enumerate(verbs) if verb == "pragma"):

@@ -25,7 +25,7 @@ from raft.machines.sqlite.files import connection
 from raft.machines.sqlite.parameters import Statement
 from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, query_refusal
 from raft.machines.sqlite.schema_check import check_schema
-from raft.machines.sqlite.statements import Room, parameters_of, run_portably
+from raft.machines.sqlite.statements import Room, checked_parameters, run_portably
 
 # The reactor's thread tries only queries of few steps, none of which takes longer than to copy a
 # value. This text bounds the steps between which SQLite cannot be interrupted.
@@ -53,8 +53,10 @@ def _schema(query: Value) -> list[Value] | None:
 
 def _statement(query: Value) -> Statement:
     match query:
-        case ["query", str(sql), *rest] if len(rest) < 2:
-            return sql, parameters_of(rest)
+        case ["query", sql, given] if isinstance(sql, str):
+            return sql, checked_parameters(given)
+        case ["query", str(sql)]:
+            return sql, []
     raise CommandError("bad-command", 'expected ["query", sql, parameters]')
 
 
@@ -94,7 +96,7 @@ class _Reader:
     def ask(self, statement: Statement) -> Value:
         self._denial = ""
         try:
-            rows, columns = run_portably(self.connection, *statement, Room())
+            rows, columns = run_portably(self.connection, statement[0], statement[1], Room())
         except CommandError as error:
             if self._denial and error.reason == "sql":
                 raise CommandError("sql", f"SQLITE_ERROR: {self._denial}") from error
@@ -194,9 +196,10 @@ class Queries:
         if len(statement[0]) <= _SMALL_TEXT:
             self._pauses = 0
             # If it is refused for any reason, a view gives the right error.
-            with suppress(CommandError):
+            try:
                 return self._small.ask(statement)
-            self._limit_small()
+            except CommandError:
+                self._limit_small()
         raise LongQuery
 
     def view(self, most_steps: int | None) -> ReadView:

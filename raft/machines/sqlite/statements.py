@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 from itertools import dropwhile
-from typing import Final, cast
+from typing import Any, Final
 
 from attrs import define
 
@@ -40,6 +40,9 @@ _WRONG_TYPE: Final = 3091
 _MALFORMED: Final = "not one statement, or not its parameters"
 """`raft sql` of every release recognises this refusal by its word "statement"."""
 
+_SIZED: Final = (str, bytes)
+_SCALARS: Final = (int, str, float, bytes, type(None))
+
 Row = tuple[Scalar, ...]
 
 
@@ -59,20 +62,24 @@ class Room:
 
     def rows_of(self, cursor: Iterable[Row]) -> list[Value]:
         """Take all rows of `cursor`; raise `CommandError` if there is no room for them."""
-        rows: list[Value] = []
+        rows: list[Any] = []
         for row in cursor:
-            rows.append(cast("Value", list(row)))
-            self.take(1, sum(len(each) if isinstance(each, (str, bytes)) else 9 for each in row))
+            rows.append(list(row))
+            size_bytes = 0
+            for each in row:
+                size_bytes += len(each) if isinstance(each, _SIZED) else 9
+            self.take(1, size_bytes)
         return rows
 
 
-def parameters_of(rest: list[Value]) -> Parameters:
-    """Return the parameters that follow a statement's text, if any; raise `CommandError`."""
-    given = rest[0] if rest else []
+def checked_parameters(given: Any) -> Parameters:
+    """Return the value that follows a statement's text; raise `CommandError` if it is unfit."""
     if isinstance(given, (list, dict)):
-        values = given.values() if isinstance(given, dict) else given
-        if all(each is None or isinstance(each, (int, float, str, bytes)) for each in values):
-            return cast("Parameters", given)
+        for each in given if isinstance(given, list) else given.values():
+            if not isinstance(each, _SCALARS):
+                break
+        else:
+            return given
     raise CommandError("bad-command", "parameters must be a list or dict of plain scalars")
 
 
@@ -88,8 +95,8 @@ def run(
     try:
         cursor = connection.execute(sql, parameters)
         try:
-            columns: list[Value] = [column[0] for column in cursor.description or ()]
-            return room.rows_of(cursor), columns
+            description = cursor.description
+            return room.rows_of(cursor), [each[0] for each in description] if description else []
         finally:
             cursor.close()
     except sqlite3.Error as error:
@@ -108,11 +115,12 @@ def run_portably(
 
     Queries use this, and commands from version 4 on.
     """
-    for each in parameters.values() if isinstance(parameters, dict) else parameters:
+    for each in parameters if isinstance(parameters, list) else parameters.values():
         if isinstance(each, int) and not -(2**63) <= each < 2**63:
             raise CommandError("bad-command", f"{_MALFORMED}: an integer has more than 64 bits")
     try:
-        return run(connection, *portable(sql, parameters), room)
+        text, bound = portable(sql, parameters)
+        return run(connection, text, bound, room)
     except CommandError as error:
         cause = error.__cause__
         if str(cause) == _REFUSED_BY_FUNCTION:

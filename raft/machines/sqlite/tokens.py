@@ -13,9 +13,10 @@ COMMENT: Final = r"--[^\n]*+|/\*(?>.*?\*/|.*)"
 # Python 3.11.2 matches a group with a possessive quantifier wrongly, so these groups are atomic.
 QUOTED: Final = r"""(?>(?:'[^']*+')+|(?:"[^"]*+")+|(?:`[^`]*+`)+|\[[^\]]*+\])"""
 LETTER: Final = r"[\w$\x80-\U0010ffff]"
+BEFORE_VERB: Final = rf"(?>(?:{SPACE}|{COMMENT}|;)*)"
 
 _TOKEN: Final = re.compile(rf"{SPACE}|{COMMENT}|(?P<token>{QUOTED}|{LETTER}++|.)", re.DOTALL)
-_VERB: Final = re.compile(rf"(?>(?:{SPACE}|{COMMENT}|;)*)({LETTER}+)", re.DOTALL)
+_VERB: Final = re.compile(rf"{BEFORE_VERB}({LETTER}+)", re.DOTALL)
 _ASCII_LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 _INITIALLY: Final = re.compile("initially", re.IGNORECASE)
 
