@@ -48,7 +48,7 @@ class PeerLimits:
         stall_seconds: after this time without a byte taken, a connection is closed.
         unacknowledged_seconds: the same without an acknowledgement by the other computer.
         redial_seconds: the longest wait between two dials.
-        strangers: connections that may wait for their handshake at one time; the
+        unauthenticated: connections that may wait for their handshake at one time; the
             oldest goes when one more arrives.
         connections: accepted connections in all.
     """

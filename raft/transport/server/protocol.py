@@ -75,7 +75,7 @@ class ClientLimits:
         connections: connections in all.
         connections_of_address: connections from one address.
         timeout_seconds: the timeout of a question that names none.
-        strangers: with TLS, connections that have not proved a name yet; the oldest goes.
+        unauthenticated: with TLS, connections that have not proved a name yet; the oldest goes.
     """
 
     box_bytes: int = (4 << 20) + (64 << 10)
