@@ -74,7 +74,7 @@ def test_a_save_is_reported_once_however_the_race_falls(falls, reporter):
     race = Race(falls)
     race.run()
     assert race.reported == [reporter]
-    assert race._bell.locked()
+    assert race._done_signal.locked()
 
 
 def test_a_wait_that_was_won_in_the_last_moment_is_none_in_vain():

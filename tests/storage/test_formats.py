@@ -176,7 +176,7 @@ def versioned(magic, version, rest):
 def test_a_newer_segment_is_refused_by_its_number():
     """sc-F27."""
     header = versioned(segments.MAGIC, 2, struct.pack("<QQQQ", 1, 1, 0, 0))
-    with pytest.raises(BadConfiguration, match="log format 2, this program knows up to 1"):
+    with pytest.raises(BadConfiguration, match=r"log format 2, but .* only up to 1"):
         segments.decode_header(header, "path", 1, 0, 4096)
 
 
@@ -292,7 +292,7 @@ def test_the_entries_of_a_change_of_members_come_back():
 @pytest.mark.parametrize(
     ("number", "owner", "size_bytes", "reason"),
     [
-        (2, 9, 4096, "says segment 2, its header 1"),
+        (2, 9, 4096, "as segment 2, but its header says 1"),
         (1, 8, 4096, "another data directory"),
         (1, 9, 4095, "it had 4096 bytes"),
     ],

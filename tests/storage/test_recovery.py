@@ -195,25 +195,25 @@ FIRST = [opening(), record(1)]
     [
         (encode_segment(2, 1), "kind 131 is out of place"),
         (encode(2, 1, 0, 140, b""), "kind 140 is unknown"),
-        (VOTE + record(2) + VOTE, "entry 0 of term 3 after 2 of 1"),
-        (record(3), "entry 3 of term 1 after 1 of 1"),
-        (record(1), "entry 1 of term 1 after 1 of 1"),
-        (record(2, 0), "entry 2 of term 0 after 1 of 1"),
-        (record(2, 2) + record(3, 1), "entry 3 of term 1 after 2 of 2"),
+        (VOTE + record(2) + VOTE, "entry 0 of term 3 follows entry 2 of term 1"),
+        (record(3), "entry 3 of term 1 follows entry 1 of term 1"),
+        (record(1), "entry 1 of term 1 follows entry 1 of term 1"),
+        (record(2, 0), "entry 2 of term 0 follows entry 1 of term 1"),
+        (record(2, 2) + record(3, 1), "entry 3 of term 1 follows entry 2 of term 2"),
         (record(2, 4), "before that term was saved"),
         (record(2)[:-1] + b"!", "wrong length or checksum"),
         (record(2)[:-1], "wrong length or checksum"),
         (encode(2, 1, 0, 1, b"\0")[:-1], "wrong length or checksum"),
-        (record(2) + encode(3, 1, 0, 128, b""), "entry 3 of term 1 after 2 of 1"),
+        (record(2) + encode(3, 1, 0, 128, b""), "entry 3 of term 1 follows entry 2 of term 1"),
         (record(2) + record(3)[:32], "truncated header"),
         (record(2)[:20], "truncated header"),
         (VOTE[:-1], "past the end"),
         (VOTE[:-1] + b"!", "wrong checksum"),
-        (encode(0, 3, 0, Kind.HARD_STATE, b"\x02a"), "unknown form"),
+        (encode(0, 3, 0, Kind.HARD_STATE, b"\x02a"), "unknown format"),
         (encode(0, 3, 0, Kind.HARD_STATE, b"\x01\xff"), "not UTF-8"),
         (encode_truncate(3, 1), "the log ends at 2"),
         (encode_mark(Mark(2, 1, 1, 0), How.KEEP_LOG), "a log that ends at 2"),
-        (encode(2, 1, 0, Kind.SNAPSHOT, b""), "no snapshot mark"),
+        (encode(2, 1, 0, Kind.SNAPSHOT, b""), "malformed snapshot mark"),
         (encode(2, 1, 0, Kind.CONFIGURATION, b"\xc1"), "no configuration"),
     ],
 )
@@ -245,7 +245,7 @@ def test_a_segment_begins_with_where_it_begins_and_says_so_once(bodies):
 @pytest.mark.parametrize("begins", [(3, 1), (1, 1), (2, 2), (2, 0)])
 def test_a_segment_goes_on_where_the_one_before_ended(begins):
     """D1: the entry and the term before it, both."""
-    place = refused(log_of(FIRST, [opening(*begins)]), "the segment goes on with entry")
+    place = refused(log_of(FIRST, [opening(*begins)]), "the segment begins with entry")
     assert place == (2, BLOCK)
     assert recovered(log_of(FIRST, [opening(2, 1)])).segment_index.next_index == 2
 
@@ -253,8 +253,10 @@ def test_a_segment_goes_on_where_the_one_before_ended(begins):
 def test_a_log_without_entries_goes_on_after_the_term_of_its_snapshot():
     anew = encode_mark(Mark(9, 2, 10, 9), How.DISCARD_LOG)
     assert recovered(log_of([opening(), anew], [opening(10, 2)])).segment_index.first == 10
-    refused(log_of([opening(), anew], [opening(10, 1)]), "the segment goes on with entry")
-    refused(log_of([opening(), anew, record(10, 1)]), "entry 10 of term 1 after 9 of 2")
+    refused(log_of([opening(), anew], [opening(10, 1)]), "the segment begins with entry")
+    refused(
+        log_of([opening(), anew, record(10, 1)]), "entry 10 of term 1 follows entry 9 of term 2"
+    )
 
 
 def test_the_last_segment_may_be_full_to_its_last_byte():
@@ -264,13 +266,16 @@ def test_the_last_segment_may_be_full_to_its_last_byte():
     log = recovered(log_of([*FIRST, filled, b""]))
     assert log.segment_index.next_index == 3
     assert refused(
-        log_of([*FIRST, record(2, size=room - 10 - HEADER_BYTES) + b"x" * 10]), "cannot be"
+        log_of([*FIRST, record(2, size=room - 10 - HEADER_BYTES) + b"x" * 10]), "content is invalid"
     ) == (
         1,
         after(*FIRST),
     )
     short = record(2, size=room - frames.HEADER_BYTES - HEADER_BYTES - 10)
-    assert refused(log_of([*FIRST, short, b"x" * 10]), "cannot be") == (1, after(*FIRST, short))
+    assert refused(log_of([*FIRST, short, b"x" * 10]), "content is invalid") == (
+        1,
+        after(*FIRST, short),
+    )
 
 
 @pytest.mark.parametrize(("kept", "sealed"), [([], False), ([b""], True)])
@@ -325,10 +330,10 @@ def test_a_frame_out_of_its_place_is_told_where_it_stands():
     """D1, sc-F21: within a segment the frame itself, between two the one that is gone."""
     made, _, _ = chained([*FIRST, record(2), record(3)])
     lost = {segments.name(1): segment_of(1, [made[0], made[1], made[3]])}
-    assert refused(lost, "frame 4 stands where 3 must follow") == (1, after(*FIRST))
+    assert refused(lost, "frame 4 instead of frame 3") == (1, after(*FIRST))
     unchained, _, _ = chained([record(2)], 1, 2, 999)
     wrong = {segments.name(1): segment_of(1, [made[0], made[1], *unchained])}
-    assert refused(wrong, "frame 3 stands where 3 must follow") == (1, after(*FIRST))
+    assert refused(wrong, "frame 3 instead of frame 3") == (1, after(*FIRST))
 
     def followed(sequence, previous):
         again, _, _ = chained([opening(2, 1)], 2, sequence, previous)
@@ -336,7 +341,7 @@ def test_a_frame_out_of_its_place_is_told_where_it_stands():
 
     _, sequence, previous = chained(FIRST)
     assert recovered(followed(sequence, previous)).segment_index.next_index == 2
-    assert refused(followed(sequence - 1, previous), "stands where 3 must follow") == (2, BLOCK)
+    assert refused(followed(sequence - 1, previous), "instead of frame 3") == (2, BLOCK)
     place = refused(followed(sequence, previous + 1), "frame 3 is damaged")
     assert place == (1, after(*FIRST))
     place = refused(followed(sequence + 1, previous), "frame 3 is damaged")

@@ -193,7 +193,7 @@ def test_a_frame_that_stands_in_a_later_one_s_place_is_not_believed(following):
     content = bytearray(files[name])
     content[new:new_end] = content[old:old_end]
     wrong = {**files, name: bytes(content)}
-    with pytest.raises(StorageDamaged, match="stands where"):
+    with pytest.raises(StorageDamaged, match="instead of frame"):
         recovered(ImaginedDisk.holding(wrong))
     with pytest.raises(StorageDamaged, match="its last term and vote"):
         planned(wrong)

@@ -396,7 +396,7 @@ def test_the_snapshot_before_serves_and_is_the_one_that_counts(told):
     node = Node(damaged(disk, 4))
     assert node.open().snapshot.index == 2
     assert node.store._writer.segment_index.mark == Mark(2, 1, 3, 2)
-    assert told.count("snapshot refused, looking for the one before: {error}") == 1
+    assert told.count("snapshot refused, trying the previous one: {error}") == 1
     node = Node(damaged(disk, 2, 4))
     assert node.open().snapshot is None
     assert node.store._writer.segment_index.mark is None
@@ -470,5 +470,5 @@ def test_a_snapshot_and_the_log_that_it_replaced_have_one_term():
     store = filled(disk)
     snapshot(store, evolve(META, term=2), marked=False)
     store._writer.write_mark(MarkSave(1, 4, 1, False, 5))
-    with pytest.raises(StorageDamaged, match="the snapshot says term 2, the log term 1"):
+    with pytest.raises(StorageDamaged, match="has term 2, but its log entry has term 1"):
         Node(disk).open()

@@ -269,7 +269,7 @@ def test_a_disk_that_fails_is_not_waited_for(writer):
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     writer.files.fault = fault
-    writer.wait_for_room = lambda: pytest.fail("it waits for room")
+    writer.wait_for_space = lambda: pytest.fail("it waits for room")
     with pytest.raises(OSError, match="Input/output"):
         writer.write(entries(SEGMENT_BYTES))
     assert not writer.full

@@ -35,7 +35,7 @@ class FailingWriter:
     pressed: bool = False
     untidy: bool = False
     segment_index: Any = None
-    wait_for_room: Any = None
+    wait_for_space: Any = None
 
     def _call(self, name: str) -> None:
         self.calls.append(name)
@@ -290,7 +290,7 @@ def test_a_full_disk_is_asked_for_room_now_and_then(desk: Desk, told: list[str])
     desk.turn(save(1))
     assert desk.asked() == [[1], "tidy"]
     assert len(told) == 1
-    assert told[0].startswith("{path}: no room")
+    assert told[0].startswith("{path}: no space")
     for ticket in (2, 3):
         desk.now += RETRY_SECONDS / 4
         desk.turn(save(ticket))
@@ -304,7 +304,7 @@ def test_a_full_disk_is_asked_for_room_now_and_then(desk: Desk, told: list[str])
     desk.becomes_full = False
     assert desk.turn()
     assert desk.asked() == ["tidy"]
-    assert told[1:] == ["{path}: there is room again"]
+    assert told[1:] == ["{path}: the disk has free space again"]
     desk.turn(save(5))
     assert desk.asked() == [[5], "tidy"]
     assert len(told) == 2
@@ -400,7 +400,7 @@ def test_a_save_that_needs_a_segment_waits_for_room_until_the_end(
     snapshots: Any = Snapshots()
     saved: list[int] = []
     writing = WriterThread(writer, snapshots, queue, saved.append, failed.append, finished.set)
-    wait_for_room = writing._wait_for_room
+    wait_for_space = writing._wait_for_space
 
     def noted() -> bool:
         waits.append(writer.full)
@@ -408,14 +408,14 @@ def test_a_save_that_needs_a_segment_waits_for_room_until_the_end(
             writing.ending.set()
         elif len(waits) == 3:
             script.disk.is_full = False
-        return wait_for_room()
+        return wait_for_space()
 
     script.disk.is_full = True
     records = encode(script.end, script.term, 0, Kind.COMMAND, bytes(SEGMENT_BYTES))
     first = script.end
     writing.start()
-    assert writer.wait_for_room == wait_for_room
-    writer.wait_for_room = noted
+    assert writer.wait_for_space == wait_for_space
+    writer.wait_for_space = noted
     queue.put((script.ticket + 1, None, None, first, first + 1, records))
     queue.put((script.ticket + 2, None, None, first + 1, first + 1, b""))
     queue.put(None)
@@ -423,7 +423,7 @@ def test_a_save_that_needs_a_segment_waits_for_room_until_the_end(
     writing.join()
     assert waits == ([True] if ends else [True] * 3)
     # That the disk is full was said, and that it is no longer.
-    assert writing._told_full is ends
+    assert writing._logged_full is ends
     assert (not failed and saved) if not ends else (isinstance(failed[0], StorageFailed))
     if not ends:
         assert not writer.full

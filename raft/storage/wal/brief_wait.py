@@ -1,15 +1,16 @@
-"""A brief wait for a save: if it ends soon, the waiting thread learns that in the same turn.
+"""A brief blocking wait for a save, so that a fast fsync completes in the same reactor turn.
 
-The writer thread reports a save through the reactor: a pipe is written, the reactor wakes, reads
-it, and takes another turn. On a quick disk that takes as long as the save itself. If nothing else
-is under way, the reactor's thread can as well wait. A disk that hangs holds it up for
-`MOST_SECONDS`, and is waited for again only after `QUICK_SAVES` quick saves in a row.
+Normally the writer thread reports a save through the reactor: it writes to a pipe, and the reactor
+wakes up, reads the pipe and takes another turn. On a fast disk that takes as long as the save
+itself. If no other save is in flight, the reactor thread may as well block. A disk that hangs
+delays it by `MOST_SECONDS`, after which it does not wait again until `QUICK_SAVES` consecutive
+saves have been fast.
 
     WAITING -- the writer is done --> DONE   the waiting thread reports the save, in its turn
        |
        +------ time has run out ---> LEFT    the writer reports it, through the reactor
 
-Both go under a lock, so a save is reported exactly once, by the thread that comes first.
+Both transitions hold a lock, so a save is reported exactly once, whichever thread comes first.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import Final
 from attrs import define, field
 
 MOST_SECONDS: Final = 0.002
-"""The longest wait for a save: an election timeout is a hundred times as long."""
+"""The longest wait for a save, about a hundredth of an election timeout."""
 QUICK_SECONDS: Final = 0.0015
 """The longest save that counts as quick."""
 QUICK_SAVES: Final = 8
@@ -37,39 +38,40 @@ class Wait(Enum):
     LEFT = auto()
 
 
-def _silent_bell() -> Lock:
-    bell = Lock()
-    bell.acquire()
-    return bell
+def _locked_lock() -> Lock:
+    lock = Lock()
+    lock.acquire()
+    return lock
 
 
 @define(eq=False)
 class BriefWait:
-    """The wait of one thread, the reactor's, for another one, the writer.
+    """Lets the reactor thread block briefly until the writer thread has finished a save.
 
-    `begin`, hand the save over, `end`: that is the reactor's thread. The writer calls `is_taken`
-    when it is done. Invariant: the bell is free only between DONE and the return of `end`.
+    The reactor thread calls `begin`, queues the save, and calls `end`. The writer calls `is_taken`
+    when the save is durable. `_done_signal` is a lock that serves as a signal: it is unlocked only
+    between the transition to DONE and the return of `end`.
 
     Attributes:
         most_seconds: the longest wait for a save.
-        quick_saves: the number of quick saves in a row that allow another wait.
+        quick_saves: how many consecutive saves must be fast before waiting resumes.
     """
 
     most_seconds: float = MOST_SECONDS
     quick_saves: int = QUICK_SAVES
     durations: deque[float] = field(factory=lambda: deque(maxlen=1 << 15))
-    """The seconds of each recent save, for metrics."""
+    """The duration of each recent save in seconds, for metrics."""
     _state: Wait = Wait.LEFT
     _ticket: int = 0
     _owed_saves: int = 0
-    """The number of quick saves that are missing for another wait."""
+    """How many more saves must be fast before waiting resumes."""
     _lock: Lock = field(factory=Lock)
-    _bell: Lock = field(factory=_silent_bell)
+    _done_signal: Lock = field(factory=_locked_lock)
 
     def begin(self, ticket: int) -> bool:
-        """Prepare to wait for `ticket`, the only save under way; return False if there is no wait.
+        """Prepare to wait for `ticket`, the only save in flight; return False if waiting is off.
 
-        Call it before the writer can know of the save, and `end` when it does.
+        Call this before queueing the save, and `end` afterwards.
         """
         if self._owed_saves:
             return False
@@ -77,24 +79,24 @@ class BriefWait:
         return True
 
     def end(self) -> bool:
-        """Wait; return whether the save is durable: then nothing else reports it."""
+        """Wait for the save; return True if it is durable, in which case the caller reports it."""
         if not self.pause(self.most_seconds):
             with self._lock:
                 if self._state is Wait.WAITING:
                     self._state = Wait.LEFT
                     self._owed_saves = self.quick_saves
                     return False
-            # The writer came between the end of the pause and the lock.
-            self._bell.acquire()
+            # The writer finished after the timeout, but before this thread took the lock.
+            self._done_signal.acquire()
         self._state = Wait.LEFT
         return True
 
     def pause(self, seconds: float) -> bool:
-        """Let the writer write, for `seconds` at most; return whether the bell has rung."""
-        return self._bell.acquire(timeout=seconds)
+        """Block for at most `seconds`; return whether the writer signalled completion."""
+        return self._done_signal.acquire(timeout=seconds)
 
     def is_taken(self, ticket: int, took_seconds: float) -> bool:
-        """Tell the writer, which is done with `ticket`, whether a waiting thread reports it."""
+        """Record that `ticket` is durable; return True if the waiting thread will report it."""
         self.durations.append(took_seconds)
         with self._lock:
             if took_seconds > QUICK_SECONDS:
@@ -104,5 +106,5 @@ class BriefWait:
             if self._state is not Wait.WAITING or ticket != self._ticket:
                 return False
             self._state = Wait.DONE
-            self._bell.release()
+            self._done_signal.release()
         return True

@@ -1,4 +1,4 @@
-r"""Frames: what is written and synced at once, and therefore what tears at once [RULES D1].
+r"""Frames of the log: the unit that is written and fsynced, and that a crash can tear [RULES D1].
 
 A frame wraps whole records. Layout, little-endian:
 
@@ -10,9 +10,9 @@ A frame wraps whole records. Layout, little-endian:
     sequence   u64      one more than the frame before, through all segments; the first is 1
     body       length bytes of whole records
 
-Frame n is written only after the sync of frame n-1 returned. A valid frame n therefore
-proves that n-1 was durable, and what follows the last valid frame is either a torn frame that
-was never acknowledged (nothing valid comes after it) or damage (something does).
+Frame n is written only after the fsync of frame n-1 has returned, so a valid frame n proves that
+n-1 was durable. Invalid bytes are therefore either a torn frame that was never acknowledged, if no
+valid frame follows them, or damage, if one does.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Frame(NamedTuple):
 def encode_header(
     segment: int, sequence: int, previous: int, body: Sequence[bytes]
 ) -> tuple[bytes, int]:
-    """Return the header of a frame around the pieces of `body`, and its checksum."""
+    """Return the header and the checksum of the frame whose body is the chunks in `body`."""
     covered = _COVERED.pack(previous, sum(map(len, body)), segment, sequence)
     checksum = crc32(covered)
     for chunk in body:
@@ -66,7 +66,7 @@ def find(content: memoryview, offset: int, segment: int) -> Frame | None:
 
 
 def plain_body(content: bytes, frame: Frame, cipher: FileCipher | None) -> bytes:
-    """Return the records of a frame; raise `NotAuthentic` if encrypted ones were changed."""
+    """Return a frame's records, decrypted if necessary; raise `NotAuthentic` if that fails."""
     body = content[frame.body : frame.end]
     return cipher.decrypt(frame.sequence, body) if cipher and body else body
 
@@ -74,8 +74,8 @@ def plain_body(content: bytes, frame: Frame, cipher: FileCipher | None) -> bytes
 def successor(content: bytes, offset: int, segment: int, sequence: int) -> int | None:
     """Return where a valid frame numbered `sequence` or above starts, after `offset`; or None.
 
-    Such a frame proves that the bytes at `offset`, which are no valid frame, once were one that
-    was synced. A payload cannot forge one: it would have to guess the segment's id.
+    Such a frame proves that the invalid bytes at `offset` were once a durable frame. A command's
+    payload cannot forge one, because it would have to guess the segment's random id.
     """
     view = memoryview(content)
     while (offset := content.find(MAGIC, offset + 1)) != -1:

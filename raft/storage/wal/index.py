@@ -1,9 +1,9 @@
-"""The segment index: what the log on disk holds, as frames are written one after the other.
+"""The segment index: an in-memory map of the log on disk, updated as each frame is written.
 
-A `SegmentIndex` is changed by the same few verbs when frames are written and when they are read
-back after a restart: so recovery cannot differ from writing. It keeps one `Span` for each
-stretch of about 64 KiB of frames and nothing for each entry, so that its memory is bounded by
-the log's bytes, even if the entries are small.
+The same few methods update a `SegmentIndex` when frames are written and when they are replayed
+after a restart, so recovery arrives at the state that the writer had. The index keeps one `Span`
+per 64 KiB or so of frames and nothing per entry. Its memory therefore depends on the size of the
+log in bytes, however small the entries are.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ SPAN_BYTES = 65536
 class Span:
     """Consecutive entries from `first` on, in the frames at [offset, stop) of one segment.
 
-    Invariant: the entries of its frames are consecutive. The span ends where the next one begins,
-    or the log ends: later entries in its frames were truncated.
+    The entries in its frames have consecutive indexes. A span ends where the next span begins or
+    the log ends. Any later entries in its frames have been truncated.
     """
 
     first: int
@@ -36,7 +36,7 @@ class Span:
 
 @define(eq=False)
 class SegmentIndex:
-    """The log's state on disk: entries [first, next_index), hard state, newest mark."""
+    """The state of the log on disk: entries [first, next_index), hard state and snapshot mark."""
 
     hard_state: HardState = HardState()
     mark: Mark | None = None
@@ -49,28 +49,30 @@ class SegmentIndex:
     spans: list[Span] = field(factory=list)
     _firsts: list[int] = field(factory=list)
     _grows: bool = False
-    """Whether the last span may take the next frame."""
+    """Whether the last span may be extended by the next frame."""
 
     @property
     def bound(self) -> int:
-        """Entries below this index may go: neither the log nor a snapshot needs them."""
+        """The lowest index that must be kept; the entries before it may be deleted."""
         return self.mark.bound if self.mark else 1
 
     def open_segment(self, segment: Segment) -> None:
-        """Go on in `segment`."""
+        """Make `segment` the one that receives new frames."""
         segment.start = self.next_index
         self.segments.append(segment)
         self._grows = False
 
     def begin_at(self, next_index: int, prev_term: int) -> None:
-        """Let the log begin here: the segments before are gone."""
+        """Set the start and the end of the log to `next_index`, after an entry of `prev_term`."""
         self.first = self.next_index = next_index
         self.prev_term = prev_term
 
     def append(self, start: int, end: int, segment: Segment, offset: int, stop: int) -> None:
-        """Take entries [start, end), which stand in the frame at [offset, stop)."""
+        """Record that entries [start, end) are in the frame at [offset, stop) of `segment`."""
         if start != self.next_index:
-            raise InvariantViolated(f"entry {start} appended where {self.next_index} must follow")
+            raise InvariantViolated(
+                f"entry {start} was appended, but the next index is {self.next_index}"
+            )
         span = self.spans[-1] if self._grows else None
         if span is not None and stop - span.offset <= SPAN_BYTES:
             span.stop = stop
@@ -97,7 +99,7 @@ class SegmentIndex:
             self.begin_at(start, prev_term)
 
     def set_mark(self, mark: Mark, keep_log: bool) -> None:
-        """Take the mark of a snapshot; without `keep_log` the log is empty after it."""
+        """Record a snapshot mark. Without `keep_log`, also discard all entries."""
         if keep_log and mark.index >= self.next_index:
             raise InvariantViolated(
                 f"snapshot mark {mark.index} keeps a log that ends at {self.next_index}"
@@ -135,7 +137,7 @@ class SegmentIndex:
             return None
         found = bisect_right(self._firsts, index) - 1
         if found < 0:
-            raise InvariantViolated(f"entry {index} has no place on disk")
+            raise InvariantViolated(f"entry {index} is missing from the segment index")
         following = found + 1
         end = self._firsts[following] if following < len(self._firsts) else self.next_index
         return self.spans[found], end

@@ -1,23 +1,22 @@
 """The write-ahead log: `IStorage` on files, with one writer thread.
 
-The reactor's thread puts tuples on a queue and reads; the writer thread does everything that
-waits for a disk. Each time round it takes all that is queued, writes it as one
-frame, syncs once, and reports the highest ticket: the slower the disk, the larger the
-batches [RULES D1]. While it has nothing to write it prepares the next segment and removes
-old ones, a small step at a time.
+The reactor thread queues saves and reads entries. The writer thread does the writes and fsyncs. In
+each iteration it takes everything that is queued, writes it as one frame, fsyncs once, and reports
+the highest ticket (the sequence number of a save). The slower the disk, the larger the batches
+[RULES D1]. While it is idle, it prepares the next segment and deletes old ones in small steps.
 
-The queue itself has no bound: its entries have passed the core's bound on uncommitted bytes
-(a leader) or the transport's bound on bytes in flight (a follower).
+The queue itself is unbounded. Its size is limited by the core's limit on uncommitted bytes on a
+leader, and by the transport's limit on bytes in flight on a follower.
 
-The rules kept here; T is the shortest election timeout:
+This package keeps the following rules:
 
-D1  A write is one frame, chained to the one before, and written once that one is synced: a torn
-    last frame was never acknowledged, and a bad one before it is damage.
+D1  Each write is one frame, chained to the previous frame and written only after its fsync. So a
+    torn last frame was never acknowledged, and an invalid earlier frame is damage.
 D2  A truncation is a record of its own. Saves are acknowledged by ticket, never by index.
-D3  After the first failed write or sync the server acknowledges nothing more.
-D4  A full disk is noticed when the next file of the log is made, with space reserved for terms
-    and votes: writes are refused, reads and votes go on.
-D5  No answer depends on data that only the system's cache has.
+D3  After the first failed write or fsync, the node acknowledges nothing more.
+D4  A full disk is detected when the next segment is created, while space is still reserved for
+    terms and votes. Writes are then refused, but reads and elections continue.
+D5  No response depends on data that is only in the page cache.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ from raft.storage.wal.thread import MakeWriter, Queued, WriterThread
 from raft.storage.wal.writer import LogWriter, MarkSave
 
 MOST_WAITED_BYTES = 16 << 10
-"""Larger saves are not waited for: others arrive meanwhile and join them."""
+"""The largest save for which the reactor blocks. Larger ones gain more from being batched."""
 
 _log = Logger(namespace="raft.storage")
 
@@ -51,12 +50,12 @@ _log = Logger(namespace="raft.storage")
 @implementer(IStorage)
 @define(eq=False)
 class WriteAheadLog:
-    """Stable storage of one server in one directory.
+    """The stable storage of one node, in one directory.
 
-    The directory must exist, and be locked by the caller (`DataDirectory` does both).
-    `incarnation` is that of the data directory (16 hexadecimal digits): files that carry
-    another one are refused. Errors are raised as `raft.errors` of the storage branch.
-    `queue` and `make_writer` replace the queue and the thread, for simulations.
+    The directory must exist and be locked by the caller; `DataDirectory` ensures both.
+    `incarnation` is the id of the data directory, in 16 hexadecimal digits, and files with another
+    id are rejected. Failures are raised as the storage errors of `raft.errors`. Simulations pass
+    `queue` and `make_writer` to replace the queue and the thread.
     """
 
     directory: str
@@ -66,23 +65,23 @@ class WriteAheadLog:
     _queue: SimpleQueue[Queued] = field(factory=SimpleQueue)
     _make_writer: MakeWriter = WriterThread
     dropped_bytes: int = field(default=0, init=False)
-    """The size of the torn last frame that `recover` dropped, at most; 0 if there was none."""
+    """An upper bound on the size of the torn last frame that `recover` dropped, or 0."""
     _writer: LogWriter | None = field(default=None, init=False)
     _snapshots: SnapshotFiles = field(init=False)
     _thread: WriterThread | None = field(default=None, init=False)
-    _cuts: list[tuple[int, int]] = field(factory=list, init=False)
-    """(ticket, from): queued truncations; entries from there on may not be read."""
+    _truncations: list[tuple[int, int]] = field(factory=list, init=False)
+    """Queued truncations as (ticket, first index removed). `read` stops before them."""
     _call_from_thread: Callable[..., object] = field(init=False)
     _saved: Callable[[int], None] = field(init=False)
     _failed: Callable[[BaseException], None] = field(init=False)
-    _asked: int = field(default=0, init=False)
-    _answered: int = field(default=0, init=False)
+    _queued_ticket: int = field(default=0, init=False)
+    _durable_ticket: int = field(default=0, init=False)
     """The last ticket that was queued, and the last one that is known to be durable."""
     _waiting: list[Deferred[None]] = field(factory=list, init=False)
     _stopping: bool = field(default=False, init=False)
     _closed: bool = field(default=False, init=False)
     _ended: bool = field(default=False, init=False)
-    """Whether nothing may be called back: the store is stopped, or poisoned."""
+    """Whether callbacks are suppressed, because the log has been stopped or has failed."""
 
     def __attrs_post_init__(self) -> None:
         """Check the settings, before any file is touched."""
@@ -98,20 +97,23 @@ class WriteAheadLog:
 
     @property
     def full(self) -> bool:
-        """Whether the disk has no room for the next segment [RULES D4]."""
+        """Whether the disk has no space for the next segment [RULES D4]."""
         return self._writer is not None and self._writer.full
 
     @property
     def room_bytes(self) -> int:
-        """The bytes that fit into the present segment; an eighth of it is kept for votes."""
+        """The free bytes in the current segment, or 0 while a save is in flight.
+
+        The last eighth of the segment is not counted, because it is reserved for votes.
+        """
         writer = self._writer
-        if writer is None or self._asked != self._answered:
+        if writer is None or self._queued_ticket != self._durable_ticket:
             return 0
         return max(0, writer.segment.size_bytes * 7 // 8 - writer.offset)
 
     @property
     def sync_seconds(self) -> deque[float]:
-        """The times of recent syncs; their reader takes them out."""
+        """The durations of recent saves. The caller removes those that it has read."""
         return self._thread.wait.durations if self._thread is not None else deque()
 
     @property
@@ -120,12 +122,12 @@ class WriteAheadLog:
         return self._writer.sync_count if self._writer is not None else 0
 
     def recover(self) -> Recovered:
-        """Read what is there; begin a log if there is none. Blocks.
+        """Read the log from disk, or create an empty one if there is none. This blocks.
 
         Raises:
-            StorageDamaged: something that may have been acknowledged is damaged or gone.
-            StorageFailed, StorageFull: the disk refused.
-            BadConfiguration: a newer version of this library wrote it.
+            StorageDamaged: data that may have been acknowledged is damaged or missing.
+            StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
+            BadConfiguration: a newer version of this library wrote the log.
         """
         if self._writer is not None:
             raise InvariantViolated("storage was recovered before")
@@ -194,24 +196,24 @@ class WriteAheadLog:
         records: bytes,
         waits: bool = False,
     ) -> bool:
-        """Queue one save: it costs the reactor a tuple and a put, and a brief wait if it `waits`.
+        """Queue one save. With `waits`, block briefly, and return True if it became durable.
 
-        The wait is for its ticket alone, so all earlier saves must be durable.
+        The wait covers this ticket alone, so it is skipped while an earlier save is in flight.
         """
         if self._ended:
             return False
         save = (ticket, hard_state, truncate_from, start, end, records)
-        is_alone = self._asked == self._answered and len(records) <= MOST_WAITED_BYTES
+        is_alone = self._queued_ticket == self._durable_ticket and len(records) <= MOST_WAITED_BYTES
         thread = self._thread if waits and is_alone else None
         is_awaited = thread is not None and thread.wait.begin(ticket)
-        self._asked = ticket
+        self._queued_ticket = ticket
         if truncate_from is not None:
-            self._cuts.append((ticket, truncate_from))
+            self._truncations.append((ticket, truncate_from))
         self._queue.put(save)
         if thread is None or not is_awaited or not thread.wait.end():
             return False
-        self._answered = ticket
-        self._cuts.clear()
+        self._durable_ticket = ticket
+        self._truncations.clear()
         return True
 
     def mark_snapshot(
@@ -223,8 +225,8 @@ class WriteAheadLog:
         if index not in self._snapshots.indexes():
             raise InvariantViolated(f"no snapshot up to {index} was committed")
         if not keep_log:
-            self._cuts.append((ticket, 0))
-        self._asked = ticket
+            self._truncations.append((ticket, 0))
+        self._queued_ticket = ticket
         self._queue.put(MarkSave(ticket, index, term, keep_log, keep_from))
 
     def read(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
@@ -232,7 +234,7 @@ class WriteAheadLog:
         writer = self._writer
         if writer is None or self._stopping:
             raise KeyError(start)
-        for _, cut in self._cuts:
+        for _, cut in self._truncations:
             end = min(end, cut)
         try:
             with writer.lock:
@@ -241,7 +243,7 @@ class WriteAheadLog:
             raise failure(writer.segment.path, error, "reading the log") from error
 
     def create_snapshot(self, meta: SnapshotMeta) -> ISnapshotWriter:
-        """Begin a snapshot file; a full disk raises StorageFull and harms nothing else."""
+        """Begin a snapshot file. A full disk raises StorageFull, and the log remains usable."""
         return self._snapshots.create(meta)
 
     def open_snapshot(self, index: int) -> tuple[SnapshotMeta, Iterator[bytes]]:
@@ -252,7 +254,7 @@ class WriteAheadLog:
             raise failure(self.directory, error, "reading a snapshot") from error
 
     def stop(self) -> Deferred[None]:
-        """Finish what is queued and close all files; call nothing back after that."""
+        """Finish the queued saves and close all files. No more callbacks are made."""
         first = not self._stopping
         self._ended = self._stopping = True
         if self._thread is None and self._writer is not None:
@@ -267,7 +269,7 @@ class WriteAheadLog:
         return stopped
 
     def _recover_snapshot(self, writer: LogWriter, recovery: Recovery) -> SnapshotMeta | None:
-        """Return the newest good snapshot that the log confirms and goes on from [RULES N7]."""
+        """Return the newest intact snapshot that matches the log and leaves no gap [RULES N7]."""
         self._snapshots.load()
         segment_index = writer.segment_index
         mark = segment_index.mark
@@ -281,10 +283,10 @@ class WriteAheadLog:
                 self._check_against_log(meta, writer, recovery)
             except StorageDamaged as error:
                 refused = refused or error
-                _log.warn("snapshot refused, looking for the one before: {error}", error=error)
+                _log.warn("snapshot refused, trying the previous one: {error}", error=error)
                 continue
             if mark is not None:
-                # The next snapshot must not count on a refused one.
+                # The next snapshot must not use a rejected one as its fallback.
                 segment_index.mark = evolve(mark, index=index, term=meta.term)
             return meta
         if segment_index.first == 1 and (mark is None or segment_index.next_index > mark.index):
@@ -309,7 +311,9 @@ class WriteAheadLog:
             raise StorageDamaged(path, 0, f"the log ends before this snapshot; {REMEDY}")
         if term != meta.term:
             raise StorageDamaged(
-                path, 0, f"the snapshot says term {meta.term}, the log term {term}; {REMEDY}"
+                path,
+                0,
+                (f"the snapshot has term {meta.term}, but its log entry has term {term}; {REMEDY}"),
             )
 
     def _report_saved(self, ticket: int) -> None:
@@ -324,16 +328,16 @@ class WriteAheadLog:
     def _on_saved(self, ticket: int) -> None:
         if self._ended:
             return
-        self._answered = ticket
-        if self._cuts:
-            self._cuts = [cut for cut in self._cuts if cut[0] > ticket]
+        self._durable_ticket = ticket
+        if self._truncations:
+            self._truncations = [cut for cut in self._truncations if cut[0] > ticket]
         self._saved(ticket)
 
     def _on_failed(self, error: BaseException) -> None:
         if self._ended:
             return
         self._ended = True
-        _log.error("storage failed, nothing is acknowledged any more: {error}", error=error)
+        _log.error("storage failed, so this node acknowledges no more writes: {error}", error=error)
         self._failed(error)
 
     def _on_finished(self) -> None:

@@ -1,4 +1,4 @@
-r"""The records that are local to one server's log: hard state, truncation, snapshot, segment.
+r"""Records that are local to one node's log: hard state, truncation, snapshot mark and segment.
 
 They have the layout of all records (see `raft.formats.records`) with kinds from 128 on:
 
@@ -7,10 +7,10 @@ They have the layout of all records (see `raft.formats.records`) with kinds from
     130 SNAPSHOT    index, term: the snapshot's; payload: how u8, keep_from u64, previous u64
     131 SEGMENT     index: the next entry's; term: of the entry before it; first in every segment
 
-`how` is 0 if the log goes on after the snapshot, 1 if the snapshot replaces the whole log, and 2 if
-the mark is only repeated. The records stand at the head of their frame, before its entries. The
-first frame of a segment has a SEGMENT record, the hard state and the newest snapshot's mark, so
-that no older segment is needed to go on.
+`how` is 0 if the log continues after the snapshot, 1 if the snapshot replaces the whole log, and 2
+if the record only repeats an earlier mark. These records come first in their frame, before its
+entries. The first frame of a segment holds a SEGMENT record, the hard state and the newest snapshot
+mark, so that older segments can be deleted.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _SNAPSHOT = struct.Struct("<BQQ")
 
 
 class How(IntEnum):
-    """The effect of a snapshot mark on the log beside it."""
+    """The effect of a snapshot mark on the existing log entries."""
 
     KEEP_LOG = 0
     DISCARD_LOG = 1
@@ -36,10 +36,10 @@ class How(IntEnum):
 
 @frozen
 class Mark:
-    """The log's note that the snapshot up to `index` is committed and on disk.
+    """A log record which states that the snapshot up to `index` is complete and on disk.
 
-    Entries from `keep_from` on are wanted; so are those after `previous`, the index of the
-    snapshot before this one, in case this one is found damaged [RULES N7].
+    Entries from `keep_from` on are retained. So are those after `previous`, the index of the
+    previous snapshot, which is the fallback if this one turns out to be damaged [RULES N7].
     """
 
     index: int
@@ -49,7 +49,7 @@ class Mark:
 
     @property
     def bound(self) -> int:
-        """Entries below this index may go."""
+        """The lowest index that must be kept; the entries before it may be deleted."""
         return min(self.keep_from, self.previous + 1)
 
 
@@ -61,15 +61,15 @@ def encode_hard_state(hard_state: HardState) -> bytes:
 
 
 def decode_hard_state(record: Record) -> HardState:
-    """Return the hard state in `record`; raise `BadRecord` if it is none."""
+    """Return the hard state in `record`; raise `BadRecord` if it is malformed."""
     if not record.payload:
         return HardState(record.term)
     if record.payload[:1] != b"\x01":
-        raise BadRecord(0, f"vote of the unknown form {record.payload[0]}")
+        raise BadRecord(0, f"the stored vote has the unknown format {record.payload[0]}")
     try:
         return HardState(record.term, record.payload[1:].decode())
     except UnicodeDecodeError as error:
-        raise BadRecord(0, "vote for an id that is not UTF-8") from error
+        raise BadRecord(0, "the node id in the stored vote is not UTF-8") from error
 
 
 def encode_truncate(start: int, term: int) -> bytes:
@@ -94,4 +94,4 @@ def decode_mark(record: Record) -> tuple[Mark, How]:
         how, keep_from, previous = _SNAPSHOT.unpack(record.payload)
         return Mark(record.index, record.term, keep_from, previous), How(how)
     except (struct.error, ValueError) as error:
-        raise BadRecord(0, f"no snapshot mark: {error}") from error
+        raise BadRecord(0, f"malformed snapshot mark: {error}") from error

@@ -1,4 +1,4 @@
-"""Reading entries back from segments: from a span's frames to whole records, end to end."""
+"""Reading log entries back from segment files, as concatenated records without frame headers."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _LENGTH_INDEX = struct.Struct("<IQ")
 
 @define(eq=False)
 class Cursor:
-    """A place in a segment's frames: the byte after a record, and where its frame ends."""
+    """A read position in a segment: the offset after a record, and the end of its frame."""
 
     segment: Segment
     offset: int
@@ -31,7 +31,7 @@ class Cursor:
 
 @define(eq=False)
 class _Window:
-    """The bytes of a segment around the place that is being read."""
+    """A read buffer that holds the part of a segment file around the current position."""
 
     files: Files
     fd: int
@@ -40,9 +40,9 @@ class _Window:
     start: int = 0
 
     def need(self, offset: int, size_bytes: int) -> int:
-        """Return where in `content` the `size_bytes` from file offset `offset` begin.
+        """Buffer `size_bytes` from file offset `offset`; return where they begin in `content`.
 
-        Offsets never fall: earlier bytes are not asked for again.
+        `offset` must never decrease from one call to the next.
         """
         begin = offset - self.start
         if begin + size_bytes > len(self.content):
@@ -57,25 +57,25 @@ class _Window:
 
 @define(eq=False)
 class EntryReader:
-    """Reads a ledger's entries. Its caller holds the lock that guards the ledger."""
+    """Reads entries through a segment index. The caller must hold the lock of that index."""
 
     files: Files
     segment_index: SegmentIndex
     _cursors: dict[int, Cursor] = field(factory=dict)
-    """Where the reads that ended before these indexes stopped: the next ones start there."""
+    """The positions at which recent reads stopped, by next index, so that a read can resume."""
     _open: list[Segment] = field(factory=list)
-    """Older segments whose files are open, the one used last at the end."""
+    """Older segments whose files are open, least recently used first."""
     _decrypted: tuple[Span | None, bytes] = (None, b"")
     """The encrypted span that was read last, and its plain content."""
 
     def retire(self, segment: Segment) -> None:
-        """Keep an older segment's file open until enough others were read."""
+        """Add a segment to the cache of open files, and close the least recently used if full."""
         self._open.append(segment)
         if len(self._open) > MOST_OPEN:
             close_fd(self.files, self._open.pop(0))
 
     def close_older(self) -> bool:
-        """Close the files of all older segments; tell whether there were any open."""
+        """Close the files of all older segments; return whether any were open."""
         was_open = bool(self._open)
         while self._open:
             close_fd(self.files, self._open.pop())
@@ -90,8 +90,8 @@ class EntryReader:
     def read(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
         """Return (next index, records) from `start`, as `IStorage.read` does.
 
-        Raises KeyError if `start` is not there, and StorageDamaged if the bytes are not those that
-        were written.
+        Raises KeyError if entry `start` is not in the log, and StorageDamaged if the bytes on disk
+        have changed since they were written.
         """
         index = start
         chunks: list[bytes] = []
@@ -124,8 +124,8 @@ class EntryReader:
         if span.segment.cipher is not None:
             window.content, window.start = self._plain(span, window.fd), span.offset
         cursor = self._cursors.pop(index, None)
-        # A place remembered in another span may lie before entries that were truncated since. The
-        # entries that replace them stand after it in the same segment, or in another one.
+        # A cursor from another span may point at entries that have since been truncated. Their
+        # replacements are later in the same segment, or in another one.
         if (
             cursor is None
             or cursor.segment is not span.segment
@@ -138,10 +138,10 @@ class EntryReader:
             raise self._damaged(span.segment, error.args[0]) from error
 
     def _plain(self, span: Span, fd: int) -> bytes:
-        """Return a span's frames decrypted. They keep their offsets: zeros precede each body."""
+        """Return a span's frames decrypted, with zeros before each body to preserve offsets."""
         segment, size_bytes = span.segment, span.stop - span.offset
         known = self._decrypted[1] if self._decrypted[0] is span else b""
-        # The last span grows.
+        # The last span can have grown since it was cached, so decrypt only the new frames.
         begin = span.offset + len(known)
         content = read_all(self.files, fd, size_bytes - len(known), begin)
         chunks, at = [known], 0
@@ -186,7 +186,7 @@ class EntryReader:
             at = window.need(offset, HEADER_BYTES)
             length, found = _LENGTH_INDEX.unpack_from(window.content, at + 4)
             size = HEADER_BYTES + length
-            # Local records and entries before the wanted one are passed over unread.
+            # Skip local records, and entries before the wanted one, without reading them.
             if window.content[at + HEADER_BYTES - 1] < 128 and found >= index:
                 if found != index:
                     raise self._damaged(cursor.segment, offset)
@@ -216,6 +216,6 @@ class EntryReader:
         return StorageDamaged(
             segment.path,
             offset,
-            "the bytes are not those that were written; check the disk, then remove this "
-            "server and add it again with an empty directory",
+            "the data has changed since it was written; check the disk, then remove this node "
+            "and add it again with an empty directory",
         )

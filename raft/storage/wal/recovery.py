@@ -1,11 +1,13 @@
-"""Recovery: from the files that a crash left behind to the log, or to a refusal.
+"""Log recovery: rebuild the log from the segment files at startup, or refuse if they are damaged.
 
-The rule [RULES D1]: the bytes after the last valid frame are dropped only if they can have been
-one frame whose sync had not returned, for then nothing of it was acknowledged. If a valid frame
-follows, the bytes in between had been synced once and are damaged: the server must not start,
-because it may have acknowledged them. The only file that is changed is the newest segment: its
-last frame is written once more, since the page cache may show bytes that a failed sync never
-brought to the disk. Recovery may itself be cut short at any point and begin again.
+The bytes after the last valid frame are dropped only if they can be a single frame whose fsync had
+not returned, because nothing in such a frame was acknowledged [RULES D1]. If a valid frame follows
+them, they were once durable and are now damaged. The node must then not start, because it may have
+acknowledged them.
+
+The only log data that recovery writes again is the last frame of the newest segment, since the page
+cache may show bytes that a failed fsync never put on disk. Recovery can be interrupted at any point
+and repeated.
 """
 
 from __future__ import annotations
@@ -44,13 +46,13 @@ from raft.storage.wal.writer import LogWriter
 _HEADER = Struct("<IIQQQB")
 REMEDY = (
     "an acknowledged part of the log may be lost: restore the data directory, or remove this "
-    "server from the cluster and add it again with an empty directory"
+    "node from the cluster and add it again with an empty directory"
 )
 
 
 @define(eq=False)
 class ReplayedEntries:
-    """The facts of each entry that the replay of the log needs; freed afterwards."""
+    """Per-entry metadata that is collected while the log is replayed, and freed afterwards."""
 
     terms: array[int] = field(factory=lambda: array("Q"))
     sizes: array[int] = field(factory=lambda: array("I"))
@@ -68,7 +70,7 @@ class ReplayedEntries:
             self.skips = {at: named for at, named in self.skips.items() if at < end}
 
     def runs(self, first: int) -> tuple[Run, ...]:
-        """Return the runs of terms, cut at `RUN_BYTES` like those of arriving messages."""
+        """Group the entries into runs of one term, split at `RUN_BYTES` as received entries are."""
         runs: list[Run] = []
         term = size_bytes = 0
         index = first
@@ -87,7 +89,7 @@ class ReplayedEntries:
 
 @define(eq=False)
 class Recovery:
-    """Replays the segments of a directory into a ledger, then hands it to a writer."""
+    """Replays the segments of a directory into a `SegmentIndex`, and creates the `LogWriter`."""
 
     files: Files
     directory: str
@@ -96,7 +98,7 @@ class Recovery:
     segment_index: SegmentIndex = field(factory=SegmentIndex)
     entries: ReplayedEntries = field(factory=ReplayedEntries)
     dropped_bytes: int = 0
-    """The size of the torn last frame, at most: 0 if nothing was dropped."""
+    """An upper bound on the size of the torn last frame, or 0 if nothing was dropped."""
     _found: list[Segment] = field(factory=list)
     _sequence: int = 0
     _checksum: int = 0
@@ -106,7 +108,7 @@ class Recovery:
     _last_offset: int = 0
 
     def run(self) -> LogWriter:
-        """Return a writer that goes on after the last valid frame.
+        """Replay the log, and return a writer that appends after the last valid frame.
 
         Raises StorageDamaged, BadConfiguration (a newer format) or OSError; then all files
         that were opened are closed again.
@@ -114,7 +116,7 @@ class Recovery:
         try:
             self._remove_leftovers()
             self._find_segments()
-            spare = self._with_present_key(self._replay())
+            spare = self._with_current_key(self._replay())
             writer = LogWriter(
                 self.files,
                 self.directory,
@@ -138,8 +140,8 @@ class Recovery:
                     segments.close_fd(self.files, segment)
             raise
 
-    def _with_present_key(self, spare: Segment | None) -> Segment | None:
-        """Remove a segment that was prepared with another key than new frames must have."""
+    def _with_current_key(self, spare: Segment | None) -> Segment | None:
+        """Return `spare`, or delete it and return None if it does not use the current key."""
         if spare is None or spare.key_id == keys_of(self.files).writing_id:
             return spare
         self.files.unlink(spare.path)
@@ -149,7 +151,7 @@ class Recovery:
     def _remove_leftovers(self) -> None:
         with contextlib.suppress(FileNotFoundError):
             self.files.unlink(os.path.join(self.directory, segments.TEMPORARY_NAME))
-        # Names may be visible that are not yet on disk: sync them before anything depends on them.
+        # A directory entry may be visible but not yet durable. Fsync before relying on it.
         self.files.sync_directory(self.directory)
 
     def _find_segments(self) -> None:
@@ -191,8 +193,9 @@ class Recovery:
                     f"the segment's first frame is damaged; {REMEDY}",
                 )
             spare = segment
-        # A later segment that goes on without a gap shows that the bytes after the last frame of an
-        # earlier one were dropped before: only the newest frames need the search.
+        # If a later segment continues the frame sequence without a gap, any bytes after the last
+        # frame of an earlier segment were dropped by a previous recovery. So only the newest
+        # segment has to be searched for damage.
         if self.segment_index.segments:
             self._check_tail(self.segment_index.segments[-1], self._last_bytes, self._offset)
         return spare
@@ -225,13 +228,13 @@ class Recovery:
             raise StorageDamaged(
                 segment.path,
                 offset,
-                f"frame {frame.sequence} stands where {self._sequence + 1} must follow; {REMEDY}",
+                f"found frame {frame.sequence} instead of frame {self._sequence + 1}; {REMEDY}",
             )
         before = self.segment_index.segments[-1]
         raise StorageDamaged(
             before.path,
             self._offset,
-            f"frame {self._sequence + 1} is damaged, and {segment.path} goes on with frame "
+            f"frame {self._sequence + 1} is damaged, and {segment.path} continues with frame "
             f"{frame.sequence}; {REMEDY}",
         )
 
@@ -282,13 +285,13 @@ class Recovery:
             UnicodeDecodeError,
         ) as error:
             raise StorageDamaged(
-                segment.path, offset, f"the frame's content cannot be: {error}; {REMEDY}"
+                segment.path, offset, f"the frame's content is invalid: {error}; {REMEDY}"
             ) from error
 
     def _replay_local(self, record: Record, begins: bool) -> None:
         segment_index = self.segment_index
         if begins != (record.kind == Kind.SEGMENT):
-            raise BadRecord(0, f"kind {record.kind} is out of place")
+            raise BadRecord(0, f"a record of kind {record.kind} is out of place")
         if record.kind == Kind.SEGMENT:
             self._begin_segment(record)
         elif record.kind == Kind.HARD_STATE:
@@ -305,7 +308,7 @@ class Recovery:
             if how is How.DISCARD_LOG:
                 self.entries.keep(0, 0)
         else:
-            raise BadRecord(0, f"kind {record.kind} is unknown")
+            raise BadRecord(0, f"record kind {record.kind} is unknown")
 
     def _begin_segment(self, record: Record) -> None:
         segment_index = self.segment_index
@@ -316,12 +319,12 @@ class Recovery:
         elif (record.index, record.term) != (segment_index.next_index, term):
             raise BadRecord(
                 0,
-                f"the segment goes on with entry {record.index} after term {record.term}, the "
-                f"log before it with entry {segment_index.next_index} after term {term}",
+                f"the segment begins with entry {record.index} after term {record.term}, but the "
+                f"log before it requires entry {segment_index.next_index} after term {term}",
             )
 
     def _replay_entries(self, content: bytes, position: int, end: int) -> int:
-        """Take the entries at [position, end); return the next index. A restart's hot loop."""
+        """Replay the entries at [position, end); return the next index. This is the hot loop."""
         index = self.segment_index.next_index
         terms, sizes, times = self.entries.terms, self.entries.sizes, self.entries.times
         last_term = terms[-1] if terms else self.segment_index.prev_term
@@ -335,7 +338,8 @@ class Recovery:
                 raise BadRecord(position, "wrong length or checksum")
             if found != index or term < last_term or kind >= 128:
                 raise BadRecord(
-                    position, f"entry {found} of term {term} after {index - 1} of {last_term}"
+                    position,
+                    (f"entry {found} of term {term} follows entry {index - 1} of term {last_term}"),
                 )
             if kind == 2:
                 payload = content[position + HEADER_BYTES : stop]

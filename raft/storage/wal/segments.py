@@ -1,11 +1,14 @@
-r"""Segments: the files of the log. How they are named, begun and prepared ahead of need.
+r"""Segments, the files of the log: their names, their headers and their preallocation.
 
-A segment file `log-<number>.wal` is made under a temporary name, given its space and its header,
-synced and only then renamed: under its own name it is always whole. Writing a frame therefore never
-changes a file's size, which makes its sync cheaper. Zeros that are written beforehand make that of
-a small frame cheaper still, by a third or more; for large ones they would only double what the disk
-writes. Both read as zeros. Old segments are never used again: old frames behind the last one would
-hide damage. The header stands in a block of its own of 512 bytes; little-endian:
+A segment file `log-<number>.wal` is created under a temporary name, preallocated, given its header,
+fsynced and only then renamed, so it is always complete under its final name. Writing a frame
+therefore never changes the size of a file, which makes the fsync cheaper. Filling the file with
+zeros beforehand makes the fsync of a small frame cheaper still, by a third or more. For large
+frames it would only double what the disk writes, so the space is then just allocated. Either way,
+unused space reads as zeros. Old segments are never recycled, because stale frames after the last
+one would hide damage.
+
+The header has a 512-byte block to itself. Its layout is little-endian:
 
     magic        8 bytes  b"RAFTLOG\n"
     version      u32      of the format
@@ -15,7 +18,8 @@ hide damage. The header stands in a block of its own of 512 bytes; little-endian
     incarnation  u64      of the data directory
     size         u64      in bytes, at least: a shorter file has lost its end
 
-These 48 bytes keep their place in all versions, so that an old program can name a new one.
+These 48 bytes keep their layout in all versions, so that an old release can report the version of a
+newer file.
 """
 
 from __future__ import annotations
@@ -38,7 +42,11 @@ FORMAT_VERSION = 1
 MAGIC = b"RAFTLOG\n"
 HEADER = struct.Struct("<8sIIQQQQ")
 FILL_BYTES = 64 << 10
-"""Linux may cache one write as one large page, and a sync then looks at all blocks of that page."""
+"""The size of each write of zeros.
+
+Linux may cache a larger write as one large page, and every fsync then examines all blocks of that
+page.
+"""
 HEADER_BLOCK_BYTES = 512
 TEMPORARY_NAME = "log-next.tmp"
 ZEROS = bytes(1 << 20)
@@ -49,9 +57,9 @@ _NAME = re.compile(r"log-(\d{20})\.wal")
 class Segment:
     """One segment file.
 
-    `fd` is None while the file is closed: only the one being written, the one prepared
-    and those that were last read are open. `start` is the index of the first entry that
-    this segment or a later one may hold: the live entries of earlier segments lie below.
+    `fd` is None while the file is closed. Only the current segment, the spare and the most recently
+    read ones are open. `start` is the index of the first entry that this segment or a later one may
+    hold; the live entries of earlier segments all have lower indexes.
     """
 
     number: int
@@ -64,7 +72,7 @@ class Segment:
 
     @property
     def key_id(self) -> str:
-        """The name of the key that encrypts it; empty if it is plain."""
+        """The id of the key that encrypts the segment, or "" if it is not encrypted."""
         return self.cipher.key_id if self.cipher else ""
 
 
@@ -86,7 +94,7 @@ def encode_header(
     size_bytes: int,
     cipher: FileCipher | None = None,
 ) -> bytes:
-    """Return the header block's used part."""
+    """Return a segment's header, without the padding that fills its block."""
     ids = struct.pack("<QQQQ", segment_id, number, incarnation, size_bytes)
     versioned = MAGIC + (FORMAT_VERSION | (ENCRYPTED if cipher else 0)).to_bytes(4, "little")
     note = cipher.note if cipher else b""
@@ -97,23 +105,29 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
     """Verify a segment's header, and its file's size, and return the segment's id.
 
     Raises:
-        StorageDamaged: it is no header, or that of another segment or another data directory.
+        StorageDamaged: the file is truncated, or its header is damaged or belongs to another
+            segment or data directory.
         BadConfiguration: it was written by a newer version of this library.
     """
-    remedy = "restore the file, or remove this server and add it again with an empty directory"
+    remedy = "restore the file, or remove this node and add it again with an empty directory"
     if len(content) < HEADER.size:
-        raise StorageDamaged(path, 0, f"the segment is cut short within its header; {remedy}")
+        raise StorageDamaged(path, 0, f"the segment is truncated within its header; {remedy}")
     magic, version, checksum, segment_id, found_number, owner, least = HEADER.unpack_from(content)
     if magic != MAGIC or crc32(content[16 : HEADER.size], crc32(content[:12])) != checksum:
         raise StorageDamaged(path, 0, f"the segment's header is damaged; {remedy}")
     if version & ~ENCRYPTED > FORMAT_VERSION:
         raise BadConfiguration(
-            f"{path} has log format {version}, this program knows up to {FORMAT_VERSION}: "
-            "start it with the newer version that wrote it"
+            f"{path} has log format {version}, but this release supports only up to "
+            f"{FORMAT_VERSION}: start the node with the newer version that wrote it"
         )
     if found_number != number:
         raise StorageDamaged(
-            path, 0, f"the file's name says segment {number}, its header {found_number}; {remedy}"
+            path,
+            0,
+            (
+                f"the file is named as segment {number}, but its header says {found_number}; "
+                f"{remedy}"
+            ),
         )
     if incarnation and owner and owner != incarnation:
         raise StorageDamaged(
@@ -121,7 +135,7 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
         )
     if size_bytes < least:
         raise StorageDamaged(
-            path, size_bytes, f"the segment is cut short: it had {least} bytes; {remedy}"
+            path, size_bytes, f"the segment is truncated: it had {least} bytes; {remedy}"
         )
     return int(segment_id)
 
@@ -130,7 +144,7 @@ def cipher_of(files: Files, content: bytes, path: str) -> FileCipher | None:
     """Return the cipher of a segment whose header is verified, or None if it is plain.
 
     Raises:
-        StorageDamaged: the note of its key is damaged.
+        StorageDamaged: the encryption metadata in the header is damaged.
         BadConfiguration: its key is missing.
     """
     if not HEADER.unpack_from(content)[1] & ENCRYPTED:
@@ -150,11 +164,11 @@ def prepare(
     incarnation: int,
     fills: bool = True,
 ) -> Generator[None, None, Segment]:
-    """Make segment `number`, a step at a time; the generator's value is the open segment.
+    """Create segment `number` in steps, as a generator that returns the open segment.
 
-    Each step costs about as much as writing one MiB. A full disk is met in here, before anything
-    depends on the space [RULES D4]. If a step fails the file is removed. Without `fills`, zeros are
-    written only if the file system cannot claim space otherwise.
+    Each step costs about as much as writing one MiB. A full disk is detected here, before anything
+    depends on the space [RULES D4]. If a step fails, the file is removed. Without `fills`, zeros
+    are written only if the file system cannot preallocate space.
     """
     temporary = os.path.join(directory, TEMPORARY_NAME)
     path = os.path.join(directory, name(number))
@@ -186,7 +200,7 @@ def prepare(
 
 
 def extend(files: Files, segment: Segment, size_bytes: int) -> None:
-    """Make an unused segment large enough for one frame that is larger than any segment."""
+    """Grow an unused segment to `size_bytes`, for a frame that exceeds the usual segment size."""
     grow = size_bytes - segment.size_bytes
     if grow > 0:
         fd = open_fd(files, segment)

@@ -1,4 +1,4 @@
-"""The writer thread: drain the queue, write one frame, sync once, report; tidy when idle."""
+"""The log's writer thread: it writes queued saves in batches, and does housekeeping when idle."""
 
 from __future__ import annotations
 
@@ -19,16 +19,19 @@ _log = Logger(namespace="raft.storage")
 
 MOST_DRAINED = 4096
 RETRY_SECONDS = 1.0
-"""The pause before the writer asks a full disk for room again."""
+"""How long the writer waits before it retries an allocation on a full disk."""
 NEWEST_POSSIBLE = (1 << 64) - 1
 
 Queued = Save | MarkSave | BaseException | None
-"""A save, a mark, an error that poisons the store, or None: the end."""
+"""A queue item: a save, a snapshot mark, an error that fails the log, or None to stop."""
 
 
 @define(eq=False)
 class WriterThread:
-    """Owns `writer` from `start` on. The three callables are called in this thread."""
+    """The thread that writes queued saves. It owns `writer` from `start` on.
+
+    The callbacks `saved`, `failed` and `finished` are called in this thread.
+    """
 
     writer: LogWriter
     snapshots: SnapshotFiles
@@ -38,23 +41,23 @@ class WriterThread:
     finished: Callable[[], object]
     seconds: Callable[[], float] = time.monotonic
     wait: BriefWait = field(factory=BriefWait)
-    """The reactor's thread waits there for a moment: then a save is reported there."""
+    """Lets the reactor thread block for a save, which is then not reported through `saved`."""
     ending: Event = field(factory=Event)
-    """Set it before the end is queued: then no save waits for room."""
+    """Set before None is queued, so that no save keeps waiting for disk space."""
     _thread: Thread | None = None
     _untidy: bool = True
-    _is_told_to_end: bool = False
+    _is_stop_requested: bool = False
     _retry_at: float = field(default=0.0)
-    _told_full: bool = False
+    _logged_full: bool = False
 
     def start(self) -> None:
         """Start the thread; it ends when it takes None from the queue."""
-        self.writer.wait_for_room = self._wait_for_room
+        self.writer.wait_for_space = self._wait_for_space
         self._thread = Thread(target=self._run, name="raft-wal", daemon=True)
         self._thread.start()
 
     def join(self) -> None:
-        """Wait for the thread's end; `finished` is the last thing that it calls."""
+        """Wait until the thread has exited, which it does right after calling `finished`."""
         if self._thread is not None and self._thread is not current_thread():
             self._thread.join()
 
@@ -64,32 +67,32 @@ class WriterThread:
                 pass
             self.writer.seal()
         except BaseException as error:
-            # After any error the content of the disk is unknown: nothing may follow [RULES D3].
+            # After any error the state of the disk is unknown, so stop writing [RULES D3].
             self.failed(self.writer.failed(error))
-            # The order to end may have been taken already, with the saves before it.
-            while not self._is_told_to_end and self.queue.get() is not None:
+            # The stop request may already have been dequeued, together with the failed saves.
+            while not self._is_stop_requested and self.queue.get() is not None:
                 pass
         with contextlib.suppress(OSError):
             self.writer.close()
         self.finished()
 
-    def _wait_for_room(self) -> bool:
-        """Let a save wait for room on a full disk; return False if the thread must end [RULES D4].
+    def _wait_for_space(self) -> bool:
+        """Sleep before retrying on a full disk; return False if the thread must stop [RULES D4].
 
-        A leader refuses commands as soon as it knows. Commands that were under way, and entries
-        that a leader sends, must not be lost meanwhile.
+        A leader rejects new commands as soon as it knows that the disk is full. Commands that were
+        already in flight, and entries that a follower receives, must not be lost meanwhile.
         """
-        self._tell()
+        self._log_disk_state()
         return not self.ending.wait(RETRY_SECONDS)
 
     def _turn(self) -> bool:
-        """Write all that is queued, or take one step of tidying; False at the end."""
+        """Write everything queued, or do one step of housekeeping; return False to stop."""
         drained, writer = self._drain(), self.writer
         if len(drained) == 1 and type(save := drained[0]) is tuple and not self._untidy:
             began = self.seconds()
             if not writer.full and writer.append(save):
                 self._untidy = writer.spare is None
-                # The report comes last: the waiting thread wakes up when this one sleeps.
+                # Report last, because the waiting thread only runs once this one blocks.
                 if not self.wait.is_taken(save[0], self.seconds() - began):
                     self.saved(save[0])
                 return True
@@ -116,7 +119,7 @@ class WriterThread:
             self.writer.write(saves)
             if ticket is not None and not self.wait.is_taken(ticket, self.seconds() - began):
                 self.saved(ticket)
-            self._tell()
+            self._log_disk_state()
             if marked and self.writer.segment_index.mark is not None:
                 self.snapshots.retain(self.writer.segment_index.mark.previous, NEWEST_POSSIBLE)
             if drained[-1] is None:
@@ -137,7 +140,7 @@ class WriterThread:
             return []
         while len(drained) < MOST_DRAINED and drained[-1] is not None and not queue.empty():
             drained.append(queue.get_nowait())
-        self._is_told_to_end = drained[-1] is None
+        self._is_stop_requested = drained[-1] is None
         return drained
 
     def _tidy(self) -> None:
@@ -146,22 +149,22 @@ class WriterThread:
             self._untidy = False
             return
         self._untidy = self.writer.tidy()
-        # The disk counts as full until a whole segment is prepared; only a failed step waits.
+        # The disk counts as full until a whole segment is prepared. Back off only if a step failed.
         if self.writer.full and not self._untidy:
             self._retry_at = now + RETRY_SECONDS
-        self._tell()
+        self._log_disk_state()
 
-    def _tell(self) -> None:
-        """Log once that the disk is full, and once that it has room again."""
-        if self.writer.full == self._told_full:
+    def _log_disk_state(self) -> None:
+        """Log when the disk has become full, and when it has free space again."""
+        if self.writer.full == self._logged_full:
             return
-        self._told_full = self.writer.full
+        self._logged_full = self.writer.full
         if not self.writer.full:
-            _log.info("{path}: there is room again", path=self.writer.directory)
+            _log.info("{path}: the disk has free space again", path=self.writer.directory)
             return
         _log.warn(
-            "{path}: no room for the next segment of {size} bytes ({reason}); new commands are "
-            "refused until there is some",
+            "{path}: no space for the next log segment of {size} bytes ({reason}); new commands "
+            "are refused until space is freed",
             path=self.writer.directory,
             size=self.writer.segment_size_bytes,
             reason=self.writer.full_because,
@@ -179,4 +182,4 @@ MakeWriter = Callable[
     ],
     WriterThread,
 ]
-"""Makes the object that writes: `WriterThread`, or a child of it that is no thread."""
+"""A factory for `WriterThread`, or for a subclass that simulations run without a thread."""

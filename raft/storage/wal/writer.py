@@ -1,8 +1,8 @@
-"""The writing end of the log: saves become frames, frames become durable, segments come and go.
+"""The log writer: it turns saves into durable frames, and creates and deletes segments.
 
-A `LogWriter` is synchronous and belongs to one thread at a time: to the one that recovers, then
-to the writer thread of `raft.storage.wal.log`. Readers in other threads meet it at `lock`, which
-guards the ledger and is held for moments, never during a write or a sync.
+A `LogWriter` is synchronous and belongs to one thread at a time: first the thread that recovers the
+log, then the writer thread. Readers in other threads synchronize with it through `lock`, which
+guards the segment index. The lock is held only briefly, never during a write or an fsync.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from raft.storage.wal.segments import HEADER_BLOCK_BYTES, Segment
 
 MOST_FRAME_BYTES = 1 << 20
 LARGE_FRAME_BYTES = 128 * 1024
-"""Zeros written beforehand cost more than they save in the sync of such a frame."""
+"""From this average frame size on, filling a new segment with zeros costs more than it saves."""
 RECENT_FRAMES = 16
 
 Save = tuple[int, HardState | None, int | None, int, int, bytes]
@@ -72,7 +72,7 @@ class _FrameContent:
 
 @define(eq=False)
 class LogWriter:
-    """Lays down frames behind the last one of `segment_index`'s newest segment."""
+    """Appends frames to the newest segment of `segment_index`."""
 
     files: Files
     directory: str
@@ -80,37 +80,37 @@ class LogWriter:
     incarnation: int
     segment_index: SegmentIndex
     spare: Segment | None = None
-    """The segment that is ready for the next roll."""
+    """The preallocated segment that is used when the current one is full."""
     offset: int = HEADER_BLOCK_BYTES
     """The offset of the next frame in the newest segment."""
     sequence: int = 0
-    """The last frame's number, through all segments."""
+    """The sequence number of the last frame, counted across all segments."""
     checksum: int = 0
     """The last frame's checksum: the next one is chained to it."""
     sealed: bool = True
-    """Whether a later frame proves the last one with content durable."""
+    """Whether the log ends with an empty frame, which proves that all before it are durable."""
     full: bool = False
     full_because: str = ""
     sync_count: int = 0
     frame_bytes: float = 0.0
-    """The approximate size of recent frames."""
-    wait_for_room: Callable[[], bool] = field(default=lambda: False)
-    """Called if a save needs a segment that the disk has no room for: True to try again."""
+    """A moving average of the size of recent frames."""
+    wait_for_space: Callable[[], bool] = field(default=lambda: False)
+    """Called when a save needs a new segment and the disk is full. Returns True to retry."""
     lock: Lock = field(factory=Lock)
     reader: EntryReader = field(init=False)
     added_bytes: int = field(default=0, init=False)
-    """What encryption adds to a frame with content."""
+    """The number of bytes that encryption adds to a non-empty frame."""
     _owes_sync: bool = False
-    """Whether a segment was unlinked without a descriptor to sync the directory with."""
+    """Whether the directory still needs an fsync after the deletion of a segment."""
     _preparing: Generator[None, None, Segment] | None = None
 
     def __attrs_post_init__(self) -> None:
-        """Let readers use the same ledger."""
+        """Create the reader, and arrange for a new segment if the encryption key has changed."""
         self.reader = EntryReader(self.files, self.segment_index)
         writing_id = keys_of(self.files).writing_id
         self.added_bytes = ADDED_BYTES if writing_id else 0
         if self.segment_index.segments and self.segment.key_id != writing_id:
-            # A segment has one key: this one counts as full, and the next frame begins another.
+            # A segment uses one key. Treat this one as full, so the next frame starts a new one.
             self.offset = self.segment.size_bytes
 
     @property
@@ -121,13 +121,13 @@ class LogWriter:
     def write(self, saves: Iterable[Save]) -> None:
         """Make the saves durable: one frame for all that fit together [RULES D1, E1].
 
-        Raises OSError if the disk failed: then nothing may be acknowledged.
+        Raises OSError if the disk failed, in which case nothing may be acknowledged.
         """
         batch = self._batch()
         most = min(MOST_FRAME_BYTES, self.segment_size_bytes // 4)
         for _, hard_state, truncate_from, start, end, records in saves:
-            # A truncation heads its frame, so that entries in a frame are consecutive and
-            # the term before it can be looked up among the durable entries.
+            # A truncation must come first in its frame, so that the entries of a frame are
+            # consecutive and the preceding term can be looked up among the durable entries.
             if (truncate_from is not None and batch.records) or (
                 batch.size_bytes and batch.size_bytes + len(records) > most
             ):
@@ -145,14 +145,16 @@ class LogWriter:
             if start == end:
                 continue
             if start != batch.end:
-                raise InvariantViolated(f"entry {start} saved where {batch.end} must follow")
+                raise InvariantViolated(
+                    f"entry {start} was saved, but the next index is {batch.end}"
+                )
             batch.records.append(records)
             batch.size_bytes += len(records)
             batch.end = end
         self._flush(batch)
 
     def append(self, save: Save) -> bool:
-        """Write a save of entries that just continue the log; return False for any other one."""
+        """Write a save that only appends entries. Return False, without writing, for any other."""
         _, hard_state, truncate_from, start, end, records = save
         segment_index = self.segment_index
         if hard_state or truncate_from is not None or not segment_index.next_index == start < end:
@@ -185,17 +187,17 @@ class LogWriter:
             self.segment_index.set_mark(mark, save.keep_log)
 
     def seal(self) -> None:
-        """Write an empty frame: it proves to a recovery that the last one is durable."""
-        room = self.segment.size_bytes - self.offset
-        if not self.sealed and room >= frames.HEADER_BYTES:
+        """Write an empty frame, which proves to recovery that the previous frame was durable."""
+        free_bytes = self.segment.size_bytes - self.offset
+        if not self.sealed and free_bytes >= frames.HEADER_BYTES:
             self._write_frame([])
             self.sealed = True
 
     def tidy(self) -> bool:
-        """Take one small step: remove a segment that nothing needs, or prepare the next one.
+        """Do one step of housekeeping: delete an obsolete segment, or prepare the next one.
 
-        Returns whether there is more to do at once. A full disk is no error in here: it sets
-        `full`, and a later call tries again [RULES D4].
+        Returns whether more work can be done right away. A full disk is not an error here: it sets
+        `full`, and a later call retries [RULES D4].
         """
         removes = self.segment_index.removable
         try:
@@ -204,16 +206,16 @@ class LogWriter:
             elif self.spare is None:
                 self._prepare()
         except OSError as error:
-            # After a failed sync nothing may be tried again [RULES D3].
+            # A failed fsync must never be retried [RULES D3].
             if error.errno not in (NO_DESCRIPTOR if removes else FULL):
                 raise
             if error.errno in NO_DESCRIPTOR and self._close_older():
                 return True
-            self._found_full(error)
+            self._record_full(error)
             return False
         return self.untidy
 
-    def _found_full(self, error: OSError) -> None:
+    def _record_full(self, error: OSError) -> None:
         self.full = True
         self.full_because = error.strerror or str(error)
 
@@ -228,7 +230,7 @@ class LogWriter:
 
     @property
     def pressed(self) -> bool:
-        """Whether tidying cannot wait for an idle moment: half of the segment is used."""
+        """Whether `tidy` is urgent: the segment is half full, or an old one can be deleted."""
         return self.offset > self.segment.size_bytes // 2 or self.segment_index.removable
 
     def term_at(self, index: int) -> int:
@@ -237,15 +239,15 @@ class LogWriter:
             return self.reader.term_at(index)
 
     def roll(self, size_bytes: int) -> None:
-        """Go on in the spare segment, with room for a body of `size_bytes`."""
+        """Switch to the spare segment, and make sure that a body of `size_bytes` fits into it."""
         while self.spare is None:
             try:
                 self._prepare()
             except OSError as error:
                 if error.errno not in NO_ROOM:
                     raise
-                self._found_full(error)
-                if not self.wait_for_room():
+                self._record_full(error)
+                if not self.wait_for_space():
                     raise
         term = self.term_at(self.segment_index.next_index - 1)
         opening = [
@@ -275,14 +277,14 @@ class LogWriter:
                 segments.close_fd(self.files, self.spare)
 
     def failed(self, error: BaseException) -> BaseException:
-        """Return the error to tell the node when `error` ended the writing."""
+        """Convert `error`, which stopped the writer, into the error to report to the node."""
         if not isinstance(error, OSError):
             return error
         path = (
             self.segment_index.segments[-1].path if self.segment_index.segments else self.directory
         )
-        told = failure(path, error, "writing the log")
-        return told if isinstance(told, StorageFailed) else StorageFailed(*told.args)
+        reported = failure(path, error, "writing the log")
+        return reported if isinstance(reported, StorageFailed) else StorageFailed(*reported.args)
 
     def _batch(self) -> _FrameContent:
         return _FrameContent(self.segment_index.next_index, self.segment_index.next_index)
@@ -296,7 +298,8 @@ class LogWriter:
         if truncate_from is not None:
             if truncate_from < self.segment_index.first:
                 raise InvariantViolated(
-                    f"truncation from {truncate_from}, but the log starts at {self.segment_index.first}"
+                    f"truncation from {truncate_from}, "
+                    f"but the log starts at {self.segment_index.first}"
                 )
             term = self.term_at(truncate_from - 1)
             body.append(encode_truncate(truncate_from, term))
@@ -362,7 +365,7 @@ class LogWriter:
         with self.lock:
             self.segment_index.drop_segment(term)
             self.reader.close(oldest)
-        # One name at a time, oldest first: a crash must never leave a gap between segments.
+        # Delete one file at a time, oldest first: a crash must never leave a gap in the segments.
         self.files.unlink(oldest.path)
         self._owes_sync = True
         self._sync_removal()
