@@ -169,11 +169,11 @@ class Components:
             if now >= checkpoints.due and self.replica.last_applied != checkpoints.written_index:
                 checkpoints.write(now)
             if self.ticks is not None:
-                self.ticks.follow()
+                self.ticks.append_due()
             if self.parked is not None:
                 self.parked.follow()
         if self.waiters.waiting:
-            self.waiters.look()
+            self.waiters.check()
         if self.listener.unflushed:
             self.listener.flush()
 

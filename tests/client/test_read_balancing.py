@@ -146,7 +146,7 @@ def test_what_a_member_cannot_answer_in_time_is_asked_elsewhere() -> None:
     (first,) = reads(bench)
     assert first.timeout_ms <= 1500
     bench.turn(first.timeout_ms / 1000)
-    first.refuse(errors.Timeout(False, "the state here stayed older than max_age"))
+    first.refuse(errors.Timeout(False, "this node's state stayed older than max_age"))
     bench.turn()
     (second,) = reads(bench)
     second.answer("A")

@@ -92,7 +92,7 @@ def test_a_truncated_batch_waits_until_its_fate_is_known() -> None:
 def test_a_snapshot_swallows_what_it_covers_and_no_more() -> None:
     lines = Lines()
     covered, behind = lines.batch(3, 5), lines.batch(1, 8)
-    lines.writes.swallowed(6)
+    lines.writes.covered_by_snapshot(6)
     lines.answers.give()
     assert [type(each) for each in covered.answers] == [OutcomeUnknown]
     assert behind.answers == []
@@ -240,7 +240,7 @@ def test_waiters_are_told_once_whatever_the_others_do() -> None:
     )
     last = Outcome(waiters.wait(lambda: true[0], 5.0, "never"))
     true[0] = True
-    waiters.look()
+    waiters.check()
     assert cancelled.fired
     assert isinstance(last.value, NodeStopped)
     assert isinstance(third.value, NodeStopped)

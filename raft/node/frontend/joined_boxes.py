@@ -117,7 +117,7 @@ class JoinedWrites:
         )
         if begins and (overloaded := pending.backlog.refusal(timeout_seconds)) is not None:
             raise overloaded
-        pending.take_room(size_bytes)
+        pending.reserve_space(size_bytes)
         if batch is None or begins:
             batch = self._begin(timeout_seconds)
         self._size_bytes += size_bytes
@@ -194,7 +194,7 @@ class JoinedReads:
             or batch.answered
             or timeout_seconds != self._timeout_seconds
             or len(batch.waiting) >= MOST_QUERIES
-            or self.pending.has_no_room_for(batch)
+            or self.pending.is_read_queue_full(batch)
             or context.clock() > self._until
         ):
             now, waiting = context.clock(), [answer]

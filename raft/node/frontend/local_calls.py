@@ -141,7 +141,7 @@ class LocalWrites:
                 session.id, session.sequence, session.sequence, session.low_mark
             )
         else:
-            self.pending.take_room(size_bytes)
+            self.pending.reserve_space(size_bytes)
         waiting = self._waiting
         deferred: Deferred[Any] = Deferred(partial(self._cancel, batch, waiting))
         batch.payloads.append(payload)

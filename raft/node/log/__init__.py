@@ -1,5 +1,6 @@
-"""The log beside the core: recent records, new ones, and saves on their way to the disk.
+"""The contents of the log: encoding of records, a cache of recent ones, and saves in flight.
 
-In come entries that the core appends or that a leader sent; out go record bytes, for the disk, for
-other servers and for the machine. The core decides what stands in the log; this room has the bytes.
+The core decides which entries the log holds, but never sees their bytes. This package turns the
+entries that the core appends, or that a leader sends, into records for the disk, the peers and the
+state machine.
 """

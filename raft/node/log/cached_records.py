@@ -1,8 +1,8 @@
-"""The records of recent entries: what is on its way to disk, to peers and to the machine.
+"""A cache of recent log records, which are about to be saved, replicated or applied.
 
-Records are kept as they came, one piece of bytes for each save, so that nothing is
-copied if a piece is used whole. Pieces leave, oldest first, when their bytes exceed the
-bound and they are applied and saved; what is asked for later is read back from storage.
+Records are kept as they arrived, in one chunk of bytes per save, so a chunk that is used whole is
+never copied. When the cache exceeds its limit, the oldest chunks that are both applied and saved
+are evicted. Evicted records are read back from storage on demand.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _length_at = struct.Struct("<4xI").unpack_from
 
 
 def offset_of(records: bytes, start: int, index: int, offset: int = 0) -> int:
-    """Return the byte at which entry `index` begins in `records`.
+    """Return the byte offset at which entry `index` begins in `records`.
 
     Entry `start` begins at byte `offset`.
     """
@@ -30,10 +30,10 @@ def offset_of(records: bytes, start: int, index: int, offset: int = 0) -> int:
 
 @define
 class RecordCache:
-    """Consecutive pieces of records; `read` of storage stands behind it.
+    """Consecutive chunks of records in memory, with the storage's `read` as the fallback.
 
-    Invariant: `_starts[i]` is the first index of `_chunks[i]`, and the next piece begins
-    where it ends; the last one ends at `end`.
+    Invariant: `_starts[i]` is the first index in `_chunks[i]`, each chunk begins where the previous
+    one ends, and the last one ends at `end`.
     """
 
     limit_bytes: int
@@ -44,11 +44,13 @@ class RecordCache:
     _starts: list[int] = Factory(list)
     _chunks: list[bytes] = Factory(list)
     _known: tuple[int, int, int] = (0, 0, 0)
-    """(start of a piece, an index in it, its offset): where the last slice ended. Without
-    it, each slice of a large piece would be searched from the beginning of the piece."""
+    """Where the last slice ended: (first index of its chunk, entry index, byte offset).
+
+    Without it, each slice of a large chunk would have to scan the chunk from its beginning.
+    """
 
     def append(self, start: int, end: int, records: bytes) -> None:
-        """Add the records of entries [start, end); what stood from `start` on is replaced."""
+        """Add the records of the entries [start, end), replacing any from `start` on."""
         if start != self.end:
             self.truncate(start)
         if start == end:
@@ -72,14 +74,14 @@ class RecordCache:
         self.end = min(self.end, start) if self._starts else start
 
     def restart_after(self, index: int) -> None:
-        """Drop everything: the next entry is `index` + 1."""
+        """Drop all records, and expect entry `index + 1` next."""
         self._known = (0, 0, 0)
         self._starts.clear()
         self._chunks.clear()
         self.size_bytes, self.end = 0, index + 1
 
     def evict(self, below: int) -> None:
-        """Keep to the bound, dropping only pieces that end at or below index `below`."""
+        """Evict the oldest chunks while over the limit, but no entry at or above index `below`."""
         drop = 0
         while self.size_bytes > self.limit_bytes and drop + 1 < len(self._starts):
             if self._starts[drop + 1] > below:
@@ -92,8 +94,8 @@ class RecordCache:
     def slice(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
         """Return (end, records) of the entries from `start` on, at most up to `end`.
 
-        At least one entry, and no more than `limit_bytes` unless that one is larger. Raises
-        KeyError if an entry is neither here nor saved.
+        The result has at least one entry, and exceeds `limit_bytes` only if that entry does. Raises
+        KeyError if an entry is neither cached nor in storage.
         """
         if not self._starts or start < self._starts[0]:
             first = self._starts[0] if self._starts else end
@@ -123,7 +125,7 @@ class RecordCache:
     def _cut(
         self, at: int, start: int, stop: int, limit_bytes: int, at_least_one: bool
     ) -> tuple[int, bytes]:
-        """Return (end, records) of entries [start, stop) of one piece, as many as fit."""
+        """Return (end, records) of the entries [start, stop) in chunk `at` that fit the limit."""
         chunk, chunk_start = self._chunks[at], self._starts[at]
         whole = stop == self._end_of(at)
         if whole and start == chunk_start and len(chunk) <= limit_bytes:

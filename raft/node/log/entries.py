@@ -1,4 +1,4 @@
-"""Committed entries as plain values, for people and programs that look into the log."""
+"""Committed log entries as plain dictionaries, for tools that inspect the log."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KEYS: Final[Mapping[str, str]] = {
     "index": "The entry's index.",
     "term": "The term of the leader that appended it.",
     "time": "The cluster's time, in seconds.",
-    "kind": "What it is, such as `command`, `session_command` or `configuration`.",
+    "kind": "The kind of entry, such as `command`, `session_command` or `configuration`.",
     "size_bytes": "The size of its payload.",
     "command": "The command. The new version, schema or quota, if the entry sets one. "
     "The index of the skipped entry, if it skips one. Otherwise null.",
@@ -41,17 +41,17 @@ _COMMANDS = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
 
 
 def entry_at(context: NodeContext, log: NodeLog, codec: Codec, index: int) -> dict[str, object]:
-    """Return the committed entry at `index`, under the names in `KEYS`.
+    """Return the committed entry at `index`, as a dictionary with the keys in `KEYS`.
 
     Raises:
-        NotFound: it is compacted away, or not committed (yet).
-        BadCommand: `index` is no number, or the command cannot be decoded.
+        NotFound: the entry has been compacted or is not committed.
+        BadCommand: `index` is not an integer, or the command cannot be decoded.
     """
     if not isinstance(index, int):
-        raise BadCommand(f"index is {index!r}; give the number of an entry")
+        raise BadCommand(f"index is {index!r}, but must be the integer index of a log entry")
     last = context.server.commit_index
     if not 0 < index <= last:
-        raise NotFound(f"entry {index} is not committed; the last one is {last}")
+        raise NotFound(f"entry {index} is not committed; the last committed entry is {last}")
     try:
         record = log.record(index)
     except KeyError:
@@ -60,7 +60,7 @@ def entry_at(context: NodeContext, log: NodeLog, codec: Codec, index: int) -> di
 
 
 def entry_of(record: Record, codec: Codec) -> dict[str, object]:
-    """Return a record under the names in `KEYS`; raise `BadCommand` if it cannot be decoded."""
+    """Return a record as a dictionary of `KEYS`, or raise `BadCommand` if it is undecodable."""
     command: Value = None
     if record.kind == Kind.RECOVERY:
         command = decode_recovery(record.payload).command
@@ -89,7 +89,7 @@ def entry_of(record: Record, codec: Codec) -> dict[str, object]:
 
 
 def stored_records(storage: IStorage, recovered: Recovered, index: int) -> Iterator[Record]:
-    """Yield the entries from `index` on of a log that was just recovered. It blocks."""
+    """Yield the records from `index` on of a log that was just recovered, with blocking reads."""
     index = max(index, recovered.first_index)
     end = recovered.runs[-1].end if recovered.runs else index
     while index < end:

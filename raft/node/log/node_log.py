@@ -1,4 +1,4 @@
-"""What one node has of its log beside the core's: record bytes, in memory and on their way."""
+"""The record bytes of a node's log. The core keeps only the metadata of the entries."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from raft.node.log.saves import Saves
 _RANGES = (out.Proposed, out.Replicated)
 
 Commands = Callable[[int], tuple[list[bytes], int]]
-"""Returns the commands of a proposal, by its number, and the kind of their entries."""
+"""Given a proposal's request number, returns its commands and the kind of their entries."""
 
 
 @define(eq=False)
 class NodeLog:
-    """The records of one node.
+    """The log records of one node.
 
     Attributes:
-        cache: the recent ones; what is older is read from storage.
-        encoding: makes them, and keeps the cluster's time.
-        saves: what is on its way to the disk.
+        cache: the recent records. Older ones are read from storage.
+        encoding: encodes and verifies records, and keeps the cluster time.
+        saves: the writes to storage that are in flight.
     """
 
     context: NodeContext
@@ -37,11 +37,11 @@ class NodeLog:
     encoding: RecordEncoding
     saves: Saves
     _oldest: tuple[int, int] = (0, 0)
-    """The index of the log's first entry, and the cluster's time as of that."""
+    """The index of the log's first entry, and that entry's cluster time in microseconds."""
 
     @classmethod
     def recovered(cls, context: NodeContext, found: Recovered) -> NodeLog:
-        """Go on from what storage `found`."""
+        """Return the log of a node that resumes from `found`, its recovered storage."""
         cache = RecordCache(context.settings.bounds.cache_bytes, context.storage.read)
         cache.restart_after(context.server.log.last_index)
         context.replica.restorations.read = cache.slice
@@ -54,18 +54,18 @@ class NodeLog:
         """Return the record of entry `index`.
 
         Raises:
-            KeyError: it is compacted away, or not saved yet.
+            KeyError: the entry has been compacted, or is neither cached nor saved.
         """
         _, records = self.cache.slice(index, index + 1, 1)
         return next(decode(records))
 
     def truncate(self, start: int) -> None:
-        """Drop the entries from `start` on: others take their place."""
+        """Drop the entries from `start` on, because another leader's entries replace them."""
         self.cache.truncate(start)
         self.encoding.skips.truncated(start)
 
     def save(self, save: out.Save, commands: Commands) -> None:
-        """Make records of the entries that the core has appended, and prepare their save."""
+        """Encode the entries that the core has appended, and prepare their save."""
         chunks, start, end = [], 0, 0
         for entry in save.append:
             if isinstance(entry, _RANGES):
@@ -83,9 +83,9 @@ class NodeLog:
 
     @property
     def oldest_age_seconds(self) -> float:
-        """The age of the oldest entry, by the cluster's time; 0 without one.
+        """The age of the oldest entry in cluster time, or 0 if the log is empty.
 
-        A server that was away for less than that needs no snapshot.
+        A node that was down for less than this time can catch up without a snapshot.
         """
         log, now_us = self.context.server.log, self.context.replica.last_time_us
         if log.first_index > log.last_index:
@@ -94,6 +94,6 @@ class NodeLog:
             try:
                 self._oldest = log.first_index, self.record(log.first_index).time_us
             except KeyError:
-                # It is not saved yet, so it is no older than a moment.
+                # The entry is not saved yet, so it was appended just now.
                 return 0.0
         return max(0, now_us - self._oldest[1]) / 1_000_000

@@ -1,7 +1,7 @@
-"""Entries become records here, and records that arrive are checked here.
+"""Encodes a leader's new entries as records, and verifies the records that a follower receives.
 
-A leader's entries are encoded here, once. What arrives from a leader is verified here,
-once, and summed up for the core while the bytes wait beside it.
+Each happens only once per entry. The core gets only a summary of received records, and their bytes
+are kept here until it has decided which of them to append.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from raft.node.log.cached_records import offset_of
 from raft.node.log.skip_entries import SkipEntries
 
 DATE_TOLERANCE_SECONDS: Final = 0.5
-"""How far the dates of entries may be from the leader's wall clock."""
+"""How far the date of an entry may deviate from the leader's wall clock."""
 
 
 @define(eq=False)
 class RecordEncoding:
-    """Encodes and verifies records; keeps the cluster's time while this server leads.
+    """Encodes and verifies records, and advances the cluster time while this node leads.
 
     Attributes:
-        seed: makes what a leader's no-op carries, 16 random bytes. With the index they seed what a
-            state machine draws: the same on every server, and unknown before.
-        log_time_us: the cluster's time as of the last entry that was written here.
-        skips: the entries of the log that skip others.
+        seed: returns the 16 random bytes for a leader's no-op. Together with the index they seed
+            the state machine's random numbers, which are thus equal on all nodes but unpredictable.
+        log_time_us: the cluster time of the last entry that this node encoded.
+        skips: the skip entries in the log.
         date: returns the wall clock, in seconds since 1970.
     """
 
@@ -52,25 +52,30 @@ class RecordEncoding:
     _date_ahead_seconds: float = math.inf
     """How far `date` was ahead of `clock` at this leader's last no-op."""
     _led_since: tuple[int, float] | None = None
-    """(cluster time in microseconds, monotonic seconds) when this server began to lead."""
+    """(cluster time in microseconds, monotonic seconds) at which this node became leader."""
     _number: int = 0
     arrivals: dict[int, tuple[int, int, bytes, dict[int, int]]] = Factory(dict)
-    """Number -> (start, end, records, which of them skip which) that arrived in this turn."""
+    """The records received in this turn, by arrival number: (start, end, records, skips)."""
 
     def arrived(self, message: ms.AppendEntries, records: bytes) -> ms.AppendEntries:
-        """Return `message` with what the core must know of `records`.
+        """Verify and keep `records`, and return `message` with their summary for the core.
 
         Raises:
-            BadRecord: they are damaged, do not follow prev_log_index, or are of a later term.
+            BadRecord: the records are damaged, do not follow `prev_log_index`, or have a later term
+                than the message.
         """
         start = message.prev_log_index + 1
         self._number += 1
         skips: dict[int, int] = {}
         entries = summarise(records, self._number, start, skips)
         if entries.start != start:
-            raise BadRecord(0, f"entries from {entries.start} where {start} must follow")
+            raise BadRecord(
+                0, f"the entries start at index {entries.start}, but must start at {start}"
+            )
         if entries.runs and entries.runs[-1].term > message.term:
-            raise BadRecord(0, f"entries of term {entries.runs[-1].term} from term {message.term}")
+            raise BadRecord(
+                0, f"a message of term {message.term} has entries of term {entries.runs[-1].term}"
+            )
         self.arrivals[self._number] = (
             start,
             entries.runs[-1].end if records else start,
@@ -88,20 +93,21 @@ class RecordEncoding:
 
     @property
     def leads(self) -> bool:
-        """Whether cluster time runs on this server's clock."""
+        """Whether cluster time runs on this node's clock."""
         return self._led_since is not None
 
     def lead_from(self, time_us: int) -> None:
-        """Begin to lead: cluster time goes on from `time_us` by this server's clock.
+        """Start advancing cluster time from `time_us`, using this node's clock.
 
-        What it had come to here before does not count: those entries may be lost, and others
-        have led since. Sessions would end too early by the difference [S3].
+        Any later time that this node reached in an earlier term is discarded, because those entries
+        may have been lost while other nodes led. Keeping it would make sessions expire too early
+        [S3].
         """
         self.log_time_us = time_us
         self._led_since = (time_us, self.clock())
 
     def advance_to(self, time_us: int) -> None:
-        """Let cluster time go on from `time_us` if it has not come so far yet."""
+        """Advance the cluster time to `time_us`, unless it is already later."""
         if (self.now_us() if self._led_since else self.log_time_us) < time_us:
             self.log_time_us = time_us
             if self._led_since is not None:
@@ -109,10 +115,11 @@ class RecordEncoding:
                 self._date_ahead_seconds = math.inf
 
     def needs_no_op(self, now: float) -> bool:
-        """Tell whether this leader's next entry would get a wrong date without a no-op before it.
+        """Return whether the leader must append a no-op so that its next entry has the right date.
 
-        Dates follow the cluster's time from the last no-op on. They are wrong once the wall clock
-        was set, or a restored backup has moved the cluster's time. `now` is by `clock`.
+        An entry's date is its cluster time plus an offset that the last no-op carries. The offset
+        becomes wrong when the wall clock is set, or when a restored backup moves the cluster time.
+        `now` is a reading of `clock`.
         """
         error_seconds = self.date() - now - self._date_ahead_seconds
         is_right = -DATE_TOLERANCE_SECONDS <= error_seconds <= DATE_TOLERANCE_SECONDS
@@ -125,13 +132,13 @@ class RecordEncoding:
         return encode(index, term, time_us, Kind.NO_OP, payload)
 
     def stop_leading(self) -> None:
-        """Cluster time stands still here until a leader's entries arrive."""
+        """Stop advancing cluster time on this node's clock."""
         self._led_since = None
 
     def records_of(self, entry: out.Append, payloads: list[bytes], kind: int = 1) -> bytes:
         """Return the records of `entry`.
 
-        `payloads` are its commands, all of one `kind`, if it is Proposed.
+        If `entry` is a `Proposed`, then `payloads` are its commands, which are all of `kind`.
         """
         match entry:
             case out.Replicated():
@@ -142,7 +149,8 @@ class RecordEncoding:
                 stop = offset_of(records, first, entry.end) if entry.end < end else len(records)
                 return records[begin:stop]
             case out.Proposed():
-                # What was truncated within the same step is not in the log, and skips nothing.
+                # Entries that were truncated within the same step never reach the log, so they must
+                # not be recorded as skip entries.
                 payloads = payloads[: entry.end - entry.start]
                 if kind == Kind.SKIP:
                     for index, payload in enumerate(payloads, entry.start):
@@ -163,7 +171,8 @@ class RecordEncoding:
     def now_us(self) -> int:
         """Return the cluster's time, in microseconds.
 
-        It stands still on a follower: the first entry must be the same on all founders.
+        It does not advance on a follower, because all nodes that bootstrap a cluster must write an
+        identical first entry.
         """
         if self._led_since is not None:
             base_us, since = self._led_since

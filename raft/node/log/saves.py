@@ -1,7 +1,7 @@
-"""Saves on their way to the disk: their tickets, and what is to be done when they are durable.
+"""Writes to storage that are in flight, and the callbacks that wait until they are durable.
 
-Everything that must be ordered has a ticket of the storage; some of it has one of the core's too,
-and some of it a callable that waits for it.
+Every write has a storage ticket, a number that orders it. A write that the core requested also has
+the core's ticket, and any other write may have a callback.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from raft.node.context import NodeContext
 
 @define(eq=False)
 class Saves:
-    """Gives the storage what is to be saved, in order.
+    """Submits writes to the storage in order, and tracks their completion.
 
     Attributes:
-        save_count: how many saves of the core were given to the storage.
-        entry_count: how many entries.
+        save_count: the number of saves that the core has requested.
+        entry_count: the total number of entries in those saves.
     """
 
     context: NodeContext
@@ -31,13 +31,13 @@ class Saves:
     sizes: deque[float] = Factory(lambda: deque(maxlen=1 << 15))
     """The number of entries in each recent save, for metrics."""
     waiting: deque[tuple[int, int, Callable[[], None] | None]] = Factory(deque)
-    """(storage's ticket, the core's ticket or 0, what to call), in order."""
+    """(storage ticket, core ticket or 0, callback) of each write in flight, in order."""
     _ticket: int = 0
     prepared: partial[bool] | None = None
-    """What is to be handed over: `IStorage.save`, with all but `waits`."""
+    """The next save to submit: `IStorage.save` with every argument bound except `waits`."""
 
     def saved(self, ticket: int) -> int:
-        """Call what waits for the saves up to `ticket`; return the core's last ticket, or 0."""
+        """Complete the writes up to storage `ticket`, and return their last core ticket, or 0."""
         if not self.context.turns.is_open:
             return 0
         core_ticket = 0
@@ -51,17 +51,17 @@ class Saves:
     def mark(
         self, index: int, term: int, keep_log: bool, keep_from: int, then: Callable[[], None]
     ) -> None:
-        """Mark a snapshot in the log; call `then` once that is durable."""
+        """Write a snapshot marker to the log, and call `then` once it is durable."""
         ticket = self._next(then)
         self.context.storage.mark_snapshot(ticket, index, term, keep_log, keep_from)
 
     def install(
         self, restore: out.RestoreSnapshot, save: out.Save | None, then: Callable[[], None]
     ) -> None:
-        """Mark a received snapshot in the log; the term that the step learnt goes before it.
+        """Write the marker of a received snapshot, after saving any new term from the same step.
 
-        The log may not know the snapshot's term yet, and nothing of a term may be durable before
-        the term is [RULES E1]: such a log is refused at the next start.
+        The snapshot's term may be newer than the saved one. A term must be durable before anything
+        that belongs to it [RULES E1], or the log would be refused at the next start.
         """
         if save is not None and save.hard_state is not None:
             ticket = self._next(None)
@@ -74,7 +74,7 @@ class Saves:
         return self._ticket
 
     def save(self, save: out.Save, start: int, end: int, records: bytes) -> None:
-        """Prepare what the core has changed; `records` are those of the entries [start, end)."""
+        """Prepare the core's save for `submit`. `records` holds the entries [start, end)."""
         self.entry_count += end - start
         self.save_count += 1
         if end > start:
@@ -91,12 +91,13 @@ class Saves:
             records,
         )
 
-    def transfer_leadership(self, waits: bool) -> int:
-        """Give the storage what was prepared.
+    def submit(self, waits: bool) -> int:
+        """Submit the prepared save to the storage.
 
-        Returns the core's ticket if it is durable already, which may be so only if it `waits`.
-        Then nothing was before it, and the step that learns of it follows in the same turn: what
-        it acknowledges is saved [RULES L1, L8, E1].
+        Returns the core's ticket if the save is already durable, and 0 otherwise. It can be durable
+        only if `waits` is true and no earlier write is in flight. The caller then reports it to the
+        core in the same turn, so everything that the core acknowledges has been saved [RULES L1,
+        L8, E1].
         """
         save, self.prepared = self.prepared, None
         if save is None or not save(waits and len(self.waiting) == 1):

@@ -1,8 +1,9 @@
-"""Which entries of the log skip others, as long as the machine has not come to both.
+"""Tracks the skip entries in the log until the state machine has applied them.
 
-A server must know of them before it comes to what they name. All that enters the log is
-looked at: what storage recovers, what a leader sends, what this server appends. One that is not
-committed yet may still be replaced, so that what it names can neither be executed nor passed by.
+A skip entry names an earlier entry that must not be executed, so a node has to know of it before it
+reaches that target. All entries are therefore inspected as they enter the log, whether from
+recovery, from a leader or from this node. An uncommitted skip entry may still be replaced, so until
+it commits, its target can be neither executed nor skipped.
 """
 
 from __future__ import annotations
@@ -16,27 +17,28 @@ from raft.replica import Replica
 
 @define(eq=False)
 class SkipEntries:
-    """Those of one server's log: by their index, which entry each of them names."""
+    """The skip entries in one node's log. `named` maps the index of each to that of its target."""
 
     named: dict[int, int] = Factory(dict)
 
     def found(self, skips: Mapping[int, int], start: int, end: int) -> None:
-        """Take those of `skips` which stand in [start, end)."""
+        """Record those of `skips` whose own index is in [start, end)."""
         self.named.update((at, named) for at, named in skips.items() if start <= at < end)
 
     def truncated(self, start: int) -> None:
-        """Forget what stood from `start` on."""
+        """Forget the skip entries from index `start` on."""
         if self.named:
             self.named = {at: named for at, named in self.named.items() if at < start}
 
     def at(self, index: int) -> int:
-        """Return where the log skips entry `index` first, or 0."""
+        """Return the index of the first skip entry that targets entry `index`, or 0."""
         return min((at for at, named in self.named.items() if named == index), default=0)
 
-    def heed(self, replica: Replica, end: int) -> int:
-        """Tell `replica` what to pass by; return the end of what it may apply, at most `end`.
+    def prepare_apply(self, replica: Replica, end: int) -> int:
+        """Pass the committed skips to `replica`, and return the index before which it may apply.
 
-        Entries below `end` are committed and saved.
+        Entries below `end` are committed and saved. The result is `end`, or the first target of an
+        uncommitted skip entry if that is lower.
         """
         if not self.named:
             return end

@@ -1,5 +1,5 @@
-"""Commands and queries that wait: for a turn, for the log, or for the machine.
+"""Pending commands and queries, which wait for a turn, for the log or for the state machine.
 
-In come batches; out go their outcomes, once. What is too much is refused here. No
-file of this room knows a socket or a client.
+This package takes batches of requests, answers each batch exactly once, and refuses requests under
+overload. It knows nothing of sockets or clients.
 """

@@ -1,8 +1,8 @@
-"""Answers on their way to callers: all of a turn are given at its end.
+"""Encodes the results of requests, and delivers them to callers at the end of a turn.
 
-What a caller does when it is answered is not known here: it may write again, cancel what
-else it waits for, or stop the node. In the middle of a turn each of these would meet a
-node that is half way; at its end they are ordinary calls, and belong to the next turn.
+A caller's callback may write again, cancel other requests or stop the node. In the middle of a turn
+it would find the node in an inconsistent state. At the end of the turn these are ordinary calls,
+which the next turn handles.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ Outcome = tuple[str, bytes]
 """One command's encoded result, as the replica gives it: (error code or "", MessagePack)."""
 
 Answered = Callable[[list[Outcome] | RaftError], None]
-"""Takes all outcomes of a batch in order, or the error of the whole; once."""
+"""A callback that is called once, with a batch's outcomes in order or an error for all of it."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 LARGEST_BYTES: Final = ANSWER_BYTES - (1 << 20)
-"""The most that the results of one box may have; the rest is for what is around them."""
+"""The maximum size of the results in one box, which leaves space for the box's other fields."""
 FRAME_BYTES: Final = 64
-"""More than what stands around a result."""
+"""An upper bound on the encoding overhead of one result."""
 NO_FACTS: Final = b"\x80"
 DROPPED: Final[Outcome] = (ResultDropped.code, NO_FACTS)
-"""What stands in the place of a command's result for which there is no room."""
+"""The outcome that replaces a command's result if that does not fit into the response."""
 TOO_LARGE: Final[Outcome] = encoded_error(
     CommandError("too-large", f"the answer has more than {LARGEST_BYTES} bytes; ask for less")
 )
-"""What stands in the place of a query's answer for which there is no room."""
+"""The outcome that replaces a query's result if that does not fit into the response."""
 
 
 def pack_outcomes(outcomes: list[Outcome], unfit: Outcome = DROPPED) -> bytes:
-    """Return the results of a batch as the wire carries them; nothing is decoded.
+    """Return the outcomes of a batch in their wire format, without decoding them.
 
-    A result that would make the answer larger than clients take is replaced by `unfit`.
+    A result that would make the response larger than clients accept is replaced by `unfit`.
     """
     packed = _packed(outcomes)
     return packed if len(packed) <= LARGEST_BYTES else _packed(_fitting(outcomes, unfit))
@@ -65,7 +65,7 @@ def _packed(outcomes: list[Outcome]) -> bytes:
 
 
 def _fitting(outcomes: list[Outcome], unfit: Outcome) -> list[Outcome]:
-    """Return what there is room for; an error stays what it is, without its facts."""
+    """Replace the outcomes that do not fit. An error keeps its code, but loses its details."""
     left = LARGEST_BYTES - FRAME_BYTES * len(outcomes)
     found: list[Outcome] = []
     for code, encoded in outcomes:
@@ -78,7 +78,7 @@ def _fitting(outcomes: list[Outcome], unfit: Outcome) -> list[Outcome]:
 
 
 def pack_outcome(outcome: Outcome, unfit: Outcome = DROPPED) -> bytes:
-    """Return the results of a batch of one."""
+    """Return the wire format of a batch that has a single outcome."""
     code, encoded = outcome
     if code or len(encoded) > LARGEST_BYTES - FRAME_BYTES:
         return pack_outcomes([outcome], unfit)
@@ -86,9 +86,9 @@ def pack_outcome(outcome: Outcome, unfit: Outcome = DROPPED) -> bytes:
 
 
 def error_of(outcome: Outcome) -> RaftError:
-    """Return the error that an outcome with a code stands for.
+    """Return the exception for an outcome that has an error code.
 
-    Its facts are plain values, whatever types the application's own commands have.
+    The error's details are decoded as plain values, whatever codec the application uses.
     """
     code, encoded = outcome
     facts = PLAIN.decode_trusted(encoded)
@@ -96,31 +96,31 @@ def error_of(outcome: Outcome) -> RaftError:
 
 
 def as_received(error: RaftError) -> RaftError:
-    """Return an application's error as a client gets it, in one of this library's classes."""
+    """Return an application's error as a client would receive it, as one of txraft's classes."""
     return error_of(encoded_error(error))
 
 
 class Answerable(Protocol):
-    """A batch that somebody waits for."""
+    """A batch whose caller is waiting for an answer."""
 
     answered: bool
 
     def close(self) -> Answered:
-        """Count as answered, keep nothing more, and return what takes the answer."""
+        """Mark the batch as answered, release its data, and return its answer callback."""
 
 
 def nobody(_: list[Outcome] | RaftError) -> None:
-    """Take the answer to what is answered already."""
+    """Discard an answer. This is the callback of a batch that no caller is waiting for."""
 
 
 def never() -> bool:
-    """Tell that nothing is ever enough."""
+    """Return False, so that `Answers.give` delivers every answer."""
     return False
 
 
 @define(eq=False)
 class Answers:
-    """Answers that are found and not given yet."""
+    """A queue of answers that are ready but have not been delivered yet."""
 
     due: deque[tuple[Answered, list[Outcome] | RaftError]] = Factory(deque)
 
@@ -130,13 +130,15 @@ class Answers:
             self.due.append((batch.close(), result))
 
     def give(self, enough: Callable[[], bool] = never) -> None:
-        """Tell everybody, or those before it is `enough`; the others by the next call.
+        """Deliver the queued answers until `enough` returns true. The rest stay queued.
 
-        What one of them raises is logged and harms nobody else.
+        An exception from one callback is logged and does not affect the others.
         """
         while self.due and not enough():
             answer, result = self.due.popleft()
             try:
                 answer(result)
             except Exception:
-                _log.failure("An answer could not be given: this is a bug")
+                _log.failure(
+                    "The callback for a request's answer raised an exception; this is a bug"
+                )

@@ -1,16 +1,17 @@
-"""What a leader has appended and not applied, and whether one more write would be answered in time.
+"""Admission control on the leader, based on its backlog of appended but unapplied entries.
 
-Many clients that know nothing of each other can together ask for more than a cluster carries. Each
-write would wait behind all others, beyond its time-out, and the cluster would work for clients
-that have given up. So a leader refuses at once what would wait for more than half of its time:
+Many independent clients can together send more than a cluster can process. Each write would then
+time out in the queue, and the cluster would work for clients that have given up. The leader
+therefore immediately refuses a write that would wait for more than half of its timeout:
 
-- How fast the backlog is worked off is learnt from entries that wait for `LONG_SECONDS` or longer:
-  the bytes that were worked off meanwhile, by their wait.
-- A write is refused if the bytes that wait before it would take more than half of its time-out.
-- As soon as entries wait for less, the rate counts as unknown, and nobody is refused.
-- A time in which nothing is applied counts for `PAUSE_SECONDS` at most: a pause is no overload.
+- The drain rate is measured on entries that wait for `LONG_SECONDS` or longer. It is the number of
+  bytes applied during the wait, divided by its length.
+- A write is refused if draining the bytes ahead of it would take more than half of its timeout.
+- As soon as the waits are shorter again, the rate counts as unknown and nothing is refused.
+- A period in which nothing is applied counts as `PAUSE_SECONDS` at most, because a stall is not an
+  overload.
 
-What is refused was never queued: it is definitely not applied.
+A refused write was never queued, so it is definitely not applied.
 """
 
 from __future__ import annotations
@@ -28,22 +29,23 @@ from raft.node.requests.writes import Writes
 from raft.transport.overload import LONG_SECONDS, Admission
 
 PAUSE_SECONDS: Final = 0.1
-"""Less than `LONG_SECONDS`, so that a wait through one pause tells of no rate."""
+"""This is less than `LONG_SECONDS`, so that a single stall does not produce a rate measurement."""
 MARK_SECONDS: Final = 0.02
-"""The end of the log is marked so often at most: it bounds how many marks there are."""
+"""The minimum interval between two marks, which bounds their number."""
 
 Mark = tuple[int, int, float]
-"""(the last index, the bytes that were not applied up to it, when that was)."""
+"""A sample of the backlog: (last log index, unapplied bytes up to that index, time)."""
 
 
 @define(eq=False)
 class Backlog:
-    """Knows what waits for the machine of a leader, and nothing if another one leads.
+    """Measures a leader's backlog of unapplied entries. It is inactive on other nodes.
 
     Attributes:
-        admission: judges by the rate that is learnt here.
-        waiting_bytes: of the entries that were not applied at the end of the last turn.
-        is_watching: whether it must see every turn; otherwise a lone batch passes unseen.
+        admission: decides which writes to refuse, from the rate that is measured here.
+        waiting_bytes: the size of the entries that were unapplied at the end of the last turn.
+        is_watching: whether `turned` must be called after every turn. Otherwise a fast-path turn
+            with a single batch may omit the call.
     """
 
     context: NodeContext
@@ -54,11 +56,11 @@ class Backlog:
     _applied: int = 0
     _marks: deque[Mark] = Factory(deque)
     _worked_seconds: float = 0.0
-    """A clock that stands still during a pause: waits are measured by it."""
+    """The clock by which waits are measured. It stops during a stall."""
     _progressed_at: float = -math.inf
 
     def refusal(self, timeout_seconds: float, count: int = 1) -> Overloaded | None:
-        """Return why `count` commands with so much time are refused, or None."""
+        """Return the error that refuses `count` commands with this timeout, or None."""
         if not self.admission.is_known:
             return None
         ahead_bytes = self.waiting_bytes + self.writes.queued_bytes
@@ -68,11 +70,11 @@ class Backlog:
         return overloaded
 
     def turned(self, now: float) -> None:
-        """Look at what has been appended and applied in a turn that ends at `now`."""
-        self._look(now)
+        """Update the measurements after a turn that ends at `now`."""
+        self._measure(now)
         self.is_watching = bool(self._marks) or self.admission.is_known
 
-    def _look(self, now: float) -> None:
+    def _measure(self, now: float) -> None:
         context, marks = self.context, self._marks
         log, last_applied = context.server.log, context.replica.last_applied
         if context.server.role is not Role.LEADER or context.settings.hold:
@@ -80,7 +82,7 @@ class Backlog:
             self.admission.forget()
             return
         if not marks and last_applied == log.last_index:
-            # Nothing waits, as nearly always: a turn pays for no more than this.
+            # The backlog is empty. This is the common case, so it must be cheap.
             self._applied, self.waiting_bytes = last_applied, 0
             return
         if marks and last_applied > self._applied:
@@ -105,9 +107,9 @@ class Backlog:
             _, size_bytes, begun = passed
             self.admission.learn(size_bytes, begun, seconds)
         elif seconds - marks[0][2] >= LONG_SECONDS:
-            # Under a sudden load there is much up to the first mark; a part of it tells as much.
+            # After a burst the first mark is far ahead, so measure the progress towards it.
             index, size_bytes, begun = marks[0]
             rest_bytes = self.context.server.log.size_bytes(last_applied + 1, index + 1)
-            # Sizes within a run are estimates, which a large entry behind the mark changes.
+            # Sizes within a run are estimates, which a large entry after the mark can change.
             if size_bytes > rest_bytes:
                 self.admission.learn(size_bytes - rest_bytes, begun, seconds)

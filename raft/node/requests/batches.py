@@ -1,4 +1,4 @@
-"""Commands that are appended and answered together, and their numbers in a session."""
+"""Batches of commands that are appended and answered together, and their sequence numbers."""
 
 from __future__ import annotations
 
@@ -12,34 +12,34 @@ from raft.node.requests.answers import Answered, Outcome, nobody
 
 COMMAND: Final = Kind.COMMAND.value
 BATCH_BYTES: Final = 16 << 10
-"""How large a batch of several callers may be: they are answered at once."""
+"""The size limit of a batch that several callers share, since they are all answered together."""
 GROUP_BYTES: Final = 64 << 10
-"""The most that is joined to one proposal; the core's log joins sizes up to as much."""
+"""The size limit for merging batches into one proposal. The core's log merges runs up to it too."""
 
 
 class Queue(Protocol):
-    """What is on its way of one session (`raft.node.requests.session_order.PendingSession`)."""
+    """The in-flight batches of one client session. See `session_order.PendingSession`."""
 
     end: int
 
     def closed(self, batch: Batch, sequence_range: SequenceRange) -> None:
-        """Forget a batch: it is answered."""
+        """Remove a batch that has been answered."""
 
 
 @define(eq=False)
 class SequenceRange:
-    """Which numbers of which session a batch has.
+    """The session and the sequence numbers of a batch's commands.
 
     Attributes:
-        session: its id.
-        first: the numbers are [first, end). Some of them may be missing among the commands:
-            what was refused by itself, or cancelled, counts as answered.
-        low_mark: the lowest number without an answer, by the client's word.
-        whole: whether no number is missing, so that copies can be answered from its outcomes.
-        line: where the batch is kept, while it is neither answered nor a copy.
-        is_early: it waits for the numbers before it.
-        is_copy: it has joined others.
-        copies: how many have joined it.
+        session: the session's id.
+        first: the batch covers the numbers [first, end). Some may have no command, because a
+            command that was refused individually or cancelled counts as answered.
+        low_mark: the lowest number for which the client says that it has no answer.
+        whole: whether every number has a command, so that the outcomes can answer duplicates.
+        pending_session: the session that tracks the batch, unless it is answered or a duplicate.
+        is_early: whether the batch is waiting for lower numbers to arrive.
+        is_copy: whether the batch is a duplicate that shares the outcomes of batches in flight.
+        copies: the number of duplicates that share this batch's outcomes.
     """
 
     session: bytes
@@ -53,22 +53,23 @@ class SequenceRange:
     copies: int = 0
 
     def closed(self, batch: Batch) -> None:
-        """Forget `batch`, which has this place: it is answered."""
+        """Remove `batch`, which has this range and has been answered, from its session."""
         pending_session, self.pending_session = self.pending_session, None
         if pending_session is not None:
             pending_session.closed(batch, self)
 
     def lengthen(self) -> None:
-        """One more command follows."""
+        """Extend the range by one sequence number."""
         self.end += 1
         if self.pending_session is not None:
             self.pending_session.end = max(self.pending_session.end, self.end)
 
 
 def too_early(sequence_range: SequenceRange) -> NotAppended:
-    """Return the answer to a batch that came before its turn, and waited in vain."""
+    """Return the error for a batch that arrived out of order and cannot wait any longer."""
     return NotAppended(
-        f"number {sequence_range.first} of the session came early: send the numbers before it first"
+        f"sequence number {sequence_range.first} of the session came early: send the lower "
+        "numbers first"
     )
 
 
@@ -76,23 +77,23 @@ def too_early(sequence_range: SequenceRange) -> NotAppended:
 class Batch:
     """Commands that are appended and answered together.
 
-    `answer` takes all outcomes in order, or the error of the whole. `deadline` is in
-    monotonic seconds. Entries [start, end) of `term` are the commands once appended.
+    `answer` is called with all outcomes in order, or with an error for the whole batch. `deadline`
+    is in monotonic seconds. Once appended, the commands are the entries [start, end) of `term`.
     """
 
     payloads: list[bytes]
     deadline: float
     answer: Answered
     kind: int = COMMAND
-    """Of its entries, as their records say; all of one kind."""
+    """The record kind of all of the batch's entries."""
     sequence_range: SequenceRange | None = None
-    """Its numbers, if its commands are those of a session."""
+    """The batch's sequence numbers, if its commands belong to a session."""
     frees_log: bool = False
-    """The log can be compacted only behind it: it is appended on a full disk too [RULES D4]."""
+    """Whether compaction needs this batch, so that a full disk does not refuse it [RULES D4]."""
     lingers: bool = False
-    """It is in a session, and may wait for the turn of a later batch."""
+    """Whether this batch of a session may wait briefly to share a turn with a later batch."""
     taken: bool = False
-    """Its commands are fixed: the step that appends them has begun."""
+    """Whether the step that appends the batch has begun, so that its commands are fixed."""
     start: int = 0
     end: int = 0
     term: int = 0
@@ -102,22 +103,23 @@ class Batch:
 
     @property
     def size_bytes(self) -> int:
-        """The size of its records."""
+        """The total size of the batch's records."""
         payloads = self.payloads
         if len(payloads) == 1:
-            # Asked three times for each box, and most clients' boxes hold one command.
+            # This runs three times per box, and most boxes from clients hold one command.
             return len(payloads[0]) + HEADER_BYTES
         return sum(map(len, payloads)) + HEADER_BYTES * len(payloads)
 
     def cut(self, index: int) -> Batch | None:
-        """Keep the entries below `index`; return the others as a batch, or None to stay whole.
+        """Split off and return the entries from `index` on, or None if the batch is indivisible.
 
-        Only callers that have nothing to do with each other may hear different things.
+        Only a batch of independent callers can be split, since the parts may get different
+        outcomes.
         """
         return None
 
     def close(self) -> Answered:
-        """Count as answered, keep nothing more, and return what takes the answer."""
+        """Mark the batch as answered, release its data, and return its answer callback."""
         if self.sequence_range is not None:
             self.sequence_range.closed(self)
         answer, self.answer, self.answered = self.answer, nobody, True
@@ -125,43 +127,43 @@ class Batch:
         return answer
 
     def finish(self, result: list[Outcome] | RaftError) -> None:
-        """Answer at once, if it is not answered yet: for the caller's own call only."""
+        """Answer immediately, unless already answered. Use it only within the caller's own call."""
         if not self.answered:
             self.close()(result)
 
 
 @define(eq=False)
 class Group:
-    """Batches that are one proposal to the core; each is still answered for itself."""
+    """Batches that form one proposal to the core. Each is still answered separately."""
 
     batches: list[Batch]
     size_bytes: int
 
     @property
     def payloads(self) -> list[bytes]:
-        """The commands of all of them, in order."""
+        """The commands of all batches, in order."""
         if len(self.batches) == 1:
             return self.batches[0].payloads
         return [payload for batch in self.batches for payload in batch.payloads]
 
     @property
     def kind(self) -> int:
-        """What their entries are; the same for all of them."""
+        """The record kind, which is the same for all batches."""
         return self.batches[0].kind
 
     @property
     def count(self) -> int:
-        """How many commands there are."""
+        """The total number of commands."""
         if len(self.batches) == 1:
             return len(self.batches[0].payloads)
         return sum(len(batch.payloads) for batch in self.batches)
 
 
 def groups_of(batches: list[Batch]) -> list[Group]:
-    """Join batches of one kind, in order, to groups of at most GROUP_BYTES, or of one batch.
+    """Merge consecutive batches of one kind into groups of at most `GROUP_BYTES`.
 
-    What a proposal costs the core and the records is so paid for a turn's boxes together, and
-    not for each: a thousand clients with one write each are the rule, not the exception.
+    A larger batch forms a group of its own. Merging pays the fixed cost of a proposal once per turn
+    instead of once per box, which matters in the common case of many clients with one write each.
     """
     groups: list[Group] = []
     kind = -1

@@ -1,4 +1,4 @@
-"""Requests to the core that are neither commands nor queries, and where their answers go."""
+"""Request numbers for the core, and its pending membership changes and leadership transfers."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from raft.node.context import TurnQueue
 
 @define(eq=False)
 class CoreRequests:
-    """Numbers the requests to one core.
+    """Numbers all requests to the core, and collects the answers to administrative ones.
 
     Attributes:
-        changes: of the members, which the core has not answered: where its answer goes.
-        transfers: of the leadership, for which somebody waits: where it is noted that one ended.
-        abandoned: the last change of the members that was given up here.
+        changes: for each unanswered membership change, the list that receives the core's answer.
+        transfers: for each awaited leadership transfer, the list that receives its result.
+        abandoned: the last membership change that this node rolled back.
     """
 
     turns: TurnQueue
@@ -34,16 +34,16 @@ class CoreRequests:
     def change(
         self, members: tuple[Member, ...], expected_index: int, force: bool
     ) -> list[out.Accepted | out.Rejected]:
-        """Ask the core to make `members` the cluster; return the list that gets its answer."""
+        """Ask the core to change the members, and return the list that will receive its answer."""
         number = self.next_number()
         answered = self.changes[number] = []
         self.turns.post(ev.ChangeConfiguration(number, members, expected_index, force))
         return answered
 
     def transfer(self, target: str | None) -> int:
-        """Ask the core to hand the leadership over; return the number of its entry in `transfers`.
+        """Ask the core to transfer leadership, and return the request's key in `transfers`.
 
-        The caller removes that entry.
+        The caller must remove that key when it is done.
         """
         number = self.next_number()
         self.transfers[number] = []
@@ -51,7 +51,7 @@ class CoreRequests:
         return number
 
     def answered(self, answer: out.Accepted | out.Rejected) -> bool:
-        """Pass an answer on; return False if it is none to a change of the members."""
+        """Deliver the answer to a membership change. Return False if it answers another request."""
         waiting = self.changes.pop(answer.request, None)
         if waiting is None:
             return False
@@ -59,6 +59,6 @@ class CoreRequests:
         return True
 
     def ended(self, change: out.TransferEnded) -> None:
-        """Note the end of a transfer, if somebody waits for it."""
+        """Record the result of a leadership transfer, if a caller is waiting for it."""
         if change.request in self.transfers:
             self.transfers[change.request].append(change)

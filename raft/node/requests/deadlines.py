@@ -1,4 +1,4 @@
-"""The deadlines of all requests, the nearest first."""
+"""A priority queue of request deadlines."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ W = TypeVar("W", bound=Waiting)
 
 @define(eq=False)
 class Deadlines(Generic[W]):
-    """Deadlines in monotonic seconds; those of what is answered meanwhile go by and by.
+    """A heap of deadlines in monotonic seconds, from which answered batches are removed lazily.
 
-    Most batches are answered long before their deadline. They are swept out when they are
-    more than half of all, so that a time-out of a day keeps nothing for a day.
+    Most batches are answered long before their deadline. They are swept out whenever the heap has
+    doubled in size, so that a timeout of a day does not keep them in memory for a day.
     """
 
     soonest: float = math.inf
-    """Nothing is due before this time; what was due then may be answered by now."""
+    """A lower bound on the next deadline. The batch that it belongs to may already be answered."""
     _heap: list[tuple[float, int, W]] = Factory(list)
     _count: int = 0
     _sweep_at: int = SWEPT_AT_LEAST
 
     def __len__(self) -> int:
-        """Return how many are kept, answered ones among them."""
+        """Return the number of batches in the heap, including answered ones."""
         return len(self._heap)
 
     def add(self, deadline: float, batch: W) -> None:
-        """Let `batch` be due at `deadline`."""
+        """Schedule `batch` to expire at `deadline`."""
         while self._heap and self._heap[0][2].answered:
             heapq.heappop(self._heap)
         if len(self._heap) >= self._sweep_at:
@@ -53,19 +53,19 @@ class Deadlines(Generic[W]):
 
     @property
     def next(self) -> float:
-        """When the next one is due; infinity for never."""
+        """The earliest deadline of an unanswered batch, or infinity if there is none."""
         heap = self._heap
         while heap and heap[0][2].answered:
             heapq.heappop(heap)
         return heap[0][0] if heap else math.inf
 
     def due(self, now: float) -> Iterator[W]:
-        """Remove and yield what is past its deadline and not answered."""
+        """Remove and yield the unanswered batches whose deadline has passed."""
         while self.next <= now:
             yield heapq.heappop(self._heap)[2]
         self.soonest = self.next
 
     def clear(self) -> None:
-        """Forget them all."""
+        """Remove all deadlines."""
         self._heap.clear()
         self.soonest = math.inf

@@ -1,8 +1,9 @@
 """Queries that run in other threads, each batch on a read view (`ILongQueryStateMachine`).
 
 A view is opened in the turn in which the batch's read index is applied and its quick queries are
-answered. So all of its answers are from one state, which is as current as that of any other read.
-A batch that finds all threads busy waits without a view, and is checked anew when its turn comes.
+answered. All results of the batch therefore come from one state, which is as current as that of any
+other read. If all threads are busy, a batch waits without a view, and its consistency is checked
+again when a thread becomes free.
 """
 
 from __future__ import annotations
@@ -23,20 +24,20 @@ from raft.replica.error_facts import encoded_error
 from raft.replica.replica import ANSWERS_BYTES, LATER, LONG
 
 SLICE_SECONDS: Final = 0.02
-"""A thread hands over the answers that it has found after this time, so that few are in memory."""
+"""A thread returns its results so far after this time, so that few unencoded ones are in memory."""
 
-LOOK_SECONDS: Final = 0.25
-"""The interval at which running queries are checked for callers that have gone."""
+CHECK_SECONDS: Final = 0.25
+"""The interval at which running queries are checked for callers that have disconnected."""
 
 TOO_LONG: Final = encoded_error(
     CommandError("too-long", "the query did not end within its timeout")
 )
-"""Not a `Timeout`: clients would let the next node do the same work again."""
+"""This is not a `Timeout`, because clients would retry the same work on the next node."""
 
 
 @define(eq=False)
 class _Job:
-    """A batch with its view. A thread takes from `queries` and adds to `found`, by position."""
+    """A running batch. Its thread moves (position, value) pairs from `queries` to `found`."""
 
     batch: ReadBatch
     view: IReadView
@@ -48,21 +49,21 @@ class _Job:
 
 @define(eq=False)
 class LongQueries:
-    """The long queries of one node: a bounded number of batches run, the others wait in order."""
+    """Runs a bounded number of batches of long queries, and queues the others in order."""
 
     context: NodeContext
     reads: Reads
     _waiting: OrderedDict[ReadBatch, None] = Factory(OrderedDict)
     _admitted: dict[ReadBatch, None] = Factory(dict)
-    """Batches whose turn has come; a thread is reserved for each."""
+    """Batches that have left the queue. A thread is reserved for each."""
     _running: dict[ReadBatch, _Job] = Factory(dict)
     """A job stays until its thread has returned, even if the batch was answered before."""
     _is_draining: bool = False
-    """The machine gives no further view before those that are open are closed."""
-    _looking: Any = None
+    """Whether the state machine refuses to open another view until the open ones are closed."""
+    _check_call: Any = None
 
     def take(self, batch: ReadBatch, results: list[Outcome]) -> None:
-        """Answer `batch`, whose `results` are of the present state but for those that are LONG."""
+        """Run the queries of `batch` that are `LONG` in `results`, the current state's answers."""
         parts = self.reads.split(batch)
         if parts == [batch]:
             self._take(batch, results)
@@ -74,15 +75,15 @@ class LongQueries:
                 self.reads.answers.put(part, [result])
 
     def stop(self) -> None:
-        """Answer everybody, and interrupt what runs."""
-        if self._looking is not None:
-            self._looking.cancel()
-            self._looking = None
+        """Fail all batches with `NodeStopped`, which interrupts the running queries."""
+        if self._check_call is not None:
+            self._check_call.cancel()
+            self._check_call = None
         for batch in [*self._waiting, *self._admitted, *self._running]:
             self.reads.answers.put(batch, NodeStopped())
 
     @property
-    def _has_room(self) -> bool:
+    def _has_free_thread(self) -> bool:
         most = self.context.settings.bounds.long_queries
         return not self._is_draining and len(self._admitted) + len(self._running) < most
 
@@ -91,7 +92,7 @@ class LongQueries:
         self._admitted.pop(batch, None)
         if not is_admitted:
             batch.answer = partial(self._answered, batch, batch.answer)
-            if self._waiting or not self._has_room:
+            if self._waiting or not self._has_free_thread:
                 self._waiting[batch] = None
                 return
         replica = self.context.replica
@@ -114,8 +115,8 @@ class LongQueries:
             return
         job = self._running[batch] = _Job(batch, view, results, deque(queries))
         self._run(job)
-        if self._looking is None:
-            self._looking = self.context.reactor.callLater(LOOK_SECONDS, self._look)
+        if self._check_call is None:
+            self._check_call = self.context.reactor.callLater(CHECK_SECONDS, self._drop_abandoned)
 
     def _run(self, job: _Job) -> None:
         reactor = self.context.reactor
@@ -123,7 +124,7 @@ class LongQueries:
         ran.addCallback(lambda _: self._ran(job))
 
     def _ask(self, job: _Job) -> None:
-        """Ask the view for a slice of time; this alone runs in another thread."""
+        """Run queries on the view for one time slice. Only this method runs in another thread."""
         clock, found = self.context.clock, job.found
         end = clock() + SLICE_SECONDS
         while job.queries and not job.batch.answered and (not found or clock() < end):
@@ -134,7 +135,7 @@ class LongQueries:
                 found.append((at, error))
 
     def _encode(self, job: _Job) -> None:
-        """Turn what the thread has found into results, as far as there is room."""
+        """Encode the thread's results, up to the size limit of a response."""
         while job.found and job.size_bytes < ANSWERS_BYTES:
             at, answer = job.found.popleft()
             job.results[at] = self.context.replica.query_outcome(answer)
@@ -150,9 +151,9 @@ class LongQueries:
             self.reads.answers.put(batch, [LATER if each is LONG else each for each in job.results])
         del self._running[batch]
         self._is_draining = self._is_draining and bool(self._running)
-        if not self._running and self._looking is not None:
-            self._looking.cancel()
-            self._looking = None
+        if not self._running and self._check_call is not None:
+            self._check_call.cancel()
+            self._check_call = None
         self._admit()
         self.context.turns.schedule()
         self.context.calls.run("read_view", job.view.close)
@@ -160,13 +161,13 @@ class LongQueries:
     def _answered(
         self, batch: ReadBatch, answer: Answered, result: list[Outcome] | RaftError
     ) -> None:
-        """Pass on the answer to a batch, whatever ended it: results, its deadline or its caller."""
+        """Deliver the answer to a batch that completed, timed out or lost its caller."""
         job = self._running.get(batch)
         if job is not None:
             if isinstance(result, Timeout):
                 self._encode(job)
                 result = [TOO_LONG if each is LONG else each for each in job.results]
-            # Last, because what an interrupted query gives is no answer.
+            # Interrupt last, because the result of an interrupted query must not be used.
             job.view.interrupt()
         elif isinstance(result, Timeout) and batch in self._waiting:
             most = self.context.settings.bounds.long_queries
@@ -177,17 +178,17 @@ class LongQueries:
         answer(result)
 
     def _admit(self) -> None:
-        while self._waiting and self._has_room and self.context.turns.is_open:
+        while self._waiting and self._has_free_thread and self.context.turns.is_open:
             batch, _ = self._waiting.popitem(last=False)
             if batch.is_abandoned:
-                self.reads.answers.put(batch, NotAppended("the caller has gone"))
+                self.reads.answers.put(batch, NotAppended("the caller has disconnected"))
             elif not batch.answered:
                 self._admitted[batch] = None
                 self.reads.postpone(batch, is_slow=False)
             self.context.turns.schedule()
 
-    def _look(self) -> None:
-        self._looking = self.context.reactor.callLater(LOOK_SECONDS, self._look)
+    def _drop_abandoned(self) -> None:
+        self._check_call = self.context.reactor.callLater(CHECK_SECONDS, self._drop_abandoned)
         for batch in list(self._running):
             if batch.is_abandoned:
-                batch.finish(NotAppended("the caller has gone"))
+                batch.finish(NotAppended("the caller has disconnected"))

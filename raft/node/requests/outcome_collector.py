@@ -1,4 +1,4 @@
-"""One answer from the outcomes of parts."""
+"""Combines the outcomes of the parts of a batch into a single answer."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from raft.node.requests.answers import Answered, Outcome
 
 
 def outcome_of(error: RaftError) -> Outcome:
-    """Return the outcome of one command that `error` is."""
+    """Return `error` encoded as the outcome of one command."""
     return error.code, msgspec.msgpack.encode(error.to_wire())
 
 
 @define(eq=False)
 class OutcomeCollector:
-    """Puts the outcomes of parts, and of what was refused before, into one answer.
+    """Merges the outcomes of a batch's parts with those of the commands refused beforehand.
 
-    If every part failed as a whole and alike, with nothing refused before, that error is the
-    answer: a redirect, above all. Otherwise each command has an outcome of its own: one part
-    may be refused for certain, and another one be in the log.
+    If no command was refused beforehand and every part failed with the same error, typically a
+    redirect, that error is the answer. Otherwise each command gets its own outcome, because one
+    part may be definitely refused while another is in the log.
     """
 
     answer: Answered
@@ -29,7 +29,7 @@ class OutcomeCollector:
     results: dict[int, list[Outcome] | RaftError] = Factory(dict)
 
     def part(self, size: int) -> Answered:
-        """Return what takes the result of one more part, of `size` commands."""
+        """Add a part of `size` commands, and return the callback that takes its result."""
         number = len(self.sizes)
         self.sizes.append(size)
 

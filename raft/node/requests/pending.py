@@ -1,6 +1,6 @@
-"""Commands and queries of one server, from the caller to the core and back.
+"""The path of a node's commands and queries from their callers to the core and back.
 
-What is too much is refused here, before it costs anything: see `raft.node.bounds`.
+Requests that exceed the limits in `raft.node.bounds` are refused here, before any work is done.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ from raft.transport.overload import is_too_much
 _COMMAND_KINDS = (Kind.COMMAND, Kind.SESSION_COMMAND)
 
 LINGER_SECONDS = 0.01
-"""The longest wait of a command that only joins a queue; see `IQueueingStateMachine`."""
+"""How long a command that only joins a queue may be delayed; see `IQueueingStateMachine`."""
 
 
 @define(eq=False)
 class PendingRequests:
-    """Takes what callers ask, makes events for the core of it, and passes on what that answers."""
+    """Turns callers' requests into events for the core, and routes the core's answers back."""
 
     context: NodeContext
     core: CoreRequests = field(init=False)
@@ -57,13 +57,13 @@ class PendingRequests:
     order: SessionOrder = field(init=False)
     backlog: Backlog = field(init=False)
     first_schema: Callable[[], bytes] = bytes
-    """Returns the schema for a new cluster, or nothing for the machine's own; it may refuse."""
+    """Returns a new cluster's schema, or b"" for the state machine's own. May raise NotAppended."""
     _schema_term: int = field(default=0, init=False)
     """The term in which a first schema is in flight, or 0."""
     _lingering: Any = field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        """Let nothing be on its way."""
+        """Create the empty queues."""
         self.core = CoreRequests(self.context.turns)
         self.writes, self.reads = Writes(self.answers), Reads(self.answers)
         self.long_queries = LongQueries(self.context, self.reads)
@@ -75,10 +75,10 @@ class PendingRequests:
         replica = self.context.replica
         return replica.sessions.applied_end(session, replica.last_applied)
 
-    # What comes in.
+    # Requests from callers.
 
     def write(self, batch: Batch) -> None:
-        """Take commands for the next step."""
+        """Queue a batch of commands for the next step, or refuse it."""
         server = self.context.server
         if not self.context.turns.is_open:
             batch.finish(NodeStopped())
@@ -88,7 +88,7 @@ class PendingRequests:
             self.writes.queue(batch)
             self.context.turns.schedule()
         elif server.role is not out.Role.LEADER:
-            # Nobody else knows the order in which a session's commands must come.
+            # Only the leader knows which sequence number of a session must come next.
             self.writes.refused_count += len(batch.payloads)
             batch.finish(refusal(server, out.Refusal.NOT_LEADER))
         else:
@@ -105,19 +105,19 @@ class PendingRequests:
     def correct_date(self) -> None:
         """Put a no-op, which carries the date, before the commands that are queued.
 
-        A no-op would end a restoration, so the date stays wrong until that is over.
+        A no-op would abort a restore from a backup, so the date stays wrong until that has ended.
         """
         queued = self.writes.queued
         is_restoring = self.context.replica.restorations.current is not None
         if not is_restoring and all(batch.kind != Kind.RESTORE for batch in queued):
-            # Its payload is made with its record.
+            # The real payload is filled in when the record is encoded.
             queued.insert(0, Batch([bytes(NO_OP_PAYLOAD.size)], math.inf, nobody, Kind.NO_OP))
 
-    def take_room(self, size_bytes: int) -> None:
-        """Count a command that is added to what is queued.
+    def reserve_space(self, size_bytes: int) -> None:
+        """Reserve queue space for a command that is added to an already queued batch.
 
         Raises:
-            Overloaded: there is no room for it.
+            Overloaded: the queue is full.
         """
         writes = self.writes
         is_tight = writes.queued_bytes + size_bytes > self.context.settings.bounds.queued_bytes
@@ -130,32 +130,34 @@ class PendingRequests:
         if not is_too_much(queued, size_bytes, most):
             return None
         self.writes.refused_count += count
-        return Overloaded(f"commands of {queued} bytes wait already; there is room for {most}")
+        return Overloaded(
+            f"the write queue is full: it holds {queued} bytes, and the limit is {most}"
+        )
 
     def read(self, batch: ReadBatch) -> None:
-        """Take queries for the next step."""
+        """Queue a batch of queries for the next step, or refuse it."""
         context = self.context
         if not context.turns.is_open or context.replica.is_diverged:
             batch.finish(NodeStopped())
         elif context.settings.hold:
             batch.finish(MachineHeld())
-        elif self.has_no_room_for(batch):
+        elif self.is_read_queue_full(batch):
             waiting, most = self.reads.waiting_bytes, context.settings.bounds.queued_bytes
-            text = f"queries of {waiting} bytes wait already; there is room for {most}"
+            text = f"the read queue is full: it holds {waiting} bytes, and the limit is {most}"
             batch.finish(Overloaded(text))
         else:
             self.reads.queue(batch)
             context.turns.schedule()
 
-    def has_no_room_for(self, batch: ReadBatch) -> bool:
-        """Tell whether these queries are too much beside those that wait."""
+    def is_read_queue_full(self, batch: ReadBatch) -> bool:
+        """Return whether `batch` would exceed the size limit for waiting queries."""
         most = self.context.settings.bounds.queued_bytes
         return is_too_much(self.reads.waiting_bytes, batch.size_bytes, most)
 
-    # What the core is asked.
+    # Events for the core.
 
     def events(self, now: float) -> list[ev.Event]:
-        """Return what the core is to be asked in this turn; answer what is past its deadline."""
+        """Expire overdue requests, and return this turn's events for the core."""
         writes, reads = self.writes, self.reads
         events: list[ev.Event] = []
         if writes.deadlines.soonest <= now:
@@ -172,7 +174,7 @@ class PendingRequests:
         return events
 
     def _proposals(self) -> list[ev.Event]:
-        """Return what is to be appended, and refuse what cannot be now."""
+        """Return proposals for the queued batches, and refuse those that cannot be appended now."""
         queued = self.writes.take_queued()
         if not queued:
             return []
@@ -181,16 +183,19 @@ class PendingRequests:
         if queued and context.settings.hold:
             queued = self._only(Kind.SKIP, queued, MachineHeld())
         elif queued and versions.is_behind:
-            first = f"all members must first be connected, and can version {versions.oldest}"
+            first = (
+                "all members must first be connected and support state machine version "
+                f"{versions.oldest}"
+            )
             queued = self._only(Kind.VERSION, queued, NotAppended(first))
-        # Any other node names the leader, which may have room.
+        # A node that does not lead redirects to the leader, whose disk may not be full.
         leads = type(context.server.state) is Leader
         if leads and context.storage.full:
             full = StorageFull(f"the disk of the leader, {context.id}, is full")
             self._refuse([batch for batch in queued if not batch.frees_log], full)
             queued = [batch for batch in queued if batch.frees_log]
         elif leads and self.is_behind:
-            self._refuse(queued, Overloaded("the machine is behind the log"))
+            self._refuse(queued, Overloaded("the leader's state machine is too far behind the log"))
             return []
         machine = context.replica.schemas
         if leads and machine is not None and not machine.active_schema:
@@ -203,7 +208,7 @@ class PendingRequests:
         return events
 
     def _after_first_schema(self, machine: ISchemaStateMachine, queued: list[Batch]) -> list[Batch]:
-        """Put the machine's schema before the first commands of this term."""
+        """Put the state machine's schema before the first commands of this term."""
         term = self.context.server.current_term
         first = next((batch for batch in queued if batch.kind in _COMMAND_KINDS), None)
         if first is None or self._schema_term == term:
@@ -224,16 +229,16 @@ class PendingRequests:
 
     @property
     def is_behind(self) -> bool:
-        """Whether more waits for the machine than may: nothing is taken in that would wait too."""
+        """Whether the unapplied entries exceed their size limit, so that no more are accepted."""
         settings, log = self.context.settings, self.context.server.log
         if settings.hold or log.held_bytes <= settings.bounds.unapplied_bytes:
-            # What a held machine does not apply stays on the disk.
+            # With `hold`, unapplied entries stay on disk and use no memory.
             return False
         waiting = log.size_bytes(self.context.replica.last_applied + 1, log.last_index + 1)
         return waiting > settings.bounds.unapplied_bytes
 
     def _only(self, kind: Kind, queued: list[Batch], error: RaftError) -> list[Batch]:
-        """Return what is of `kind`; refuse all else with `error`."""
+        """Return the batches of `kind`, and refuse all others with `error`."""
         self._refuse([batch for batch in queued if batch.kind != kind], error)
         return [batch for batch in queued if batch.kind == kind]
 
@@ -243,10 +248,10 @@ class PendingRequests:
             self.writes.refused_count += len(batch.payloads)
             self.answers.put(batch, error)
 
-    # What the core answers.
+    # Answers from the core.
 
     def answered(self, outputs: out.Outputs) -> None:
-        """Pass on what the core says to its requests."""
+        """Route the core's answers to the requests that they belong to."""
         server = self.context.server
         for accepted in outputs.accepted:
             if self.core.changes and self.core.answered(accepted):
@@ -255,7 +260,7 @@ class PendingRequests:
                 accepted.request, accepted.start, accepted.end, accepted.term, server.now
             )
             if outputs.changes and not server.log.matches(accepted.start, accepted.term):
-                # Leadership was lost within the step, and with it the entry's place.
+                # Leadership was lost within the same step, and the entries were truncated.
                 self.writes.truncated(accepted.start)
         for rejected in outputs.rejected:
             if self.core.answered(rejected):
@@ -271,10 +276,10 @@ class PendingRequests:
         for confirmed in outputs.confirmed:
             self.reads.confirm(confirmed.request, confirmed.index, confirmed.valid_until)
 
-    def follow(self) -> None:
-        """This server does not lead: what it has appended is answered soon, if ever.
+    def stepped_down(self) -> None:
+        """Handle the loss of leadership: give appended batches a short deadline for their outcome.
 
-        Nearly always the next leader commits it, so its callers get results after a short wait.
+        The next leader nearly always commits them, so their callers get results after a short wait.
         """
         server = self.context.server
         grace = 4 * server.options.election_timeout_seconds
@@ -282,7 +287,7 @@ class PendingRequests:
         self.order.forget(refusal(server, out.Refusal.NOT_LEADER))
 
     def stop(self) -> None:
-        """Answer everybody, as the node takes no more turns."""
+        """Fail all pending requests, because the node is stopping."""
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None

@@ -1,7 +1,8 @@
-"""Reads on their way: queries that wait for their index to be confirmed, then applied.
+"""Reads in flight: queries that wait for their read index to be confirmed and then applied.
 
-Those of a lease are confirmed at once, for a time; if it is over before the index is
-applied, they take the long way after all. Local ones wait for nothing but the state itself.
+A lease read is confirmed immediately, but only until the leader lease expires. If that happens
+before its index is applied, it falls back to confirmation by a quorum. A local read needs no
+confirmation, and waits only until the state is recent enough.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from raft.node.requests.answers import Answered, Answers, Outcome, nobody
 from raft.node.requests.deadlines import Deadlines
 
 BATCH_BYTES = 256
-"""What a batch of queries costs, about, besides its queries."""
+"""The approximate memory overhead of a batch, in addition to its queries."""
 
 
 @define(eq=False)
 class ReadBatch:
-    """Queries that are answered together, once, from one state of the machine."""
+    """Queries that are answered together from a single state of the state machine."""
 
     queries: list[bytes]
     deadline: float
@@ -30,33 +31,33 @@ class ReadBatch:
     terms: ReadTerms = PLAIN_TERMS
     answered: bool = False
     index: int = 0
-    """Once answered: the last entry that the state had applied."""
+    """The last applied index of the state that answered the batch."""
     age_seconds: float = 0.0
-    """Once answered: for how long that state had not been known to be current."""
+    """For a local read, the seconds since that state was last known to be current."""
     valid_until: float = math.inf
-    """Once it may be answered: until when, for a lease."""
+    """For a confirmed lease read, the time at which the leader lease expires."""
     reads: Reads | None = None
-    """Where it waits and is counted."""
+    """The `Reads` whose `waiting_bytes` include this batch."""
     caller: object = None
-    """What a client's connection gave to take the answer; see `IClientService.read_batch`."""
+    """The callback that a client connection passed to `IClientService.read_batch`."""
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether it came over a connection that has been closed since."""
+        """Whether the batch came over a connection that has since been closed."""
         connection = getattr(self.caller, "connection", None)
         return connection is not None and not connection.is_open
 
     @property
     def size_bytes(self) -> int:
-        """What keeping it costs, about."""
+        """The approximate memory that the batch uses."""
         return sum(map(len, self.queries)) + BATCH_BYTES
 
     def apart(self) -> list[ReadBatch]:
-        """Return the batches that may wait for each other no longer: itself, as a rule."""
+        """Return the parts that can be answered independently. By default there is only one."""
         return [self]
 
     def close(self) -> Answered:
-        """Count as answered, keep nothing more, and return what takes the answer."""
+        """Mark the batch as answered, release its data, and return its answer callback."""
         answer, self.answer, self.answered = self.answer, nobody, True
         if self.reads is not None:
             self.reads.waiting_bytes -= self.size_bytes
@@ -65,31 +66,31 @@ class ReadBatch:
         return answer
 
     def finish(self, result: list[Outcome] | RaftError) -> None:
-        """Answer at once, if it is not answered yet: for the caller's own call only."""
+        """Answer immediately, unless already answered. Use it only within the caller's own call."""
         if not self.answered:
             self.close()(result)
 
 
 @define(eq=False)
 class Reads:
-    """All reads of one server. Those of one turn share one request to the core [RULES R4]."""
+    """A node's pending reads. The reads of one turn share one request to the core [RULES R4]."""
 
     answers: Answers
     queued: list[ReadBatch] = Factory(list)
     leased: list[ReadBatch] = Factory(list)
-    """Queued too, for a lease."""
+    """Queued lease reads. Linearizable reads are in `queued`."""
     local: list[ReadBatch] = Factory(list)
-    """Those that the core is not asked about; answered as soon as the state will do."""
+    """Local reads, which bypass the core and are answered once the state is recent enough."""
     asked: dict[int, list[ReadBatch]] = Factory(dict)
-    """By the request's number: the core has not confirmed them yet."""
+    """Reads that the core has not confirmed yet, by request number."""
     confirmed: list[tuple[int, float, list[ReadBatch]]] = Factory(list)
-    """(index, end of the lease, reads): to be answered once the index is applied, before that."""
+    """(read index, lease expiry, reads), to be answered once the index is applied."""
     waiting_bytes: int = 0
-    """The size of all that is not answered."""
+    """The total size of all unanswered batches."""
     deadlines: Deadlines[ReadBatch] = Factory(Deadlines)
 
     def queue(self, batch: ReadBatch) -> None:
-        """Take a batch for this turn's step."""
+        """Queue a batch for this turn's step."""
         self._keep(batch)
         if batch.terms.is_local:
             self.local.append(batch)
@@ -104,7 +105,7 @@ class Reads:
         self.deadlines.add(batch.deadline, batch)
 
     def ask(self, request: int, lease: bool = False) -> bool:
-        """Put what is queued (for a lease) under the number `request`; tell if there is any."""
+        """Assign `request` to the queued reads (or lease reads). Return whether there are any."""
         queued = self.leased if lease else self.queued
         waiting = [batch for batch in queued if not batch.answered]
         queued.clear()
@@ -113,7 +114,7 @@ class Reads:
         return bool(waiting)
 
     def confirm(self, request: int, index: int, valid_until: float = math.inf) -> None:
-        """The core says that the state at `index` will do, until `valid_until`."""
+        """Record that the state at `index` may answer `request` until `valid_until`."""
         waiting = self.asked.pop(request, None) or []
         for batch in waiting:
             if batch.terms.min_index > index:
@@ -122,7 +123,7 @@ class Reads:
             self.confirmed.append((index, valid_until, plain))
 
     def fail(self, request: int, error: RaftError) -> None:
-        """The core refused or lost the request; reads are safe to retry."""
+        """Fail the reads of a request that the core refused or lost. They are safe to retry."""
         for batch in self.asked.pop(request, ()):
             self.answers.put(batch, error)
 
@@ -134,7 +135,7 @@ class Reads:
     ) -> list[ReadBatch]:
         """Return the batches that may be answered from the state at `last_applied` [RULES R5].
 
-        It is the state of this very moment: what a lease allows is asked of `clock` here.
+        The caller must answer them immediately, because leases are checked against `clock` here.
         """
         found = self._ready_locally(last_applied, age_seconds) if self.local else []
         due = [each for each in self.confirmed if each[0] <= last_applied]
@@ -147,16 +148,16 @@ class Reads:
                 for batch in batches:
                     batch.valid_until = valid_until
             else:
-                # The lease is over: a quorum is asked, as for any other read [RULES R9].
+                # The lease has expired, so a quorum must confirm these reads [RULES R9].
                 self.queued += batches
         for batch in found:
             batch.index = last_applied
         return found
 
     def postpone(self, batch: ReadBatch, is_slow: bool = True) -> None:
-        """Let a batch that is ready wait for another turn, when it is judged anew.
+        """Postpone a ready batch to a later turn, in which its consistency is checked again.
 
-        One that `is_slow` comes apart, so that its queries do not wait for each other.
+        If `is_slow` is true, the batch is split so that its callers do not wait for each other.
         """
         if batch.terms.is_local:
             self.local.append(batch)
@@ -189,7 +190,7 @@ class Reads:
         return found
 
     def fail_all(self, error: RaftError) -> None:
-        """End everything."""
+        """Fail all pending reads with `error`."""
         groups = [self.queued, self.leased, self.local, *self.asked.values()]
         groups += [waiting for *_, waiting in self.confirmed]
         self.queued, self.leased, self.local, self.asked, self.confirmed = [], [], [], {}, []
@@ -199,7 +200,7 @@ class Reads:
                 self.answers.put(batch, error)
 
     def expire(self, now: float) -> tuple[int, ...]:
-        """Answer what is past its deadline; return requests that nobody waits for any more."""
+        """Time out overdue reads, and return the numbers of requests that have no callers left."""
         for batch in self.deadlines.due(now):
             self.answers.put(batch, Timeout(appended=False, message=_too_late(batch.terms)))
         gone = tuple(n for n, waiting in self.asked.items() if all(b.answered for b in waiting))
@@ -210,7 +211,7 @@ class Reads:
 
 def _too_late(terms: ReadTerms) -> str:
     if terms.max_age_seconds is not None:
-        return f"the state here stayed older than max_age = {terms.max_age_seconds:g} s"
+        return f"this node's state stayed older than max_age = {terms.max_age_seconds:g} s"
     if terms.is_local:
-        return f"entry {terms.min_index} (min_index) was not applied here in time"
+        return f"this node did not apply entry {terms.min_index} (min_index) in time"
     return "the read was not confirmed and answered in time; is a majority reachable?"

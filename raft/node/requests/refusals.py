@@ -1,4 +1,4 @@
-"""What callers are told when the core refuses."""
+"""Translates the core's refusals into the errors that callers receive."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from raft.errors import (
 
 
 def elsewhere(server: Server) -> str:
-    """Return the client address of a member if `server` is none any more, else "".
+    """Return the client address of a member if `server` has been removed, and "" otherwise.
 
-    It hears of no leader, and its callers are to go on to the others. Another one is named each
-    second: one of them may be down.
+    A removed node hears from no leader, so it redirects its callers to the remaining members. The
+    choice rotates every second, because one of them may be down.
     """
     configuration = server.configuration
     if server.id in configuration.ids:
@@ -39,20 +39,25 @@ def refusal(server: Server, reason: Refusal) -> RaftError:
             member = server.configuration.member(leader)
             return NotLeader(leader, member.client_address if member else None)
         case Refusal.OVERLOADED:
-            return Overloaded("entries wait to be committed for more bytes than allowed")
+            return Overloaded("the size of the uncommitted entries exceeds the limit")
         case Refusal.TRANSFER_IN_PROGRESS:
             return NotAppended("the leadership is being transferred")
         case Refusal.NOT_A_VOTER:
-            return BadConfiguration("the target is no voter of this cluster")
+            return BadConfiguration("the target is not a voter of this cluster")
         case Refusal.NOT_EMPTY:
-            return BadConfiguration("this node has a log already; it belongs to a cluster")
+            return BadConfiguration("this node already has a log, so it belongs to a cluster")
         case Refusal.CHANGE_IN_PROGRESS:
-            return ConfigurationInProgress("wait until it is done; `status` shows the members")
+            return ConfigurationInProgress(
+                "wait until the current membership change is done; `status` shows the members"
+            )
         case Refusal.OTHER_CONFIGURATION:
-            return ConfigurationInProgress("the configuration has changed since it was looked at")
+            return ConfigurationInProgress(
+                "the configuration has changed since the request read it"
+            )
         case Refusal.NO_VOTERS:
             return BadConfiguration("the members must be distinct, and one of them must vote")
         case Refusal.NO_LIVE_MAJORITY:
             return BadConfiguration(
-                "too few of the voters it would leave are alive; start them first, or force it"
+                "too few of the voters that would remain are alive; start them first, or force "
+                "the change"
             )

@@ -1,18 +1,17 @@
-"""Commands of sessions before the append: in the order of their numbers, copies joined.
+"""Orders and deduplicates the commands of client sessions before the leader appends them.
 
-What makes a command of a session take effect once is the replica's, at the apply. Here, at
-the leader, is what comes before:
+The replica provides exactly-once semantics when it applies a command. Before that, the leader does
+two things:
 
-- *Order* [RULES S9]: a number is appended only behind all numbers below it. Those are
-  appended, or applied, or below the low mark. A batch that comes before its turn waits a moment
-  for the others, or is refused; and what is refused takes with it all that is queued behind it
-  in its session.
-- *Joining* [RULES S8]: a copy of commands that are on their way gets their answer, and takes
-  no place in the log. It is an economy and nothing rests on it: a copy that is not wholly
-  covered by what is on its way is appended again, and the replica answers it from memory.
+- *Ordering* [RULES S9]: a sequence number is appended only if all lower numbers are appended,
+  applied or below the low mark. A batch that arrives early waits briefly for the others, or is
+  refused. When a batch is refused, so are the batches of its session that are queued after it.
+- *Joining* [RULES S8]: a duplicate of commands in flight shares their answer, and is not appended.
+  This is only an optimization. A duplicate that the batches in flight do not cover completely is
+  appended again, and the replica answers it from its stored results.
 
-Nothing is kept of a session without a command on its way, and nothing at all by a follower: what an
-old leader appended may be gone.
+No state is kept for a session without commands in flight. A follower keeps none at all, because the
+entries that it appended as leader may be lost.
 """
 
 from __future__ import annotations
@@ -32,21 +31,21 @@ from raft.node.requests.writes import Writes
 from raft.transport.overload import is_too_much
 
 EARLY_SECONDS: Final = 0.5
-"""How long a batch waits for the numbers before it; its client still has time to send it again."""
+"""How long a batch waits for lower sequence numbers. It is short so that the client can resend."""
 EARLY_COST_BYTES: Final = 4096
-"""What a batch that waits counts for besides its records: it bounds the number of small ones."""
+"""The overhead that is charged for each early batch, which bounds the number of small ones."""
 COPIES: Final = 16
-"""How many copies may join one batch."""
+"""The maximum number of duplicates that may share the answer of one batch."""
 
 
 @define(eq=False)
 class PendingSession:
-    """What is on its way of one session.
+    """The in-flight batches of one client session, in the order of their sequence numbers.
 
     Attributes:
-        end: behind the highest number that is on its way; a lower one if some were refused.
-        pending: batches that are queued or appended, in the order in which they came.
-        early: batches that wait for others.
+        end: one more than the highest sequence number in flight. A refusal lowers it.
+        pending: the batches that are queued or appended, in order of arrival.
+        early: the batches that are waiting for lower sequence numbers.
     """
 
     session: bytes
@@ -58,9 +57,10 @@ class PendingSession:
     def covering(
         self, sequence_range: SequenceRange
     ) -> list[tuple[SequenceRange, Batch, int, int]]:
-        """Return what has the numbers of `sequence_range`, all of them, or nothing.
+        """Return the pending batches that together cover `sequence_range`, or [] if they do not.
 
-        Each with the range of its commands, from 0, that are meant.
+        Each item is (range, batch, begin, end), where [begin, end) are the positions of the
+        matching commands within that batch.
         """
         found: list[tuple[SequenceRange, Batch, int, int]] = []
         at = sequence_range.first
@@ -74,20 +74,21 @@ class PendingSession:
         return []
 
     def closed(self, batch: Batch, sequence_range: SequenceRange) -> None:
-        """Forget `batch`; if it was refused, what comes behind it has lost its turn."""
+        """Remove an answered batch. If it was refused, later batches are now out of order."""
         if sequence_range.is_early:
             self.leave_early(sequence_range)
         else:
             if batch.payloads:
-                # It was never appended. What is queued behind it finds that out by this end,
-                # which only falls: those before it may have lost their turn themselves.
+                # The batch was never appended. Lowering `end` makes the batches queued after it
+                # fail their order check. `end` must not rise here, because earlier batches may be
+                # out of order themselves.
                 before = takewhile(lambda own: own is not sequence_range, self.pending)
                 self.end = min(self.end, max((own.end for own in before), default=0))
             del self.pending[sequence_range]
         self.owner.leave(self)
 
     def leave_early(self, sequence_range: SequenceRange) -> Batch:
-        """Let a batch wait no more."""
+        """Remove a batch from `early` and return it."""
         batch = self.early.pop(sequence_range)
         self.owner.early_bytes -= _early_bytes(batch)
         sequence_range.pending_session, sequence_range.is_early = None, False
@@ -96,16 +97,16 @@ class PendingSession:
 
 @define(eq=False)
 class SessionOrder:
-    """The lines of all sessions of which something is on its way.
+    """Keeps the batches of each session in order, for all sessions with commands in flight.
 
     Attributes:
-        writes: takes the batches whose turn has come.
-        applied_end: for a session's id, the number behind the highest one that is applied.
+        writes: receives the batches that are in order.
+        applied_end: given a session id, returns one more than its highest applied sequence number.
         clock: monotonic seconds.
-        bounds: how much may wait; what is done for each batch of a session looks at others.
-        lines: by session.
-        early_bytes: of all batches that wait for others.
-        joined_count: how many copies were joined, for the status.
+        bounds: limits the waiting batches, since handling one may scan the others of its session.
+        pending_sessions: the sessions with commands in flight, by id.
+        early_bytes: the total size of the batches that are waiting for lower sequence numbers.
+        joined_count: the number of duplicates that shared an answer, for the status.
     """
 
     writes: Writes
@@ -117,7 +118,7 @@ class SessionOrder:
     joined_count: int = 0
 
     def write(self, sequence_range: SequenceRange, batch: Batch) -> None:
-        """Queue a batch, let it join others or wait for them, or refuse it."""
+        """Queue a batch, join it to its original, hold it for lower numbers, or refuse it."""
         pending_session = self.pending_sessions.get(sequence_range.session)
         if pending_session is None:
             pending_session = self.pending_sessions[sequence_range.session] = PendingSession(
@@ -132,7 +133,7 @@ class SessionOrder:
             self._hold(batch, sequence_range, pending_session)
             return
         if len(pending_session.pending) >= self.bounds.session_batches:
-            batch.finish(Overloaded("too many boxes of the session have no answer yet"))
+            batch.finish(Overloaded("the session has too many unanswered batches of commands"))
             return
         sequence_range.pending_session = pending_session
         pending_session.pending[sequence_range] = batch
@@ -155,13 +156,13 @@ class SessionOrder:
         sequence_range: SequenceRange,
         covering: list[tuple[SequenceRange, Batch, int, int]],
     ) -> None:
-        """Let `batch` get the outcomes of those that have its numbers [RULES S8]."""
+        """Answer a duplicate with the outcomes of the batches that cover it [RULES S8]."""
         answers, count = self.writes.answers, len(batch.payloads)
         collector = OutcomeCollector(lambda result: answers.put(batch, result), {})
         takers = [collector.part(end - begin) for _, _, begin, end in covering]
         for taker, (own, first, begin, end) in zip(takers, covering, strict=True):
             own.copies += 1
-            first.answer = _telling(first, first.answer, batch, count, taker, begin, end)
+            first.answer = _sharing_answer(first, first.answer, batch, count, taker, begin, end)
         sequence_range.is_copy = True
         batch.payloads = []
         self.joined_count += 1
@@ -170,7 +171,7 @@ class SessionOrder:
     def _hold(
         self, batch: Batch, sequence_range: SequenceRange, pending_session: PendingSession
     ) -> None:
-        """Let a batch wait for the numbers before it, if there is room [RULES S9]."""
+        """Hold a batch until the lower numbers arrive, or refuse it if too many wait [RULES S9]."""
         size_bytes = _early_bytes(batch)
         bounds = self.bounds
         is_full = is_too_much(self.early_bytes, size_bytes, bounds.early_bytes)
@@ -184,13 +185,13 @@ class SessionOrder:
         self.writes.deadlines.add(min(batch.deadline, self.clock() + EARLY_SECONDS), batch)
 
     def _release(self, pending_session: PendingSession) -> None:
-        """Queue those early ones whose turn has come."""
+        """Queue the session's early batches that are now in order."""
         for sequence_range in sorted(pending_session.early, key=lambda each: each.first):
             if sequence_range.is_early and self._is_next(sequence_range, pending_session):
                 self.write(sequence_range, pending_session.leave_early(sequence_range))
 
     def release(self) -> bool:
-        """Queue the early ones whose turn has come because others were applied; tell if any."""
+        """Queue early batches whose predecessors are applied. Return whether there were any."""
         before = self.early_bytes
         for pending_session in [
             pending_session
@@ -201,7 +202,7 @@ class SessionOrder:
         return self.early_bytes < before
 
     def in_order(self, batches: list[Batch]) -> list[Batch]:
-        """Return those of `batches`, about to be proposed, that are still next in their line."""
+        """Return those of `batches` that are still in order, and refuse the others."""
         return [
             batch
             for batch in batches
@@ -209,22 +210,24 @@ class SessionOrder:
         ]
 
     def _may_go(self, sequence_range: SequenceRange, batch: Batch) -> bool:
-        """Tell whether the batch, which is about to be proposed, still has its turn.
+        """Return whether a batch that is about to be proposed is still in order, or refuse it.
 
-        It has not if one before it was refused since it was queued; it is refused then.
+        It is out of order if an earlier batch of its session has been refused since it was queued.
         """
         pending_session = sequence_range.pending_session
         if pending_session is None:
             self.writes.answers.put(batch, NotAppended("the leadership has changed"))
             return False
         if not self._is_next(sequence_range, pending_session):
-            self.writes.answers.put(batch, NotAppended("what comes before it was refused"))
+            self.writes.answers.put(
+                batch, NotAppended("an earlier command of the same session was refused")
+            )
             return False
         pending_session.end = max(pending_session.end, sequence_range.end)
         return True
 
     def leave(self, pending_session: PendingSession) -> None:
-        """Keep nothing of a line in which nothing is."""
+        """Forget `pending_session` if it has no batches left."""
         if (
             not pending_session.pending
             and not pending_session.early
@@ -233,9 +236,9 @@ class SessionOrder:
             del self.pending_sessions[pending_session.session]
 
     def forget(self, error: RaftError) -> None:
-        """Leadership is lost, or the node ends: what waits for others is refused with `error`.
+        """Forget all sessions and fail early batches with `error`, on leadership loss or shutdown.
 
-        What is appended is answered as ever, and so are the copies that joined it.
+        Appended batches are answered as usual, and so are the duplicates that joined them.
         """
         pending_sessions, self.pending_sessions = self.pending_sessions, {}
         self.early_bytes = 0
@@ -251,7 +254,7 @@ def _early_bytes(batch: Batch) -> int:
     return batch.size_bytes + EARLY_COST_BYTES
 
 
-def _telling(
+def _sharing_answer(
     first: Batch,
     answer: Answered,
     copy: Batch,
@@ -260,23 +263,23 @@ def _telling(
     begin: int,
     end: int,
 ) -> Answered:
-    """Return what gives `answer` the result, and `taker` that of commands [begin, end)."""
+    """Return a callback that calls `answer`, and gives `taker` the outcomes [begin, end)."""
 
-    def tell(result: list[Outcome] | RaftError) -> None:
+    def share(result: list[Outcome] | RaftError) -> None:
         if isinstance(result, Timeout):
-            # It is the first one's time that is over; the copy's may not be.
+            # The original has timed out, but the duplicate's deadline may be later.
             taker(
-                OutcomeUnknown("the copy before it was not applied in its time")
+                OutcomeUnknown("an earlier copy of the command was not applied before its deadline")
                 if result.appended
-                else NotAppended("the copy before it was dropped at its deadline")
+                else NotAppended("an earlier copy of the command was dropped at its deadline")
             )
         elif isinstance(result, RaftError):
             taker(result)
         else:
-            # The indexes of its commands, or if they are not consecutive higher ones.
+            # These are the commands' indexes, or upper bounds if they are not consecutive.
             copy.end = max(copy.end, first.start + end)
             copy.start = copy.end - count
             taker(result[begin:end])
         answer(result)
 
-    return tell
+    return share

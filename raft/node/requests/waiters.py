@@ -1,4 +1,4 @@
-"""Callers that wait until something is true of a node."""
+"""Deferreds that fire when a condition on the node becomes true."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class _Waiter:
 
 @define(eq=False)
 class Waiters:
-    """Asks at the end of each turn whether what they wait for has come."""
+    """The callers that wait for a condition, which is checked at the end of a turn."""
 
     reactor: Any
     waiting: list[_Waiter] = Factory(list)
@@ -33,10 +33,10 @@ class Waiters:
         otherwise: str,
         appended: bool = False,
     ) -> Deferred[Any]:
-        """Fire with what `done` returns, as soon as that is true; fail if it is a `RaftError`.
+        """Return a Deferred that fires with the first true result of `done`.
 
-        Fails with `Timeout`, saying `otherwise`, and `appended` if something is under
-        way. Cancelling forgets the caller.
+        It fails if that result is a `RaftError`. After `timeout_seconds` it fails with a `Timeout`
+        that has the message `otherwise` and the flag `appended`. Cancelling it removes the waiter.
         """
         if result := done():
             return fail(result) if isinstance(result, RaftError) else succeed(result)
@@ -49,15 +49,15 @@ class Waiters:
         self.waiting.append(waiter)
         return deferred
 
-    def look(self) -> None:
-        """Ask for all of them."""
+    def check(self) -> None:
+        """Check every waiter's condition, and fire those that are met."""
         for waiter in list(self.waiting):
-            # A caller that was told before may have ended this one.
+            # An earlier waiter's callback may have removed this one.
             if waiter in self.waiting and (result := waiter.done()):
                 self._end(waiter, result)
 
     def fail_all(self, error: RaftError) -> None:
-        """End all of them with `error`."""
+        """Fail all waiters with `error`."""
         for waiter in list(self.waiting):
             if waiter in self.waiting:
                 self._end(waiter, error)
@@ -77,9 +77,9 @@ class Waiters:
 
 
 def following(deferred: Deferred[Any]) -> Deferred[Any]:
-    """Return a Deferred of its own that fires as `deferred` does; cancelling forgets it.
+    """Return a new Deferred with the result of `deferred`. Cancelling it leaves `deferred` alone.
 
-    One Deferred given to two callers would let the first change what the second gets.
+    If two callers shared one Deferred, the first one's callbacks would change the second's result.
     """
     own: Deferred[Any] = Deferred()
 

@@ -1,8 +1,8 @@
-"""Writes on their way: from the caller to the log, and from the machine back to the caller.
+"""Writes in flight: from the caller to the log, and from the state machine back to the caller.
 
-The unit is a batch: the commands of one client's box, or all that this process's own
-callers wrote in one turn. A batch is appended whole, in the order of issue, and answered
-once, when its last command is applied. Nothing is kept for a single command.
+The unit is a batch, which holds the commands of one box from a client, or those that callers in
+this process wrote in one turn. A batch is appended whole and in order, and is answered once, when
+its last command is applied. No state is kept per command.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from raft.node.requests.deadlines import Deadlines
 from raft.replica.outcomes import NOTHING
 
 TURN_BYTES: Final = 64 << 10
-"""A caller may write when it is answered. After this much, a turn comes before more answers."""
+"""Callbacks may write again. Once this much is queued, a turn runs before more callbacks do."""
 
 NOT_COMMITTED = "the leader could not commit and apply entries in time; is a majority reachable?"
 NOT_APPENDED = "the leader could not append entries in time"
@@ -35,34 +35,34 @@ NOT_APPENDED = "the leader could not append entries in time"
 
 @define
 class Writes:
-    """All batches of one server: queued, proposed in this turn, and appended."""
+    """A node's pending write batches: queued, proposed in this turn, or appended."""
 
     answers: Answers
     queued: list[Batch] = Factory(list)
     queued_bytes: int = 0
     proposed: dict[int, Group] = Factory(dict)
     appended: deque[Batch] = Factory(deque)
-    """In the order of their indexes, which never overlap."""
+    """The appended batches in the order of their indexes, which never overlap."""
     replaced: list[Batch] = Factory(list)
-    """Batches whose entries another leader's replaced, not yet definitely."""
+    """Batches whose entries another leader has overwritten, but which could still be committed."""
     deadlines: Deadlines[Batch] = Factory(Deadlines)
     refused_count: int = 0
-    """Commands that were refused before they reached the log."""
+    """The number of commands that were refused before they reached the log."""
     commit_seconds: deque[float] = Factory(lambda: deque(maxlen=1 << 15))
-    """From the step that appended each recent batch to its results, for metrics."""
+    """The time from append to result for each recent batch, for metrics."""
 
     def queue(self, batch: Batch) -> None:
-        """Take a batch for this turn's step."""
+        """Queue a batch for this turn's step."""
         self.queued.append(batch)
         self.queued_bytes += batch.size_bytes
         self.deadlines.add(batch.deadline, batch)
 
     def is_worth_a_turn(self) -> bool:
-        """Tell whether so much is queued that followers should have it before more is written."""
+        """Return whether enough is queued to replicate it before callers write any more."""
         return self.queued_bytes >= TURN_BYTES
 
     def take_queued(self) -> list[Batch]:
-        """Return what waits to be proposed, without what has been answered meanwhile."""
+        """Empty the queue, and return its batches except those that are already answered."""
         self.queued_bytes = 0
         if not self.queued:
             return []
@@ -79,9 +79,9 @@ class Writes:
         return group.payloads, group.kind
 
     def accepted(self, request: int, start: int, end: int, term: int, now: float = 0.0) -> None:
-        """Note where the batches of a proposal stand in the log."""
+        """Record the log indexes that the core has assigned to the batches of a proposal."""
         batches = self.proposed.pop(request).batches
-        # Entries of an older term from `start` on were replaced before these came.
+        # Any entries of an older term from `start` on have been replaced by these.
         if self.appended:
             self.truncated(start)
         for batch in batches:
@@ -89,7 +89,7 @@ class Writes:
             start += len(batch.payloads)
             batch.end = start
             batch.appended_at = now
-            # The records are made: the cache and the disk have them.
+            # The commands are now encoded as records, which the cache and the disk hold.
             batch.payloads = []
         if start != end:
             raise InvariantViolated(f"a proposal's commands end at {start}, its entries at {end}")
@@ -97,13 +97,13 @@ class Writes:
 
     @property
     def wanted(self) -> tuple[int, int]:
-        """The indexes [from, end) that somebody waits for, gaps included."""
+        """The range [from, end) of indexes whose results callers wait for, including any gaps."""
         if not self.appended:
             return 0, 0
         return self.appended[0].start, self.appended[-1].end
 
     def applied(self, first: int, outcomes: list[Outcome], now: float = 0.0) -> None:
-        """Hand outcomes of consecutive entries from `first` on to their batches."""
+        """Distribute the outcomes of the entries from index `first` on to their batches."""
         end, at = first + len(outcomes), first
         while self.appended and self.appended[0].start < end:
             batch = self.appended[0]
@@ -128,16 +128,16 @@ class Writes:
         return rest
 
     def committed(self, end: int) -> None:
-        """Answer the batches that stand below index `end`: their entries have no results here."""
+        """Answer the batches below index `end` with empty results, on a node with `hold`."""
         while self.appended and self.appended[0].end <= end:
             batch = self.appended.popleft()
             self.answers.put(batch, [NOTHING] * (batch.end - batch.start))
 
     def truncated(self, start: int) -> None:
-        """Another leader's entries stand from `start` on, for now.
+        """Record that another leader has overwritten the entries from `start` on.
 
-        That is not definite yet: a server that still holds ours may be elected. The batch
-        waits until an entry is applied in its place [RULES L9].
+        Their outcome is not definite yet, because a node that still has them may be elected. A
+        batch therefore waits until an entry is applied at its index [RULES L9].
         """
         while self.appended and self.appended[-1].end > start:
             batch = self.appended.pop()
@@ -153,10 +153,10 @@ class Writes:
                 self.replaced.append(batch)
 
     def settle_replaced(self, end: int, last_term: int, term_at: Callable[[int], int]) -> None:
-        """Answer the replaced batches of which the entries below `end` tell the fate.
+        """Answer the replaced batches whose outcome follows from the entries below `end`.
 
-        All of those are committed, the last one in `last_term`. Terms never fall along a
-        log: behind an entry of a later term than its own, a batch can never come back.
+        Those entries are all committed, and the last has `last_term`. Terms never decrease along a
+        log, so a batch can never be committed after an entry of a later term than its own.
         """
         waiting, self.replaced = self.replaced, []
         for batch in waiting:
@@ -166,32 +166,41 @@ class Writes:
                 else:
                     self.replaced.append(batch)
             elif term_at(batch.start) == batch.term:
-                unknown = OutcomeUnknown("the command came back with another leader")
+                unknown = OutcomeUnknown(
+                    "the command was overwritten on this node, but another leader has committed "
+                    "at least part of its batch"
+                )
                 self.answers.put(batch, unknown)
             else:
                 self.answers.put(batch, Superseded())
 
-    def swallowed(self, index: int) -> None:
-        """An installed snapshot covers entries up to `index`: their outcomes are not known."""
+    def covered_by_snapshot(self, index: int) -> None:
+        """Fail the batches up to `index` with `OutcomeUnknown`, because a snapshot covers them."""
         lost = [batch for batch in (*self.appended, *self.replaced) if batch.start <= index]
         self.replaced = [batch for batch in self.replaced if batch.start > index]
         while self.appended and self.appended[0].start <= index:
             self.appended.popleft()
         for batch in lost:
-            self.answers.put(batch, OutcomeUnknown("an installed snapshot covers the command"))
+            self.answers.put(
+                batch,
+                OutcomeUnknown(
+                    "the command's result is unknown, because a snapshot from the leader replaced "
+                    "its entry"
+                ),
+            )
 
     def give_up_by(self, deadline: float) -> None:
-        """Leadership is lost: appended batches wait for a definite outcome till then at most."""
+        """Shorten the deadlines of the appended batches to `deadline`, after leadership is lost."""
         for batch in (*self.appended, *self.replaced):
             if batch.deadline > deadline:
                 batch.deadline = deadline
                 self.deadlines.add(deadline, batch)
 
     def fail_all(self, queued: RaftError, appended: RaftError) -> None:
-        """End everything: `queued` for what never reached the core, `appended` for the rest.
+        """Fail all batches: with `queued` if they never reached the core, else with `appended`.
 
-        What is proposed was taken by a step that did not come to its end. It may be on its
-        way to the disk and to peers.
+        A batch in `proposed` belongs to a step that did not finish, so it may have reached the disk
+        or the peers.
         """
         for batch in self.take_queued():
             self.answers.put(batch, queued)
@@ -204,15 +213,15 @@ class Writes:
         self.deadlines.clear()
 
     def expire(self, now: float) -> None:
-        """Answer what is past its deadline. An appended batch keeps its place, unanswered."""
+        """Time out overdue batches. An appended batch stays in `appended` until it is applied."""
         for batch in self.deadlines.due(now):
             sequence_range = batch.sequence_range
             if sequence_range is None or batch.deadline <= now:
-                # Of a copy somebody else's entries are under way.
-                under_way = bool(batch.end) or (
+                # A duplicate counts as appended, because its original may be in the log.
+                is_in_flight = bool(batch.end) or (
                     sequence_range is not None and sequence_range.is_copy
                 )
-                cause = NOT_COMMITTED if under_way else NOT_APPENDED
-                self.answers.put(batch, Timeout(under_way, cause).after(None, "write"))
+                cause = NOT_COMMITTED if is_in_flight else NOT_APPENDED
+                self.answers.put(batch, Timeout(is_in_flight, cause).after(None, "write"))
             elif sequence_range.is_early:
                 self.answers.put(batch, too_early(sequence_range))

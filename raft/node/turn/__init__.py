@@ -1,5 +1,5 @@
-"""One reactor turn: events in, one step of the core, its outputs carried out in their order.
+"""The node's main loop: each turn steps the core once and carries out its outputs.
 
-In come messages, proposals and deadlines; out go saves, messages and applied entries. The order of
-these is the protocol's, and stands in one place.
+The inputs are messages, proposals and deadlines. The outputs are log writes, messages and applied
+entries. The protocol dictates their order, which `raft.node.turn.turn` defines.
 """

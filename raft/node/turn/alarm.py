@@ -1,4 +1,4 @@
-"""One timer for all deadlines of a node, re-armed as seldom as can be."""
+"""A single timer for all deadlines of a node, which is rescheduled as rarely as possible."""
 
 from __future__ import annotations
 
@@ -9,31 +9,32 @@ from typing import Any
 from attrs import define
 
 LATE_SECONDS = 0.05
-"""A timer this late means that the process stalled: sockets are read before deadlines count."""
+"""A longer delay means that the process has stalled, so it reads its sockets before timing out."""
 
 
 @define(eq=False)
 class Alarm:
-    """Calls `ring` at (or soon after) the deadline that was set last.
+    """Calls `ring` at, or soon after, the deadline that was set last.
 
-    A deadline that moves further away costs an assignment: the timer fires at the old time,
-    sees that it is too early, and is armed again. Hearing the leader moves one each time.
+    Postponing the deadline costs only an assignment: the timer fires at the old time, finds that it
+    is too early, and is scheduled again. This matters because every message from the leader
+    postpones the election deadline.
     """
 
     reactor: Any
     clock: Callable[[], float]
     ring: Callable[[], None]
     deadline: float = math.inf
-    """When it is to ring; infinity for never."""
+    """The monotonic time at which to call `ring`, or infinity if no deadline is set."""
     stalled: Callable[[float], object] = float
-    """Called with the seconds by which the timer came late, if the process stalled."""
+    """Called with the timer's delay in seconds whenever the process has stalled."""
     most_late: float = 0.0
-    """The most seconds by which the timer came late, since their reader set them to 0."""
+    """The timer's longest delay in seconds since the reader of this value last reset it to 0."""
     _call: Any = None
     _call_at: float = math.inf
 
     def set(self, deadline: float) -> None:
-        """Ring at `deadline` (monotonic seconds), and at no earlier one any more."""
+        """Replace the current deadline with `deadline`, in monotonic seconds."""
         self.deadline = deadline
         if self._call is not None:
             if deadline >= self._call_at:
@@ -45,7 +46,7 @@ class Alarm:
             self._call = self.reactor.callLater(seconds, self._fire, False)
 
     def cancel(self) -> None:
-        """Ring no more."""
+        """Clear the deadline and cancel the timer."""
         self.deadline = math.inf
         self._disarm()
 
@@ -64,8 +65,8 @@ class Alarm:
         if now < self.deadline:
             self.set(self.deadline)
         elif now - planned > LATE_SECONDS and not drained:
-            # The process stalled. What has arrived meanwhile is read first: it may be the
-            # leader's heartbeat.
+            # The process has stalled. Read the sockets first, because the leader's heartbeat may
+            # have arrived in the meantime.
             self._call_at = now
             self._call = self.reactor.callLater(0, self._fire, True)
         else:

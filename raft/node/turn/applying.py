@@ -1,4 +1,4 @@
-"""Feeding the machine: some milliseconds in each turn, and answers for the callers."""
+"""Applies committed entries and answers ready queries, for a few milliseconds in each turn."""
 
 from __future__ import annotations
 
@@ -16,27 +16,28 @@ from raft.node.snapshots.snapshots import Snapshots
 from raft.replica.replica import LONG
 
 APPLY_SECONDS: Final = 0.005
-"""How long one turn may apply entries: a million of them must not look like a dead leader."""
+"""The time limit for applying entries in one turn, so that a backlog cannot delay heartbeats."""
 
 ANSWER_SECONDS: Final = 0.02
-"""How long one turn may answer queries; the batch that is under way then is the last."""
+"""The time limit for answering queries in one turn. A batch that has begun is completed."""
 
 APPLY_BYTES: Final = 256 * 1024
 LOOK_AHEAD_BYTES: Final = 4 << 20
-"""So much of the log is let arrive before its first command is executed, if it must not be."""
+"""How many unapplied bytes a node that is catching up collects while it looks for skip entries."""
 NOTHING_BEGUN: Final = (0, 0, b"", 0)
 
 
 @define(eq=False)
 class Applying:
-    """Applies what one server's log has, as far as it is committed and saved.
+    """Applies the entries that are both committed and saved to the node's state machine.
 
-    If the machine is held, nothing is applied: the log grows, and what it says can be changed.
+    With the `hold` setting nothing is applied. The log still grows, so an operator can append an
+    entry that skips a command.
 
     Attributes:
-        told_commit: up to where the log is committed, by the word of leaders.
-        seconds: the time that was spent on entries which did not fit into one turn.
-        marked: called when the last applied entry asks for a checksum of the state.
+        leader_commit: the highest commit index that a leader has announced.
+        seconds: the total time spent on runs of entries that did not fit into one turn.
+        marked: called when the last applied entry requests a checksum of the state.
     """
 
     context: NodeContext
@@ -44,14 +45,14 @@ class Applying:
     pending: PendingRequests
     snapshots: Snapshots
     staleness: Staleness
-    told_commit: int = 0
+    leader_commit: int = 0
     seconds: float = 0.0
     marked: Callable[[], object] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
-    """(next index, end, records, its offset) of committed records that are partly applied."""
+    """(next index, end index, records, byte offset) of partly applied committed records."""
 
     def turn(self) -> None:
-        """Apply what may be applied, for a few milliseconds; answer the callers."""
+        """Apply entries for a few milliseconds, and queue the answers that become available."""
         context, log, pending = self.context, self.log, self.pending
         replica, reads, writes = context.replica, pending.reads, pending.writes
         installing, skips, end = (
@@ -78,16 +79,16 @@ class Applying:
             self._answer_committed()
             return
         if skips.named or replica.stops_on_error:
-            end = skips.heed(replica, self._reach())
+            end = skips.prepare_apply(replica, self._safe_end())
         self._apply(end, deadline)
         if not context.turns.is_open:
-            # The machine itself has stopped the node.
+            # The state machine has stopped the node from within `apply`.
             return
         if replica.is_restoring:
             context.turns.schedule()
             return
         last_applied = replica.last_applied
-        # A backup that was restored may be of a later time; of entries behind it none is earlier.
+        # A restored backup may have a later cluster time, and new entries must not be earlier.
         if replica.last_time_us > log.encoding.log_time_us:
             log.encoding.advance_to(replica.last_time_us)
         if writes.replaced:
@@ -101,33 +102,37 @@ class Applying:
         if last_applied + 1 < end or reads.queued or released or is_working:
             context.turns.schedule()
 
-    def _reach(self) -> int:
-        """Return the end of what may be applied, as far as it is known to be right.
+    def _safe_end(self) -> int:
+        """Return the exclusive end of the entries that are safe to apply now.
 
-        If a command may stop every server, the entry that skips it may be on its way: behind it,
-        and committed too. A server that catches up waits for that entry, while there is room for
-        it.
+        If a failing command stops the node, a later committed entry may skip that command, and may
+        not have arrived yet. A node that is catching up therefore applies nothing until it has the
+        whole committed log, or has run out of space to buffer it.
         """
         context = self.context
         end, log, replica = context.server.apply_end, context.server.log, context.replica
-        if not replica.stops_on_error or self.told_commit <= log.last_index or context.storage.full:
+        if (
+            not replica.stops_on_error
+            or self.leader_commit <= log.last_index
+            or context.storage.full
+        ):
             return end
         following = replica.last_applied + 1
         if following > log.last_index:
             return end
         waiting_bytes = log.size_bytes(following, log.last_index + 1)
-        # Past the bound of what may wait nothing arrives any more, so this must not wait for it.
+        # The node accepts no entries beyond `unapplied_bytes`, so waiting for more would deadlock.
         most_bytes = min(LOOK_AHEAD_BYTES, context.settings.bounds.unapplied_bytes)
         return end if waiting_bytes >= most_bytes else following
 
     def _answer_committed(self) -> None:
-        """Answer writes that are committed by now, though nothing is applied here."""
+        """Answer the committed writes on a node that applies nothing because of `hold`."""
         server, writes = self.context.server, self.pending.writes
         writes.committed(server.apply_end)
         if writes.replaced:
             last_term = self._term_at(server.apply_end - 1)
             writes.settle_replaced(server.apply_end, last_term, self._term_at)
-        # The machine is far behind, and would keep all of the log in memory.
+        # Evict unapplied records too, or the whole log would stay in memory.
         self.log.cache.evict(server.log.saved_index + 1)
 
     def _apply(self, end: int, deadline: float) -> None:
@@ -148,7 +153,7 @@ class Applying:
             if replica.marked_index == replica.last_applied >= following:
                 self.marked()
             if replica.last_applied + 1 < reached:
-                # Reading them again from the disk in each turn could take all of its time.
+                # Keep the records, since rereading them from disk could use up every turn.
                 self._begun = (replica.last_applied + 1, reached, records, applied.offset)
                 self.seconds += context.clock() - deadline + APPLY_SECONDS
                 break
@@ -157,7 +162,7 @@ class Applying:
                 break
 
     def _answer_reads(self, last_applied: int) -> bool:
-        """Answer the reads whose state is there; return whether some of them wait for a turn."""
+        """Answer the reads that are ready, and return whether some were postponed."""
         context, reads = self.context, self.pending.reads
         is_working, is_late, deadline = False, False, context.clock() + ANSWER_SECONDS
         for batch in reads.ready(last_applied, context.clock, self.age_seconds):
@@ -177,7 +182,7 @@ class Applying:
         return is_working or is_late
 
     def age_seconds(self) -> float:
-        """Return for how long this state has not been known to be current; may be infinite."""
+        """Return the seconds since the state was last known to be current, or infinity."""
         context = self.context
         return self.staleness.age_seconds(context.server, context.replica, context.clock())
 

@@ -1,6 +1,7 @@
-"""The leader's entries for the timers of a `Coordinated` class (`ITimerMachine`).
+"""Appends the entries that fire the timers of a `Coordinated` class (`ITimerMachine`).
 
-Unlike ticks they end no lease, so they do not wait for clients after an election or a stall.
+Only the leader does so. Unlike ticks, these entries expire no leases, so they need not wait for
+clients to reconnect after an election or a stall.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ from raft.node.requests.batches import Batch
 from raft.node.turn.turn import Turn
 
 BATCH_SECONDS: Final = 0.025
-"""The timers of one batch should be applied within this time, so that writes go on between them."""
+"""The target time for applying one batch of timers, so that writes can proceed between batches."""
 MOST_TIMERS: Final = 1000
 WAKE_SECONDS: Final = 2.0
-"""A timer that is due within this time gets a turn of its own; an idle node takes one a second."""
+"""A timer due this soon gets its own wake-up, since an idle node takes one turn per second."""
 BACKOFF_SECONDS: Final = 0.1
 
 
@@ -31,13 +32,13 @@ class DueTimers:
     turn: Turn
     machine: ITimerMachine
     _most: int = 1
-    """How many timers the next batch may have."""
+    """The maximum number of timers in the next batch."""
     _is_in_flight: bool = False
     _not_before: float = 0.0
     _wake_up: Any = None
 
-    def follow(self) -> None:
-        """Append a batch if it is time. Only a leader that has applied its term may call it."""
+    def append_due(self) -> None:
+        """Append a batch of due timers. Call it only on a leader that has applied its own term."""
         context = self.turn.context
         if self._is_in_flight:
             return
@@ -59,7 +60,7 @@ class DueTimers:
     def _answered(self, count: int, before: float, result: list[Outcome] | RaftError) -> None:
         context, self._is_in_flight = self.turn.context, False
         now = context.clock()
-        # The time of the commit is no reason for smaller batches, so only applying counts.
+        # Only the time to apply counts, because smaller batches would not commit any faster.
         seconds = max(self.turn.applying.seconds - before + now - context.server.now, 1e-6)
         self._most = max(1, min(8 * count, MOST_TIMERS, int(count * BATCH_SECONDS / seconds)))
         if isinstance(result, RaftError) or result[0][0]:
@@ -73,6 +74,6 @@ class DueTimers:
             self._wake_up = context.reactor.callLater(seconds, context.turns.schedule)
 
     def stop(self) -> None:
-        """Wake the node for no timer."""
+        """Cancel the scheduled wake-up, if there is one."""
         if self._wake_up is not None and self._wake_up.active():
             self._wake_up.cancel()

@@ -1,4 +1,4 @@
-"""Messages on their way out: held back for the disk, and given the records they speak of."""
+"""Outgoing Raft messages: delays them for fsync where needed, and attaches their records."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
 
 MOST_HELD = 4096
-"""How many messages wait for a disk at most; the oldest are lost then, as any message may be."""
+"""The maximum number of messages that wait for an fsync. The oldest are dropped, which is safe."""
 
 
 @define(eq=False)
 class Sending:
-    """Sends what the core says, when it says."""
+    """Sends the core's messages, and holds back those that must wait for an fsync."""
 
     context: NodeContext
     log: NodeLog
     received_bytes: Callable[[str], int]
-    """Returns how much of a server's snapshot is here."""
+    """Returns how many bytes of a snapshot have been received from the given peer."""
     held: deque[out.Send] = Factory(lambda: deque(maxlen=MOST_HELD))
-    """Messages that wait for a save."""
+    """Messages that must not be sent before a save is durable."""
 
     def carry_out(self, sends: Iterable[out.Send]) -> None:
-        """Send what waited for a save that is done by now, then what may leave at once."""
+        """Send the held messages whose save is now durable, then send or hold each of `sends`."""
         held, server, network = self.held, self.context.server, self.context.network
         leaving = []
         while held and held[0].after <= server.saved_ticket:
             leaving.append(held.popleft())
         for send in sends:
             (held if send.after > server.saved_ticket else leaving).append(send)
-        # Followers that keep up are all sent the same records: they are cut out once.
+        # Followers that keep up all get the same records, so each range is sliced only once.
         sliced: dict[tuple[int, int], bytes | None] = {}
         network.gathers = True
         for send in leaving:
@@ -56,7 +56,7 @@ class Sending:
         network.flush()
 
     def _read(self, start: int, end: int) -> bytes | None:
-        """Return the records of the entries [start, end); None if they are gone."""
+        """Return the records of the entries [start, end), or None if the log no longer has them."""
         chunks: list[bytes] = []
         reached = start
         try:

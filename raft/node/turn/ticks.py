@@ -1,4 +1,4 @@
-"""The leader's own commands, for a machine in which things fall due (`ITimedStateMachine`)."""
+"""Ticks: commands that the leader appends so that an `ITimedStateMachine` can expire things."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ from raft.node.turn.due_timers import DueTimers
 from raft.node.turn.turn import Turn
 from raft.replica.skips import verb_of
 
-PATIENCE_SECONDS: Final = 1.0
-"""How long the leader serves clients before a tick that follows an election, a stall or a failure.
+GRACE_SECONDS: Final = 1.0
+"""How long the leader delays the next tick after an election, a stall or a failed tick.
 
-Clients could not reach the log before it. They come first, so that an election or a slow call
-costs no lease. The free time between several stalls adds up.
+Clients could not write during the interruption. They get this time to renew their leases, so that
+an election or a slow call expires none. The time between several stalls counts towards it.
 """
 
 SETTLE_SHARE: Final = 0.25
-"""The part of a stall's length that passes before a tick in any case, up to `PATIENCE_SECONDS`."""
+"""The minimum delay of a tick after a stall, as a share of its length, up to `GRACE_SECONDS`."""
 
 LONGEST_DELAY_SECONDS: Final = 30.0
-"""If stalls follow each other without a break, the machine gets one tick in this time."""
+"""Even if the node stalls continuously, the state machine gets one tick within this time."""
 
 
 @define(eq=False)
 class Ticks:
-    """Appends the ticks that the machine wants, one at a time.
+    """Appends the ticks that the state machine requests, one at a time.
 
     Attributes:
         date: returns the wall clock, in seconds since 1970.
-        withheld: returns the verbs of commands that members have skipped.
-        timers: the part for the timers of a class, if the machine has them.
-        is_paused: whether the machine's last tick was like such a command, and was left out.
+        withheld: returns the verbs of the commands that members have skipped.
+        timers: fires the timers of a `Coordinated` class, if the state machine has any.
+        is_paused: whether the last tick was dropped because its verb is in `withheld`.
     """
 
     context: NodeContext
@@ -53,16 +53,16 @@ class Ticks:
     timers: DueTimers | None = None
     is_paused: bool = False
     _term: int = 0
-    _looked_at: float = -math.inf
+    _checked_at: float = -math.inf
     _not_before: float = 0.0
     _delayed_seconds: float = 0.0
-    _is_under_way: bool = False
+    _is_in_flight: bool = False
     _kept: bytes | None = None
-    """A tick that the machine was slow to make. It waits for the clients that it has stalled."""
+    """A tick that took long to create. It is delayed so that the clients it stalled come first."""
 
     @classmethod
     def of(cls, turn: Turn, date: Callable[[], float]) -> Ticks | None:
-        """Return the part of a node whose machine wants ticks, or None."""
+        """Return the `Ticks` for a node, or None if its state machine does not use ticks."""
         machine, skips = turn.context.replica.machine, turn.context.replica.skips
         if not ITimedStateMachine.providedBy(machine):
             return None
@@ -71,8 +71,8 @@ class Ticks:
         timed = ITimedStateMachine(machine)
         return cls(turn.context, turn, timed, date, lambda: skips.withheld, timers)
 
-    def follow(self) -> None:
-        """Append a tick if it is time. Call it after each apply and each heartbeat."""
+    def append_due(self) -> None:
+        """Append a tick if one is due. Call this after each apply and each heartbeat."""
         context = self.context
         server, leader = context.server, context.server.state
         if not isinstance(leader, Leader) or context.replica.is_restoring:
@@ -81,38 +81,38 @@ class Ticks:
         is_new, has_stalled = server.current_term != self._term, self._has_stalled(leader, now)
         if is_new:
             self._delayed_seconds, self._kept = 0.0, None
-        elif self._looked_at < self._not_before:
-            # One or two stalls never reach the limit, however long they are.
-            self._delayed_seconds += min(now - self._looked_at, LONGEST_DELAY_SECONDS / 3)
-        if is_new or (has_stalled and self._looked_at >= self._not_before):
-            self._not_before = now + PATIENCE_SECONDS
+        elif self._checked_at < self._not_before:
+            # Each stall counts for a third of the limit at most, so one or two never reach it.
+            self._delayed_seconds += min(now - self._checked_at, LONGEST_DELAY_SECONDS / 3)
+        if is_new or (has_stalled and self._checked_at >= self._not_before):
+            self._not_before = now + GRACE_SECONDS
         elif has_stalled:
-            # A busy quorum holds writes up while this node takes its turns.
-            stalled = max(now - self._looked_at, now - quorum_contact(server, leader))
-            settled = now + min(SETTLE_SHARE * stalled, PATIENCE_SECONDS)
-            self._not_before = max(self._not_before + now - self._looked_at, settled)
-        self._term, self._looked_at = server.current_term, now
+            # Busy followers can delay writes even while this node takes its turns on time.
+            stalled = max(now - self._checked_at, now - quorum_contact(server, leader))
+            settled = now + min(SETTLE_SHARE * stalled, GRACE_SECONDS)
+            self._not_before = max(self._not_before + now - self._checked_at, settled)
+        self._term, self._checked_at = server.current_term, now
         is_due = now >= self._not_before or self._delayed_seconds >= LONGEST_DELAY_SECONDS
         if context.replica.last_applied_term != self._term:
             return
-        if is_due and not self._is_under_way:
+        if is_due and not self._is_in_flight:
             self._delayed_seconds = 0.0
-            self._ask(now)
+            self._append_tick(now)
         if self.timers is not None:
-            self.timers.follow()
+            self.timers.append_due()
 
     def _has_stalled(self, leader: Leader, now: float) -> bool:
-        """Tell whether writes were held up since the last look, here or by a busy quorum."""
+        """Return whether this node or busy followers have delayed writes since the last check."""
         server = self.context.server
         timeout = server.options.election_timeout_seconds
-        if now - self._looked_at > timeout + server.options.heartbeat_seconds:
+        if now - self._checked_at > timeout + server.options.heartbeat_seconds:
             return True
-        if leader.grace_until > self._looked_at:
+        if leader.grace_until > self._checked_at:
             return True
         # A keepalive never takes the fast path.
         return not self.turn.took_fast_path and now - quorum_contact(server, leader) > timeout
 
-    def _ask(self, now: float) -> None:
+    def _append_tick(self, now: float) -> None:
         context = self.context
         payload, self._kept = self._kept or self._new_tick(), None
         if payload is None:
@@ -120,15 +120,15 @@ class Ticks:
         withheld = self.withheld()
         self.is_paused = bool(withheld) and verb_of(payload) in withheld
         if self.is_paused:
-            self._not_before = now + PATIENCE_SECONDS
+            self._not_before = now + GRACE_SECONDS
             return
         timeout = context.server.options.election_timeout_seconds
         if context.clock() - now > timeout / 2:
             self._kept = payload
             return
-        self._is_under_way = True
-        # An entry gets its time when it is appended. The deadline drops a tick that a stall has
-        # kept from the log.
+        self._is_in_flight = True
+        # An entry gets its timestamp when it is appended. The deadline discards a tick that a stall
+        # has delayed before that.
         self.turn.pending.write(Batch([payload], now + timeout, self._answered))
 
     def _new_tick(self) -> bytes | None:
@@ -139,11 +139,13 @@ class Ticks:
                 return None
             return context.replica.codec.encode(context.calls.run("tick", machine.tick, date))
         except Exception as error:
-            context.complaints.warn("The state machine made no tick: {error!r}", error=error)
-            self._not_before = context.clock() + PATIENCE_SECONDS
+            context.complaints.warn(
+                "The state machine failed to create a tick: {error!r}", error=error
+            )
+            self._not_before = context.clock() + GRACE_SECONDS
             return None
 
     def _answered(self, result: list[Outcome] | RaftError) -> None:
-        self._is_under_way = False
+        self._is_in_flight = False
         if isinstance(result, RaftError) or result[0][0]:
-            self._not_before = self.context.clock() + PATIENCE_SECONDS
+            self._not_before = self.context.clock() + GRACE_SECONDS

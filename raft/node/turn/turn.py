@@ -1,16 +1,15 @@
-"""One server's turns: what happened in a reactor turn is one step of the core.
+"""The turns of a node: the events of one reactor iteration become one step of the core.
 
     receive, write, read, saved ... -> queued events -> step(events, now) -> Outputs
                                                      -> restore, save, send, answer, apply
 
-An event that comes alone is offered to the core's short way first (`raft.core.ordinary`), and if no
-turn is due, in the very call that brought it. Such a turn is *ordinary*: roles and members are as
-before, so the parts of the node that follow them are left alone.
+A single event is first offered to the core's fast path (`raft.core.ordinary`). If no turn is
+scheduled, that happens within the call that delivered the event. The fast path changes neither
+roles nor members, so the components that track those are not run after such a turn.
 
-Callers that wait for an answer, and observers, are called when all of that is done.
-Everything runs in the reactor's thread; the core is never entered from within itself,
-because what comes in during a turn waits for the next. What fails in here fails the
-node: a server that cannot go on in order must not go on at all.
+Waiting callers and observers are called last. Everything runs in the reactor thread. The core is
+never re-entered, because an event that arrives during a turn is queued for the next one. An
+exception in a turn stops the node, since it is not safe to continue from a partly executed step.
 """
 
 from __future__ import annotations
@@ -44,20 +43,20 @@ from raft.transport.wire import SnapshotChunk
 _log = Logger()
 
 REVIEW_SECONDS: Final = 1.0
-"""The longest time of ordinary turns alone: some parts of a node go by the clock."""
+"""The longest time between two full steps, because some components must run periodically."""
 
 
 @define(eq=False)
 class Turn:
-    """Takes the turns of one server; `begin` once, `stop` once.
+    """Runs the turns of one node. Call `begin` once and `stop` once.
 
     Attributes:
-        changed: called with each `out.Change` after the Outputs are carried out.
+        changed: called with each `out.Change` after the outputs have been carried out.
         turned: called at the end of each turn, to flush answers.
-        heard: called with each message of a peer, before anything else.
-        failed: called once, with what stopped the node.
-        took_fast_path: whether the last turn took the short way.
-        alarm: the timer of the node.
+        heard: called with each message from a peer, before the message is processed.
+        failed: called once, with the error that stopped the node.
+        took_fast_path: whether the last turn took the fast path.
+        alarm: the timer for the node's next deadline.
     """
 
     context: NodeContext
@@ -84,14 +83,14 @@ class Turn:
         turned: Callable[[], None],
         failed: Callable[[BaseException], None],
     ) -> Turn:
-        """Return the turns of a server that goes on from what its storage `found`."""
+        """Return the `Turn` of a node that resumes from `found`, its recovered storage."""
         log, pending = NodeLog.recovered(context, found), PendingRequests(context)
         policy = SnapshotPolicy(context.settings.bounds, found.snapshot_bytes)
         snapshots = Snapshots(context, log, pending, policy)
         return cls(context, log, pending, snapshots, changed, turned, failed)
 
     def __attrs_post_init__(self) -> None:
-        """Let nothing be under way."""
+        """Create the components, and attach this object to the context's turn queue."""
         context = self.context
         context.turns.take, context.turns.fail = self._turn, self.fail
         context.turns.may_go = self._may_go
@@ -100,17 +99,17 @@ class Turn:
         self._sending = Sending(context, self.log, self.snapshots.receiving.received_bytes)
         self.alarm = Alarm(context.reactor, context.clock, self._ring)
 
-    # Beginning and end.
+    # Starting and stopping.
 
     def begin(self) -> None:
-        """Let the server take part."""
+        """Start the storage and schedule the first turn."""
         context = self.context
         context.turns.is_open = True
         context.storage.start(context.reactor.callFromThread, self._saved, self.fail)
         context.turns.schedule()
 
     def stop(self) -> None:
-        """Take and answer nothing more; everything pending ends with a stated outcome."""
+        """Stop taking turns, and fail every pending request with the appropriate error."""
         if not self.context.turns.is_open:
             return
         self.alarm.cancel()
@@ -121,12 +120,12 @@ class Turn:
         self.turned()
 
     def fail(self, error: BaseException) -> None:
-        """Stop serving because of `error`: better stopped than wrong."""
+        """Stop the node because of `error`, and report the error to `failed`."""
         if self.context.turns.is_open:
             self.stop()
             self.failed(error)
 
-    # What other servers say.
+    # Messages from peers.
 
     def receive(
         self,
@@ -136,9 +135,10 @@ class Turn:
         chunk: SnapshotChunk | None,
         is_alone: bool = False,
     ) -> None:
-        """Take a peer's message; the records of an AppendEntries are verified here.
+        """Process a message from a peer, and verify the records of an AppendEntries.
 
-        A message `is_alone` if no other one was read with it: several share one turn and one sync.
+        `is_alone` means that no other message was read together with this one, so it can be
+        processed at once. Messages that are read together share one turn and one fsync.
         """
         context = self.context
         self.heard(sender, message)
@@ -152,17 +152,18 @@ class Turn:
                 if records and not (is_full or self.pending.is_behind):
                     message = self.log.encoding.arrived(message, records)
                 elif records:
-                    # Without room the entries are as good as lost; the leader is still heard.
+                    # The disk is full or too much is unapplied. Drop the entries, but still count
+                    # the message as a heartbeat.
                     message = evolve(message, entries=ms.Entries(message.prev_log_index + 1))
             except BadRecord as error:
                 self.bad_record_count += 1
-                text = "Dropped a bad AppendEntries of {sender}: {error}"
+                text = "Dropped an invalid AppendEntries message from {sender}: {error}"
                 context.complaints.warn(text, sender, sender=sender, error=error)
                 return
             self.staleness.heard(sender, message)
             if message.term >= context.server.current_term:
-                told_commit = max(self.applying.told_commit, message.leader_commit)
-                self.applying.told_commit = told_commit
+                leader_commit = max(self.applying.leader_commit, message.leader_commit)
+                self.applying.leader_commit = leader_commit
         elif type(message) is ms.InstallSnapshot and chunk is not None:
             message = self.snapshots.receiving.receive(sender, message, chunk)
         elif type(message) is ms.InstallSnapshotResult:
@@ -173,14 +174,15 @@ class Turn:
             context.turns.post(ev.Received(sender, message))
 
     def _opens_term(self, message: ms.AppendEntries, records: bytes) -> bool:
-        """Tell whether a full disk takes these entries from the room that it has left [RULES D4].
+        """Return whether to accept these entries into a full disk's reserved space [RULES D4].
 
-        A new leader answers no read before a majority has an entry of its term [RULES R1].
+        That is done for the first entries of a term, because a new leader cannot answer reads until
+        a majority has an entry of its term [RULES R1].
         """
         context = self.context
         if context.server.log.last_term == message.term or self.log.encoding.arrivals:
             return False
-        # An application's own storage may not tell.
+        # An application's own storage may not have this attribute.
         return len(records) <= getattr(context.storage, "room_bytes", 0)
 
     def _saved(self, ticket: int) -> None:
@@ -188,7 +190,7 @@ class Turn:
             self._turn(True, ev.Saved(core_ticket))
 
     def contact(self, sender: str, term: int) -> None:
-        """A fragment of a large message counts as hearing the leader [RULES N5]."""
+        """Count a fragment of a large message as a heartbeat from the leader [RULES N5]."""
         context = self.context
         if context.turns.is_open and term >= context.server.current_term:
             heartbeat = ms.AppendEntries(term, 0, 0, ms.Entries(1), 0, 0)
@@ -197,7 +199,7 @@ class Turn:
     # The turn.
 
     def _turn(self, has_read: bool = False, offered: ev.Event | None = None) -> None:
-        """Take a turn for all that is queued, or for an `offered` event if that is ordinary."""
+        """Take a turn for all queued events, or for `offered` alone if the fast path accepts it."""
         turns, now = self.context.turns, self.context.clock()
         if not turns.is_open:
             return
@@ -205,8 +207,8 @@ class Turn:
             turns.post(offered)
             return
         if now - self.alarm.deadline > LATE_SECONDS and not has_read:
-            # The process stalled. What has arrived meanwhile is read first: it may be the
-            # leader's heartbeat, or the followers' answers.
+            # The process has stalled. Read the sockets first, because the leader's heartbeat or the
+            # followers' responses may have arrived in the meantime.
             turns.schedule(has_read=True)
             return
         turns.is_held = turns.is_taking = True
@@ -215,12 +217,12 @@ class Turn:
         except (RaftError, MemoryError) as error:
             self.fail(error)
         except Exception as error:
-            _log.failure("The node stops: this is a bug")
+            _log.failure("The node is stopping because of an unexpected error; this is a bug")
             self.fail(error)
         finally:
             turns.is_held = turns.is_taking = False
         if turns.is_due:
-            # Only one turn follows at once, or callers could keep the reactor from reading.
+            # At most one turn follows immediately, or callers could starve the reactor's reads.
             turns.release(at_once=offered is not None and not turns.events)
 
     def _step(self, now: float, offered: ev.Event | None) -> None:
@@ -238,13 +240,13 @@ class Turn:
         self.took_fast_path = outputs is not None
         if outputs is None:
             if offered is not None:
-                # Deadlines are judged only after all sockets were read.
+                # A full step checks deadlines, so it must wait until all sockets have been read.
                 turns.post(offered)
                 return
             turns.review_at = now + REVIEW_SECONDS
             outputs = server.step(events, now)
         if self.staleness.arrived:
-            self.staleness.judge(server, context.replica, now)
+            self.staleness.record_arrivals(server, context.replica, now)
         self.staleness.turned_at, changes = now, outputs.changes
         has_work = not self.took_fast_path or outputs.send or outputs.save or outputs.confirmed
         if (has_work or self._sending.held) and (ticket := self._carry_out(outputs, waits=True)):
@@ -256,7 +258,7 @@ class Turn:
             self._carry_out(outputs, waits=False)
         self.log.encoding.arrivals.clear()
         if turns.is_open:
-            # The acknowledgements of this turn have left by now [RULES L1].
+            # This turn's acknowledgements have been sent by now [RULES L1].
             self.applying.turn()
             is_busy = pending.backlog.is_watching or len(pending.writes.appended) > 1
             if is_busy or not self.took_fast_path:
@@ -266,7 +268,7 @@ class Turn:
             deadline = min(outputs.next_deadline, writes, reads, turns.wake_at)
             if deadline != self.alarm.deadline:
                 self.alarm.set(deadline)
-        # From here on others are called: they may write, cancel, or stop this node.
+        # From here on, callbacks run. They may write, cancel requests or stop this node.
         if pending.answers.due:
             pending.answers.give(pending.writes.is_worth_a_turn)
         for change in changes:
@@ -281,10 +283,10 @@ class Turn:
         if not self.context.turns.is_due:
             self._turn(True)
 
-    # Carrying out, in the order of the fields of Outputs.
+    # Carrying out the outputs, in the order of the fields of `Outputs`.
 
     def _carry_out(self, outputs: out.Outputs, waits: bool) -> int:
-        """Do what the step says; return the ticket of its save if that is durable already."""
+        """Carry out `outputs`. Return the ticket of their save if it is already durable, else 0."""
         save, saved = outputs.save, 0
         if outputs.restore is not None:
             self._restore(outputs.restore, save)
@@ -298,25 +300,25 @@ class Turn:
         if outputs.send or self._sending.held:
             self._sending.carry_out(outputs.send)
         if save is not None:
-            # The followers save what was sent at the same time [D 10.2.1].
-            saved = self.log.saves.transfer_leadership(waits)
+            # The leader writes to its disk in parallel with the followers [D 10.2.1].
+            saved = self.log.saves.submit(waits)
         if outputs.accepted or outputs.confirmed or outputs.rejected or outputs.lost:
             self.pending.answered(outputs)
         for start in outputs.start_snapshots:
             self.snapshots.sending.begin(start)
         for change in outputs.changes:
-            self._note(change)
+            self._handle_change(change)
         return saved if self.context.turns.is_open else 0
 
     def _restore(self, restore: out.RestoreSnapshot, save: out.Save | None) -> None:
         writes = self.pending.writes
-        writes.swallowed(restore.index)
+        writes.covered_by_snapshot(restore.index)
         meta, chunks = self.context.storage.open_snapshot(restore.index)
         self.context.calls.run("restore", self.snapshots.installing.begin, meta, chunks)
         self.snapshots.installed(restore.index)
         if not restore.keep_log:
             self.log.cache.restart_after(restore.index)
-            # What stood behind is gone, and others will be applied there.
+            # The entries after the snapshot are discarded, and others will take their indexes.
             writes.truncated(restore.index + 1)
             self.log.encoding.skips.truncated(0)
         self.log.saves.install(restore, save, partial(self._installed, restore.index))
@@ -325,39 +327,40 @@ class Turn:
         self.snapshots.installing.marked(index)
         self.context.turns.schedule()
 
-    def _note(self, change: out.Change) -> None:
+    def _handle_change(self, change: out.Change) -> None:
         match change:
             case out.RoleChanged():
                 if change.role is not out.Role.LEADER:
-                    self.pending.follow()
+                    self.pending.stepped_down()
                 self.snapshots.role_changed(change)
             case out.TransferEnded():
                 self.pending.core.ended(change)
             case out.ChangeAbandoned():
                 self.pending.core.abandoned = change
                 _log.warn(
-                    "The change of the members is taken back, because of {peer}: {reason}",
+                    "The membership change was rolled back because of {peer}: {reason}",
                     peer=change.server,
                     reason=change.reason,
                 )
             case out.Quarantined():
                 _log.error(
-                    "{peer} had saved entries up to {match} and has lost them: its disk went "
-                    "back. It is counted no more; remove it and let it join again with an empty "
-                    "directory.",
+                    "{peer} had saved entries up to {match} and has lost them, so its disk must "
+                    "have been rolled back. It no longer counts towards a majority. Remove it, "
+                    "and let it join again with an empty data directory.",
                     peer=change.peer,
                     match=change.match_index,
                 )
             case out.LogRepaired() | out.ConfigurationCommitted() | out.Compacted():
-                # Of these only observers are told.
+                # These changes concern only observers.
                 pass
             case _:
                 assert_never(change)
 
     def _keep_time(self) -> None:
-        """Let cluster time run on this leader's clock, from the last entry before its own.
+        """Run cluster time on this node's clock while it leads, starting at the last entry's time.
 
-        The log may be empty behind a snapshot, and what was applied may hold a restored backup.
+        The log may be empty after a snapshot, and a restored backup may have a later time, so the
+        times of the snapshot and of the applied state count too.
         """
         encoding = self.log.encoding
         if self.context.server.role is not out.Role.LEADER:

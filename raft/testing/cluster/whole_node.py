@@ -137,7 +137,7 @@ class WholeNode:
         """Count a turn, and compare digests; this is called at the end of each."""
         self.turns += 1
         if self.ticks is not None and self.context.turns.is_open:
-            self.ticks.follow()
+            self.ticks.append_due()
         if self.divergence is not None:
             self.divergence.turned()
 

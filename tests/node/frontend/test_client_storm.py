@@ -219,7 +219,7 @@ def outcomes_of(seed: int) -> Counter[str]:
         journals = [node.replica.machine.applied for node in nodes]
         assert journals == [journals[0]] * 3
         assert len({node.replica.digest for node in nodes}) == 1
-        assert all(not node.components.pending.order.lines for node in nodes)
+        assert all(not node.components.pending.order.pending_sessions for node in nodes)
         return check(storm)
 
 
@@ -282,7 +282,7 @@ def test_behind_a_part_that_found_no_room_no_part_of_the_box_goes() -> None:
         service.write_batch(commands, 3.0, answers.append, session=session)
         (packed,) = answers
         assert [type(each) for each in unpack_results(packed)] == [Overloaded, NotAppended]
-        assert leader.components.pending.order.lines == {}
+        assert leader.components.pending.order.pending_sessions == {}
 
 
 def test_what_was_passed_on_over_a_link_that_breaks_is_unknown() -> None:

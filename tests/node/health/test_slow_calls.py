@@ -85,7 +85,7 @@ class Hooked(KeyValueStore):
 @pytest_twisted.async_yield_fixture
 async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SecuredNodes]:
     monkeypatch.setattr(self_check, "CHECK_SECONDS", 0.02)
-    monkeypatch.setattr(ticks, "PATIENCE_SECONDS", 0.02)
+    monkeypatch.setattr(ticks, "GRACE_SECONDS", 0.02)
     made = SecuredNodes(tmp_path)
     yield made
     await made.stop()

@@ -289,7 +289,7 @@ async def test_commands_wait_for_a_member_without_which_there_is_no_version(
         await until(lambda: started[0].leader() == "a")
     error = await outcome(started[0].write(["add", "x", 1]))
     assert isinstance(error, NotAppended)
-    assert "All members must first be connected, and can version 2" in str(error)
+    assert "All members must first be connected and support state machine version 2" in str(error)
 
 
 @pytest_twisted.ensureDeferred

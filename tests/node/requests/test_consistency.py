@@ -13,7 +13,7 @@ from raft.core import messages as ms
 from raft.core.server import Options
 from raft.errors import BadCommand, ElectionInProgress, Timeout
 from raft.interfaces import Indexed, IPreparingStateMachine, ReadTerms
-from raft.node.requests.staleness import NOTES, Staleness
+from raft.node.requests.staleness import MOST_ANNOUNCEMENTS, Staleness
 from tests.node.world import Journal, Node, Outcome, World, cluster, leader_of, others
 
 HEARTBEAT = Options().heartbeat_seconds
@@ -131,7 +131,7 @@ def test_what_was_waiting_in_a_stalled_process_is_not_taken_for_news() -> None:
     told = []
     for at in (now, now + HEARTBEAT, now + 10.0, now + 10.0 + HEARTBEAT):
         currency.heard(leader.id, beat)
-        currency.check_handshake(server, replica, at)
+        currency.record_arrivals(server, replica, at)
         told.append(currency.age_seconds(server, replica, at))
     assert told == pytest.approx([math.inf, 0.0, 10.0 - HEARTBEAT, 0.0])
 
@@ -145,7 +145,7 @@ def test_only_the_present_leaders_word_counts() -> None:
     for sender, message in ((other.id, beat), (leader.id, evolve(beat, term=beat.term - 1))):
         for at in (now, now + HEARTBEAT):
             currency.heard(sender, message)
-            currency.check_handshake(server, replica, at)
+            currency.record_arrivals(server, replica, at)
         assert currency.age_seconds(server, replica, now + HEARTBEAT) == math.inf
 
 
@@ -279,10 +279,14 @@ def test_terms_that_mean_nothing_are_refused_with_the_remedy() -> None:
 def test_many_words_of_a_leader_take_a_bounded_room() -> None:
     """R10: a machine far behind keeps so many notes, and is never called younger than it is."""
     currency = Staleness()
-    for step in range(3 * NOTES):
-        currency._note(10**6 + step, 1, float(step))
-    assert len(currency._notes) == NOTES
-    assert currency._notes[-1] == (10**6 + 3 * NOTES - 1, 1, 3.0 * NOTES - 1)
+    for step in range(3 * MOST_ANNOUNCEMENTS):
+        currency._record(10**6 + step, 1, float(step))
+    assert len(currency._announcements) == MOST_ANNOUNCEMENTS
+    assert currency._announcements[-1] == (
+        10**6 + 3 * MOST_ANNOUNCEMENTS - 1,
+        1,
+        3.0 * MOST_ANNOUNCEMENTS - 1,
+    )
 
 
 @implementer(IPreparingStateMachine)

@@ -167,7 +167,7 @@ def test_each_command_of_a_session_is_applied_once_and_in_order(seed: int) -> No
             assert [result[1] for result in box.results or []] == [
                 client.tag(number) for number in range(first, first + box.count)
             ]
-    assert all(not node.pending.order.lines for node in nodes)
+    assert all(not node.pending.order.pending_sessions for node in nodes)
     for node in nodes:
         node.stop()
     storm.world.run(0.1)

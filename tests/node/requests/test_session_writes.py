@@ -83,7 +83,7 @@ def test_a_copy_of_what_is_on_its_way_takes_no_place_in_the_log() -> None:
     assert added(told_copy) == [2, 3, 4]
     assert node.context.server.log.last_index == last + 5
     assert copy.end == second.start + 1
-    assert not node.pending.order.lines
+    assert not node.pending.order.pending_sessions
     assert node.pending.order.joined_count == 1
 
 
@@ -162,8 +162,8 @@ def test_what_comes_early_for_nothing_is_refused_in_time_to_be_sent_again() -> N
     node.world.run(session_order.EARLY_SECONDS)
     (error,) = told.answers
     assert isinstance(error, NotAppended)
-    assert "Number 2" in str(error)
-    assert not node.pending.order.lines
+    assert "Sequence number 2" in str(error)
+    assert not node.pending.order.pending_sessions
 
 
 def test_what_comes_early_goes_on_when_those_before_it_are_applied() -> None:
@@ -265,7 +265,7 @@ def test_who_does_not_lead_says_so_at_once() -> None:
         follower.pending.write(batch)
         assert [type(each) for each in told.answers] == [NotLeader]
     assert isinstance(follower.write(["add", 1], session=call(session, 1)).value, NotLeader)
-    assert not follower.pending.order.lines
+    assert not follower.pending.order.pending_sessions
 
 
 def test_a_new_leader_answers_a_command_of_the_old_one_from_memory() -> None:
@@ -297,7 +297,7 @@ def test_an_old_leader_forgets_what_was_on_its_way() -> None:
     leader.pending.write(early)
     leader.world.run(1.5, lambda: not leader.leads)
     assert [type(each) for each in told_early.answers] == [ElectionInProgress]
-    assert not leader.pending.order.lines
+    assert not leader.pending.order.pending_sessions
     new = leader_of(wire, [node.id for node in others(wire, leader)])
     wire.heal()
     leader.world.run(1.0)
@@ -327,7 +327,7 @@ def test_consecutive_numbers_are_one_batch_and_calls_keep_their_order() -> None:
     told = [node.write(["add", n], session=call(session, n)) for n in (1, 2, 3)]
     plain = node.write(["add", 9])
     told += [node.write(["add", n], session=call(session, n)) for n in (4, 5)]
-    assert len(node.pending.order.lines[session].pending) == 2
+    assert len(node.pending.order.pending_sessions[session].pending) == 2
     node.world.run()
     assert [each.value[1] for each in told] == [1, 2, 3, 4, 5]
     assert plain.value[1] == 9
@@ -404,7 +404,7 @@ def test_cancelling_what_waits_for_others_is_definite() -> None:
     early = node.write(["add", 2], session=call(session, 2))
     early.deferred.cancel()
     assert isinstance(early.value, NotAppended)
-    assert not node.pending.order.lines
+    assert not node.pending.order.pending_sessions
     queued = node.pending.writes.queued_bytes
     assert queued == 0
     first = node.write(["add", 1], session=call(session, 1))

@@ -11,7 +11,7 @@ from zope.interface import implementer
 import raft
 from raft.core import keepalives
 from raft.machines.echo import Echo
-from raft.node.turn.ticks import LONGEST_DELAY_SECONDS, PATIENCE_SECONDS
+from raft.node.turn.ticks import GRACE_SECONDS, LONGEST_DELAY_SECONDS
 from raft.testing import InProcessCluster
 
 
@@ -30,14 +30,14 @@ class Metronome(Echo):
         if command == "tick":
             self.ticks.append(context.time)
         else:
-            self.cluster._room.now += command
+            self.cluster._network.now += command
 
     def wants_tick(self, time: float, date: float) -> bool:
         return time > self.ticks[-1] + 0.2
 
     def tick(self, date: float) -> str:
         if self.tick_seconds:
-            self.cluster._room.now += self.tick_seconds
+            self.cluster._network.now += self.tick_seconds
         return "tick"
 
 
@@ -67,10 +67,10 @@ def test_no_tick_is_appended_while_the_followers_are_busy_nor_just_after() -> No
                     leader.turn.receive(node.id, send.message, b"", None)
             cluster.advance(0.05)
         cluster.heal()
-        cluster.advance(2 * PATIENCE_SECONDS)
+        cluster.advance(2 * GRACE_SECONDS)
         assert cluster.leader == leader.id
         first = min(time for time in machine.ticks if time > began + 0.4)
-        assert first >= began + 5 + 0.9 * PATIENCE_SECONDS
+        assert first >= began + 5 + 0.9 * GRACE_SECONDS
 
 
 @pytest.mark.parametrize("seconds", [0.2, 2.0])
@@ -88,4 +88,4 @@ def test_a_tick_that_is_slow_to_make_is_appended_after_the_clients_had_their_tim
     machine = ticking(alone)
     machine.tick_seconds, count = 2.0, len(machine.ticks)
     alone.until(lambda: len(machine.ticks) == count + 2, 20)
-    assert machine.ticks[-1] - machine.ticks[-2] >= 2.0 + PATIENCE_SECONDS
+    assert machine.ticks[-1] - machine.ticks[-2] >= 2.0 + GRACE_SECONDS

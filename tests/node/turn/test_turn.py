@@ -392,7 +392,7 @@ def test_damaged_records_are_dropped_and_the_leader_is_heard_no_less(
         follower.turn.receive(leader.id, message, bad, None)
     world.run(0.2)
     assert follower.turn.bad_record_count == 1000
-    told = [text for text in logged_texts if "bad AppendEntries" in text]
+    told = [text for text in logged_texts if "invalid AppendEntries" in text]
     assert len(told) == BURST_LINES
     assert follower.context.complaints.left_out_count == 1000 - BURST_LINES
     assert server.log.last_index == before
