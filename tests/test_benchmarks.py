@@ -81,10 +81,19 @@ def test_the_comparison_measures_this_library_and_bare_tcp(tmp_path: Path) -> No
     program = (
         f"import sys; sys.path.insert(0, {str(ROOT / 'benchmarks/peers')!r}); "
         "import side_by_side as b; b.SHAPES = [b.Shape('W5', 2)]; "
-        "b.SYSTEMS = [b.SYSTEMS[0], b.SYSTEMS[-1]]; b.main()"
+        "b.OTHERS = b.OTHERS[-1:]; b.main()"
     )
     arguments = "--rounds 1 --seconds 0.5 --warm-up 0.1 --json".split()
-    assert output_of(["-c", program, *arguments], tmp_path).count('"ops_per_second"') == 2
+    output = output_of(["-c", program, *arguments], tmp_path)
+    assert re.search(r'"ours": [1-9].*"ops_per_second": [1-9]', output)
+
+
+@pytest.mark.slow
+@pytest.mark.integration
+def test_the_comparison_of_failovers_measures_this_library(tmp_path: Path) -> None:
+    script = str(ROOT / "benchmarks/peers/failover.py")
+    output = output_of([script, "--kills", "1", "txraft-tls"], tmp_path)
+    assert re.search(r'"median_ms": [1-9]', output)
 
 
 @pytest.mark.slow

@@ -91,6 +91,33 @@ class BlockingTxraft:
         thread.join()
 
 
+def zookeeper_commands(place: Path) -> tuple[list[list[str]], list[int]]:
+    """Configure three nodes; return the commands that start them, and their client ports."""
+    if not (find_spec("kazoo") and Path(ZOOKEEPER_JAR).exists()):
+        raise CannotRun("install the package zookeeper, and pip install kazoo")
+    ports, commands = free_ports(9), []
+    servers = "".join(f"server.{n + 1}={HOST}:{ports[3 + n]}:{ports[6 + n]}\n" for n in range(3))
+    for number, port in enumerate(ports[:3], 1):
+        (home := place / f"zookeeper{number}").mkdir()
+        (home / "myid").write_text(str(number))
+        (home / "zoo.cfg").write_text(
+            f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={home}\n"
+            f"admin.enableServer=false\nclientPortAddress={HOST}\nclientPort={port}\n{servers}"
+        )
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        commands.append(["java", "-Xmx1g", "-cp", ZOOKEEPER_JAR, main, str(home / "zoo.cfg")])
+    return commands, ports[:3]
+
+
+def zookeeper_role(port: int) -> str:
+    """Return "leader" or "follower", or "" if the node is not serving."""
+    with suppress(OSError), socket.create_connection((HOST, port), 2) as connection:
+        connection.sendall(b"srvr")
+        text = connection.makefile().read()
+        return next((role for role in ("leader", "follower") if f"Mode: {role}" in text), "")
+    return ""
+
+
 @frozen
 class Kazoo:
     """kazoo with its recipes, and ZooKeeper with its defaults."""
@@ -100,30 +127,14 @@ class Kazoo:
 
     @classmethod
     def start(cls, stack: ExitStack, place: Path) -> Kazoo:
-        if not (find_spec("kazoo") and Path(ZOOKEEPER_JAR).exists()):
-            raise CannotRun("install the package zookeeper, and pip install kazoo")
-        ports = free_ports(9)
-        servers = "".join(
-            f"server.{n + 1}={HOST}:{ports[3 + n]}:{ports[6 + n]}\n" for n in range(3)
-        )
-        for number, port in enumerate(ports[:3], 1):
-            (home := place / f"zookeeper{number}").mkdir()
-            (home / "myid").write_text(str(number))
-            (home / "zoo.cfg").write_text(
-                f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={home}\n"
-                f"admin.enableServer=false\nclientPortAddress={HOST}\nclientPort={port}\n{servers}"
-            )
-            main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-            stack.enter_context(
-                started(["java", "-Xmx1g", "-cp", ZOOKEEPER_JAR, main, "zoo.cfg"], home)
-            )
+        commands, ports = zookeeper_commands(place)
+        for command in commands:
+            stack.enter_context(started(command, place))
         deadline = time.monotonic() + 2 * START_SECONDS
         while time.monotonic() < deadline:
-            for port in ports[:3]:
-                with suppress(OSError), socket.create_connection((HOST, port), 2) as asking:
-                    asking.sendall(b"srvr")
-                    if b"Mode: leader" in asking.makefile("rb").read():
-                        return cls(f"{HOST}:{port}")
+            for port in ports:
+                if zookeeper_role(port) == "leader":
+                    return cls(f"{HOST}:{port}")
             time.sleep(0.5)
         raise CannotRun("no leader was elected")
 

@@ -1,8 +1,10 @@
 // Load for etcd, in the shapes of `raft bench`: so many clients, each with one operation
-// outstanding, over so many connections, in a closed loop. Prints one JSON object.
+// outstanding, over so many connections, in a closed loop. Each line on standard input starts a
+// turn, for which it prints one JSON object.
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"flag"
@@ -51,17 +53,24 @@ func main() {
 		}
 		filling.Wait()
 	}
-	begin := time.Now().Add(time.Duration(*warmUp * float64(time.Second)))
-	end := begin.Add(time.Duration(*seconds * float64(time.Second)))
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		load(pool, *clients, *reads, value, *warmUp, *seconds)
+	}
+}
+
+func load(pool []*clientv3.Client, clients int, reads bool, value string, warmUp, seconds float64) {
+	ctx := context.Background()
+	begin := time.Now().Add(time.Duration(warmUp * float64(time.Second)))
+	end := begin.Add(time.Duration(seconds * float64(time.Second)))
 	var mutex sync.Mutex
 	var all []float64
 	failures := 0
 	var group sync.WaitGroup
-	for i := 0; i < *clients; i++ {
+	for i := 0; i < clients; i++ {
 		group.Add(1)
 		go func(number int) {
 			defer group.Done()
-			chance := rand.New(rand.NewSource(int64(number)))
+			rng := rand.New(rand.NewSource(int64(number)))
 			client := pool[number%len(pool)]
 			var own []float64
 			failed := 0
@@ -71,10 +80,10 @@ func main() {
 					break
 				}
 				var err error
-				if *reads {
-					_, err = client.Get(ctx, key(chance.Intn(10000)))
+				if reads {
+					_, err = client.Get(ctx, key(rng.Intn(10000)))
 				} else {
-					_, err = client.Put(ctx, key(chance.Intn(10000)), value)
+					_, err = client.Put(ctx, key(rng.Intn(10000)), value)
 				}
 				answered := time.Now()
 				if err != nil {
@@ -93,7 +102,7 @@ func main() {
 	group.Wait()
 	sort.Float64s(all)
 	json.NewEncoder(os.Stdout).Encode(map[string]interface{}{
-		"ops_per_second": float64(len(all)) / *seconds,
+		"ops_per_second": float64(len(all)) / seconds,
 		"p50_ms":         at(all, 0.5), "p99_ms": at(all, 0.99), "p999_ms": at(all, 0.999),
 		"failures": failures,
 	})

@@ -1,8 +1,9 @@
 // One server of hashicorp/raft with BoltDB, synced, and a map for a machine. The first one puts the
-// load on from inside, once it leads, prints one JSON object and ends.
+// load on from inside, once it leads: one turn and one JSON object for each line on standard input.
 package main
 
 import (
+	"bufio"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -82,7 +83,9 @@ func main() {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	load(node, *loops, *window, strings.Repeat("v", *valueBytes), *warmUp, *seconds)
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		load(node, *loops, *window, strings.Repeat("v", *valueBytes), *warmUp, *seconds)
+	}
 }
 
 type issued struct {

@@ -1,9 +1,9 @@
-"""One member of a PySyncObj cluster; the leader puts load on itself and prints one JSON object.
+"""One member of a PySyncObj cluster; the leader measures turns of load on itself.
 
 `python pysyncobj_node.py NUMBER PORT,PORT,PORT DIRECTORY OUTSTANDING VALUE_BYTES WARM_UP SECONDS`
 
 It keeps a journal file and never syncs it: what is measured is not durable. All three are started
-alike; who becomes the leader loads, and the others end when their standard input does.
+alike, and get a line on standard input for each turn. The leader prints one JSON object for it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, replicated
 
-MOST_SECONDS = 120.0
 PERIOD_SECONDS = 0.002
 
 
@@ -84,19 +83,20 @@ def main() -> None:
     addresses = [f"127.0.0.1:{port}" for port in ports]
     own = addresses.pop(number)
     store = Store(own, addresses, os.path.join(directory, f"journal{number}"))
-    started, load = time.perf_counter(), None
-    while time.perf_counter() < started + MOST_SECONDS:
+    load = None
+    while True:
         store.doTick(0.001)
-        if load is None and store.isReady() and str(store._getLeader()) == own:
-            begin = time.perf_counter() + warm_up
-            load = Load(store, value_bytes, begin, begin + seconds)
-            for _ in range(outstanding):
-                load.issue()
-        elif load is not None and time.perf_counter() > load.end:
+        if load is not None and time.perf_counter() > load.end:
             print(json.dumps(load.told(seconds)), flush=True)
-            return
-        elif load is None and select.select([sys.stdin], [], [], 0)[0]:
-            return
+            load = None
+        elif load is None and store.isReady() and select.select([sys.stdin], [], [], 0)[0]:
+            if not sys.stdin.readline():
+                return
+            if str(store._getLeader()) == own:
+                begin = time.perf_counter() + warm_up
+                load = Load(store, value_bytes, begin, begin + seconds)
+                for _ in range(outstanding):
+                    load.issue()
 
 
 if __name__ == "__main__":

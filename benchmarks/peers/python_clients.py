@@ -1,6 +1,6 @@
 """Measures the blocking and asyncio clients beside kazoo (ZooKeeper) and aetcd (etcd).
 
-    python benchmarks/peers/python_clients.py [--rounds 3] [--seconds 2] [--directory DIR] [ROW ...]
+    python benchmarks/peers/python_clients.py [--rounds 15] [--seconds 0.4] [ROW ...]
 
 Each system runs three nodes on loopback with its logs in DIR; txraft runs the coordination machine.
 Every client talks to the leader. The workers of a process share one client, and each has one
@@ -69,8 +69,8 @@ def main() -> None:
     names = sorted({row.name for row in ROWS})
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("rows", nargs="*", help="some of " + " ".join(names))
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=2.0)
+    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--seconds", type=float, default=0.4)
     parser.add_argument("--warm-up", type=float, default=10.0, help="for each row of ZooKeeper")
     parser.add_argument("--directory", help="where logs go; a temporary one by default")
     parser.add_argument("--alone", action="store_true", help="without the other systems")
@@ -105,7 +105,9 @@ def compare(row: Row, systems: list, given: argparse.Namespace) -> dict[str, obj
     rates = [statistics.median(each) for each in zip(*rounds, strict=True)]
     found: dict[str, object] = {"row": row.name, "workers": row.workers}
     found |= {system.name: round(rate) for system, rate in zip(systems, rates, strict=True)}
-    return found | ({"ratio": round(rates[0] / rates[1], 2)} if len(rates) > 1 else {})
+    if len(systems) > 1:
+        found["ratio"] = round(statistics.median(ours / theirs for ours, theirs in rounds), 2)
+    return found
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-%% Three members of a ra cluster, each an Erlang node of its own, with its log synced, and a map for
-%% a machine. `-run ra_load main lead` starts it, puts the load on from inside the leader's node and
-%% prints one JSON object; `-run ra_load main follow` is what it talks to.
+%% The members of a ra cluster: each is an Erlang node with a synced log, and a map as its machine.
+%% `-run ra_load main follow` is a member. `lead` is a member that starts the cluster, and measures
+%% one turn of load for each line on standard input. `client` serves failover.py.
 -module(ra_load).
 -behaviour(ra_machine).
 -export([main/1, init/1, apply/3]).
@@ -11,8 +11,16 @@ apply(_, {Key, Value}, State) -> {State#{Key => Value}, ok}.
 
 main(["follow", Name, Directory]) ->
     started(Name, Directory),
+    catch ra:restart_server(default, {load, node()}),
     io:get_line(""),
     halt(0);
+main(["client", Name, Directory, Others]) ->
+    started(Name, Directory),
+    Nodes = [list_to_atom(Each) || Each <- string:tokens(Others, ",")],
+    ok = reached(Nodes, 100),
+    Members = [{load, Node} || Node <- Nodes],
+    {ok, _, _} = ra:start_cluster(default, <<"load">>, {module, ?MODULE, #{}}, Members),
+    each_line(fun(Words) -> io:format("~w~n", [try_to(Words, Members)]) end);
 main(["lead", Name, Directory, Others, Clients, Pipe, ValueBytes, WarmUp, Seconds]) ->
     started(Name, Directory),
     Nodes = [list_to_atom(Each) || Each <- string:tokens(Others, ",")],
@@ -22,6 +30,27 @@ main(["lead", Name, Directory, Others, Clients, Pipe, ValueBytes, WarmUp, Second
     ra:transfer_leadership({load, hd(Nodes)}, {load, node()}),
     Leader = leader({load, node()}, 200),
     Value = binary:copy(<<"v">>, list_to_integer(ValueBytes)),
+    each_line(fun(_) -> turn(Leader, Value, Clients, Pipe, WarmUp, Seconds) end).
+
+each_line(Handle) ->
+    case io:get_line("") of
+        eof -> halt(0);
+        Line -> Handle(string:lexemes(Line, " \n")), each_line(Handle)
+    end.
+
+try_to(Words, Members) ->
+    try answer(Words, Members) catch _:_ -> failed end.
+
+answer(["leader"], Members) ->
+    Seen = [begin {ok, _, Leader} = ra:members(Each, 500), Leader end || Each <- Members],
+    [One] = lists:usort(Seen),
+    length(lists:takewhile(fun(Each) -> Each =/= One end, Members));
+answer(["write", Avoided], Members) ->
+    Member = lists:nth(1 + (list_to_integer(Avoided) + 1) rem 3, Members),
+    {ok, _, _} = ra:process_command(Member, {k, v}, 50),
+    0.
+
+turn(Leader, Value, Clients, Pipe, WarmUp, Seconds) ->
     Begin = now_us() + round(1.0e6 * list_to_float(WarmUp)),
     End = Begin + round(1.0e6 * list_to_float(Seconds)),
     Self = self(),
@@ -33,8 +62,7 @@ main(["lead", Name, Directory, Others, Clients, Pipe, ValueBytes, WarmUp, Second
     Sorted = list_to_tuple(Found),
     At = fun(Share) -> element(1 + min(Length - 1, trunc(Length * Share)), Sorted) / 1000 end,
     io:format("{\"ops_per_second\": ~.1f, \"p50_ms\": ~.4f, \"p99_ms\": ~.4f, \"p999_ms\": ~.4f}~n",
-              [Length / list_to_float(Seconds), At(0.5), At(0.99), At(0.999)]),
-    halt(0).
+              [Length / list_to_float(Seconds), At(0.5), At(0.99), At(0.999)]).
 
 started(Name, Directory) ->
     {ok, _} = net_kernel:start([list_to_atom(Name), longnames]),
@@ -82,7 +110,7 @@ loop(Leader, Value, Next, Open, Begin, End, Found) ->
         {ra_event, _, {applied, Answers}} ->
             Now = now_us(),
             case Now > End of
-                true -> Found;
+                true -> drain(maps:size(Open) - length(Answers)), Found;
                 false ->
                     {Later, Then, More} = lists:foldl(
                         fun({Number, _}, {N, O, F}) ->
@@ -98,6 +126,13 @@ loop(Leader, Value, Next, Open, Begin, End, Found) ->
     after 10000 ->
         io:format(standard_error, "ra_load: no answer in 10 s~n", []),
         halt(1)
+    end.
+
+%% Wait for the commands in flight, so that they take no time from the other system's turn.
+drain(0) -> ok;
+drain(Left) ->
+    receive {ra_event, _, {applied, Answers}} -> drain(Left - length(Answers))
+    after 10000 -> ok
     end.
 
 now_us() -> erlang:monotonic_time(microsecond).

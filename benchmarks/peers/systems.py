@@ -1,22 +1,24 @@
-"""The systems that stand side by side: how each is started, loaded and ended.
+"""The systems that are compared: how each one is started, loaded and stopped.
 
-Each is a class with `missing`, which says what is not there and how to get it, and `run`, which
-measures one shape of load on a fresh cluster of three and returns its figures. Whatever is started
-here is ended here.
+Each is a class with `missing`, which says what must be installed, and `start`, which starts a
+cluster of three nodes and a load generator. A generator measures one turn for each line on its
+standard input and prints one JSON object for it. Between turns the cluster is idle.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import select
 import shutil
 import socket
 import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, ClassVar, Protocol
@@ -29,6 +31,7 @@ ANSWER_SECONDS = 60.0
 HOST = "127.0.0.1"
 
 Measurements = dict[str, Any]
+Turn = Callable[[], Measurements]
 
 
 @frozen
@@ -82,8 +85,8 @@ class System(Protocol):
     def missing(self) -> str:
         """Say what is not there, and how to get it; nothing where all is."""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape on a fresh cluster whose files go into `place`."""
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """Start a cluster in `place` that ends with `stack`; return what measures one turn."""
 
 
 @contextmanager
@@ -108,19 +111,20 @@ def started(
         process.communicate()
 
 
-def first_line(process: subprocess.Popen[str], place: Path, seconds: float) -> Measurements:
-    """Return the first object that a process prints."""
+def take_turn(place: Path, *generators: Any) -> Measurements:
+    """Ask the generators for a turn, and return the first result."""
+    with suppress(BrokenPipeError):
+        for each in generators:
+            print(file=each.stdin, flush=True)
+    ready, _, _ = select.select([each.stdout for each in generators], [], [], ANSWER_SECONDS)
+    if not ready:
+        raise CannotRun(f"no result within {ANSWER_SECONDS:.0f} s")
+    line = ready[0].readline()
     try:
-        out, _ = process.communicate(timeout=seconds)
-    except subprocess.TimeoutExpired:
-        raise CannotRun(f"no figures within {seconds:.0f} s") from None
-    lines = [line for line in out.splitlines() if line.startswith("{")]
-    if not lines:
-        raise CannotRun((place / "errors.log").read_text()[-300:].strip() or "no figures")
-    try:
-        found: Measurements = json.loads(lines[0])
+        found: Measurements = json.loads(line)
     except ValueError:
-        raise CannotRun(f"it told no figures, but {lines[0][:200]!r}") from None
+        errors = (place / "errors.log").read_text()[-300:].strip()
+        raise CannotRun(errors or f"the generator printed {line[:200]!r}") from None
     return found
 
 
@@ -144,14 +148,14 @@ class Ours:
         """Nothing can be."""
         return ""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape."""
-        words = [shape.workload, "--json", "--runs", "1", "--directory", str(place)]
-        words += ["--seconds", str(span.seconds), "--warm-up", str(span.warm_up)]
-        words += ["--value-bytes", str(shape.value_bytes), "--outstanding", str(shape.outstanding)]
-        command = [sys.executable, "-c", "from raft.cli.main import main; main()", "bench", *words]
-        with started(command, place) as process:
-            return first_line(process, place, ANSWER_SECONDS + span.seconds)
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """See `System.start`."""
+        words = [shape.workload, shape.outstanding, shape.value_bytes, span.warm_up, span.seconds]
+        command = [sys.executable, str(HERE / "txraft_load.py"), *map(str, words), str(place)]
+        load = stack.enter_context(started(command, place))
+        # It stops its nodes when its input ends.
+        stack.callback(load.communicate, timeout=ANSWER_SECONDS)
+        return partial(take_turn, place, load)
 
 
 class Etcd:
@@ -169,30 +173,36 @@ class Etcd:
         self._load, why = built("etcd_load", "golang-etcd-server-dev, or go.etcd.io/etcd 3.4")
         return why
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape."""
-        with ExitStack() as stack:
-            leader = start_etcd(stack, place)
-            words = ["--endpoint", leader, "--clients", str(shape.outstanding)]
-            words += ["--connections", str(shape.connections)]
-            words += ["--value-bytes", str(shape.value_bytes), *(["--reads"] * shape.reads)]
-            words += ["--seconds", str(span.seconds), "--warm-up", str(span.warm_up)]
-            load = stack.enter_context(started([str(self._load), *words], place))
-            return first_line(load, place, ANSWER_SECONDS + span.seconds)
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """See `System.start`."""
+        words = ["--endpoint", start_etcd(stack, place), "--clients", str(shape.outstanding)]
+        words += ["--connections", str(shape.connections)]
+        words += ["--value-bytes", str(shape.value_bytes), *(["--reads"] * shape.reads)]
+        words += ["--seconds", str(span.seconds), "--warm-up", str(span.warm_up)]
+        load = stack.enter_context(started([str(self._load), *words], place))
+        return partial(take_turn, place, load)
 
 
-def start_etcd(stack: ExitStack, place: Path) -> str:
-    """Start three nodes that end with `stack`; return the leader's URL."""
+def etcd_commands(place: Path) -> tuple[list[list[str]], list[str]]:
+    """Return the commands that start three nodes, and their client URLs."""
     ports = free_ports(6)
     clients = [f"http://{HOST}:{port}" for port in ports[:3]]
     peers = [f"http://{HOST}:{port}" for port in ports[3:]]
     cluster = ",".join(f"n{number}={peer}" for number, peer in enumerate(peers))
+    commands = []
     for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-        words = ["--name", f"n{number}", "--data-dir", str(place / f"n{number}")]
+        words = ["etcd", "--name", f"n{number}", "--data-dir", str(place / f"n{number}")]
         words += ["--listen-client-urls", client, "--advertise-client-urls", client]
         words += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-        words += ["--initial-cluster", cluster, "--log-level", "error"]
-        stack.enter_context(started(["etcd", *words], place))
+        commands.append([*words, "--initial-cluster", cluster, "--log-level", "error"])
+    return commands, clients
+
+
+def start_etcd(stack: ExitStack, place: Path) -> str:
+    """Start three nodes that end with `stack`; return the leader's URL."""
+    commands, clients = etcd_commands(place)
+    for command in commands:
+        stack.enter_context(started(command, place))
     deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline:
         for client in clients:
@@ -222,8 +232,8 @@ class HashicorpRaft:
         self._node, why = built("hashicorp_node", packages)
         return why
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape."""
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """See `System.start`."""
         addresses = ",".join(f"{HOST}:{port}" for port in free_ports(3))
         common = [str(self._node), "--addresses", addresses, "--directory", str(place)]
         # Its `Apply` may block until the leader takes the command: with several places in one
@@ -231,11 +241,9 @@ class HashicorpRaft:
         words = ["--loops", str(shape.outstanding), "--window", "1"]
         words += ["--value-bytes", str(shape.value_bytes)]
         words += ["--seconds", str(span.seconds), "--warm-up", str(span.warm_up)]
-        with ExitStack() as stack:
-            for number in (1, 2):
-                stack.enter_context(started([*common, "--number", str(number)], place))
-            load = stack.enter_context(started([*common, *words], place))
-            return first_line(load, place, ANSWER_SECONDS + span.seconds)
+        for number in (1, 2):
+            stack.enter_context(started([*common, "--number", str(number)], place))
+        return partial(take_turn, place, stack.enter_context(started([*common, *words], place)))
 
 
 class Ra:
@@ -256,23 +264,26 @@ class Ra:
         ended = subprocess.run(compiling, capture_output=True, text=True, timeout=60, check=False)
         return f"ra_load.erl does not compile: {ended.stdout[-200:]}" if ended.returncode else ""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape."""
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """See `System.start`."""
         (port,) = free_ports(1)
         own = {"ERL_EPMD_PORT": str(port), "ERL_EPMD_ADDRESS": HOST}
         names = [f"n{number}@{HOST}" for number in range(3)]
-        script = ["erl", "-noshell", "-pa", os.environ["SIDE_BY_SIDE"], "-run", "ra_load", "main"]
         each = max(1, shape.outstanding // shape.clients)
         words = [str(number) for number in (shape.clients, each, shape.value_bytes)]
         words += [f"{span.warm_up:.3f}", f"{span.seconds:.3f}"]
-        with ExitStack() as stack:
-            stack.enter_context(started(["epmd"], place, own))
-            for name in names[1:]:
-                command = [*script, "follow", name, str(place / name)]
-                stack.enter_context(started(command, place, own))
-            lead = [*script, "lead", names[0], str(place / names[0]), ",".join(names[1:]), *words]
-            load = stack.enter_context(started(lead, place, own))
-            return first_line(load, place, ANSWER_SECONDS + span.seconds)
+        stack.enter_context(started(["epmd"], place, own))
+        for name in names[1:]:
+            command = [*self.script(), "follow", name, str(place / name)]
+            stack.enter_context(started(command, place, own))
+        lead = ["lead", names[0], str(place / names[0]), ",".join(names[1:]), *words]
+        load = stack.enter_context(started([*self.script(), *lead], place, own))
+        return partial(take_turn, place, load)
+
+    @staticmethod
+    def script() -> list[str]:
+        """Return the command that runs ra_load.erl, which `missing` has compiled."""
+        return ["erl", "-noshell", "-pa", os.environ["SIDE_BY_SIDE"], "-run", "ra_load", "main"]
 
 
 class PySyncObj:
@@ -286,24 +297,17 @@ class PySyncObj:
         """Say what is not there."""
         return "" if find_spec("pysyncobj") else "pip install pysyncobj"
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape."""
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """See `System.start`."""
         ports = ",".join(map(str, free_ports(3)))
         words = [ports, str(place), str(shape.outstanding), str(shape.value_bytes)]
         words += [str(span.warm_up), str(span.seconds)]
-        with ExitStack() as stack:
-            script = [sys.executable, str(HERE / "pysyncobj_node.py")]
-            nodes = [
-                stack.enter_context(started([*script, str(number), *words], place))
-                for number in range(3)
-            ]
-            deadline = time.monotonic() + ANSWER_SECONDS + span.seconds
-            while time.monotonic() < deadline:
-                for node in nodes:
-                    if node.poll() is not None:
-                        return first_line(node, place, 5.0)
-                time.sleep(0.05)
-        raise CannotRun("nobody led")
+        script = [sys.executable, str(HERE / "pysyncobj_node.py")]
+        nodes = [
+            stack.enter_context(started([*script, str(number), *words], place))
+            for number in range(3)
+        ]
+        return partial(take_turn, place, *nodes)
 
 
 class Pipe:
@@ -317,12 +321,19 @@ class Pipe:
         """Nothing can be."""
         return ""
 
-    def run(self, shape: Shape, span: Span, place: Path) -> Measurements:
-        """Measure one shape."""
+    def start(self, stack: ExitStack, shape: Shape, span: Span, place: Path) -> Turn:
+        """See `System.start`."""
         words = [str(shape.value_bytes), str(shape.outstanding), str(span.warm_up)]
         words += [str(span.seconds), str(place)]
-        with started([sys.executable, str(HERE / "pipe.py"), *words], place) as process:
-            return first_line(process, place, ANSWER_SECONDS + span.seconds)
+
+        def turn() -> Measurements:
+            # It has no state to keep, so each turn has its own processes.
+            with started([sys.executable, str(HERE / "pipe.py"), *words], place) as process:
+                found = take_turn(place, process)
+                process.wait(ANSWER_SECONDS)
+                return found
+
+        return turn
 
 
 def built(program: str, packages: str) -> tuple[Path | None, str]:
@@ -338,4 +349,4 @@ def built(program: str, packages: str) -> tuple[Path | None, str]:
     return target, ""
 
 
-SYSTEMS: tuple[System, ...] = (Ours(), Etcd(), HashicorpRaft(), Ra(), PySyncObj(), Pipe())
+OTHERS: tuple[System, ...] = (Etcd(), HashicorpRaft(), Ra(), PySyncObj(), Pipe())
