@@ -42,6 +42,7 @@ from raft.node.settings import NodeSettings
 from raft.ops.process_log import ProcessLog, check_open_files
 from raft.ops.process_usage import out_of_memory, own_usage
 from raft.ops.supervisor import Supervisor
+from raft.runtime.allocator import reuse_large_buffers
 from raft.runtime.clock import elapsed_seconds
 from raft.runtime.monotonic_reactor import monotonic_reactor
 from raft.runtime.stop_signals import defer_stop_signals
@@ -324,6 +325,7 @@ def makeService(options: Options) -> IService:
     except BadConfiguration as error:
         refuse(str(error))
     allow_open_files()
+    reuse_large_buffers()
     return cast(IService, node)
 
 

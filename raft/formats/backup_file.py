@@ -37,10 +37,10 @@ import stat
 import struct
 from collections.abc import Iterator
 from typing import Annotated, BinaryIO, Final
-from zlib import crc32
 
 import msgspec
 from attrs import define, field, frozen
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import BadBackup
 from raft.formats.encryption import ENCRYPTED, ChunkCipher, NotAuthentic

@@ -21,13 +21,13 @@ from __future__ import annotations
 import secrets
 from itertools import count
 from typing import Final
-from zlib import crc32
 
 from attrs import define
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import BadConfiguration
 from raft.security.keys import KEY_BYTES, KEY_ID_BYTES, Keyring, key_id

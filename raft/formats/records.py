@@ -40,10 +40,10 @@ import struct
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from typing import Annotated
-from zlib import crc32
 
 import msgspec
 from attrs import frozen
+from zlib_ng.zlib_ng import crc32
 
 from raft.codec import UNREADABLE
 from raft.core.configuration import Configuration, Member

@@ -16,10 +16,10 @@ import decimal
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter, is_not
 from typing import Any, Final
-from zlib import crc32
 
 import msgspec
 from attrs import Factory, define
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import BadConfiguration
 from raft.machines.slices import packed

@@ -48,10 +48,10 @@ import struct
 from collections import deque
 from hashlib import sha256
 from typing import Any, Final
-from zlib import crc32
 
 import msgspec
 from attrs import define, field
+from zlib_ng.zlib_ng import crc32
 
 from raft.codec import ENCODE_ERRORS
 from raft.errors import RaftError

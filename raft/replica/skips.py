@@ -23,10 +23,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Final
-from zlib import crc32
 
 import msgspec
 from attrs import Factory, define
+from zlib_ng.zlib_ng import crc32
 
 from raft.codec import UNREADABLE
 from raft.errors import BadCommand, CommandFailed, StateMachineFailed

@@ -28,10 +28,10 @@ import secrets
 import struct
 from collections.abc import Callable, Iterator
 from threading import Lock
-from zlib import crc32
 
 import msgspec
 from attrs import define, field
+from zlib_ng.zlib_ng import crc32
 from zope.interface import implementer
 
 from raft.codec import UNREADABLE

@@ -6,9 +6,9 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-from zlib import crc32
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from raft.codec import Codec, codec_of
 from raft.errors import BadCommand, NodeFailed

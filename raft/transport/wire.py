@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
-from zlib import crc32
 
 from attrs import frozen
+from zlib_ng.zlib_ng import crc32
 
 from raft.core.messages import (
     AppendEntries,

@@ -23,7 +23,8 @@ from __future__ import annotations
 import os
 import struct
 from typing import Final
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from raft.formats.checkpoint import Checkpoint
 from raft.storage.files import Files, read_all, sync, write_all

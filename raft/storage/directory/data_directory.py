@@ -29,11 +29,11 @@ import os
 import pwd
 import secrets
 import stat
-from zlib import crc32
 
 import msgspec
 from attrs import define, evolve, field, frozen
 from twisted.logger import Logger
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.checkpoint import Checkpoint

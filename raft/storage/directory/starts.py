@@ -21,9 +21,9 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Mapping
-from zlib import crc32
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.start_history import KEPT, NAME_CHARACTERS, StartHistory

@@ -26,9 +26,9 @@ import contextlib
 import os
 import struct
 from typing import Final
-from zlib import crc32
 
 from attrs import frozen
+from zlib_ng.zlib_ng import crc32
 
 from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, InvariantViolated, StorageDamaged

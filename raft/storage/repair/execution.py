@@ -33,11 +33,11 @@ from __future__ import annotations
 
 import os
 from typing import Final
-from zlib import crc32
 
 import msgspec
 from attrs import evolve, frozen
 from twisted.logger import Logger
+from zlib_ng.zlib_ng import crc32
 
 from raft.core.outputs import HardState
 from raft.errors import BadConfiguration, StorageDamaged

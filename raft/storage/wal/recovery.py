@@ -17,9 +17,9 @@ import os
 from array import array
 from itertools import pairwise
 from struct import Struct
-from zlib import crc32
 
 from attrs import define, field
+from zlib_ng.zlib_ng import crc32
 
 from raft.core.configuration import Configuration
 from raft.core.messages import Run

@@ -30,9 +30,9 @@ import re
 import secrets
 import struct
 from collections.abc import Generator
-from zlib import crc32
 
 from attrs import define, field
+from zlib_ng.zlib_ng import crc32
 
 from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.encryption import ENCRYPTED, NOTE_BYTES, FileCipher, NotAuthentic
