@@ -33,7 +33,7 @@ from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.service import RaftService
 from raft.node.settings import NodeSettings
-from raft.tap import settle_heap, use_monotonic_time
+from raft.tap import freeze_heap, use_monotonic_time
 
 MACHINES = {"kv": KeyValueStore, "coordination": CoordinationMachine}
 PROBE_SECONDS = 0.001
@@ -157,7 +157,7 @@ def key_of(number: int) -> str:
 async def measured(arguments: argparse.Namespace, node: RaftService) -> tuple[Stretch, ...]:
     load = Load(node, arguments.keys, b"v" * arguments.value_bytes)
     await node.when_leader()
-    settle_heap()
+    freeze_heap()
     begun = time.perf_counter()
     await load.fill(2000)
     print(f"{arguments.keys:,} keys in {time.perf_counter() - begun:.1f} s", file=sys.stderr)

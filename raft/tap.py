@@ -1,11 +1,11 @@
-"""twistd raft: read the options, check the file, assemble the node.
+"""The `twistd raft` plugin: parse the options, validate the file, and assemble the node.
 
-This is the one module that knows all rooms. `makeService` only parses and checks; whatever
-opens, locks or listens waits for `startService`, which twistd calls after it has forked and
-dropped its privileges.
+This is the only module that depends on all the others. `makeService` only parses and validates.
+Anything that opens, locks or listens waits for `startService`, which twistd calls after it has
+forked and dropped its privileges.
 
-How a node ends: a wrong file ends twistd before anything starts; a failure while starting,
-or later, goes through `fatal`. In each case one line says why, and the exit code is 1.
+An invalid file ends twistd before anything starts. A failure during or after the start goes through
+`fatal`. In both cases one line gives the reason, and the exit code is 1.
 """
 
 from __future__ import annotations
@@ -51,23 +51,23 @@ from raft.transport.server.listener import OTHER_FILES, ClientLimits, most_conne
 
 FAILED_EXIT_CODE = 1
 OPEN_FILES = 16_384
-"""How many files and connections a node's process asks for: more than all its bounds allow."""
+"""The limit of open files that a node requests, which exceeds what all its other limits allow."""
 MACOS_OPEN_FILES = 10_240
 """macOS may refuse a higher limit than its OPEN_MAX, even if the hard limit is infinite."""
 RESERVE_BYTES = 8 << 20
-"""Address space that a node frees when it has run out of memory, to be able to say so."""
+"""Address space that a node releases when it runs out of memory, so that it can report that."""
 KEPT_BYTES = 32 << 20
-"""How much of its freed memory a process may keep."""
+"""How much freed memory the allocator may keep instead of returning it to the system."""
 
 _log = Logger()
 
 
 class Options(usage.Options):
-    """The options of `twistd raft`; all else stands in the file."""
+    """The options of `twistd raft`; all other settings are in the configuration file."""
 
     synopsis = "--config node.toml"
     longdesc = (
-        "Run one node of a replicated state machine. `raft init` writes its file; "
+        "Run one node of a Raft cluster. `raft init` writes its configuration file; "
         "docs/reference/configuration.md explains every key."
     )
     optParameters: ClassVar = [["config", "c", None, "The node's configuration file."]]
@@ -75,7 +75,7 @@ class Options(usage.Options):
         [
             "hold",
             None,
-            "Vote and replicate, but apply nothing, for `raft skip`; see docs/howto/skip.md.",
+            "Vote and replicate, but apply no entries, for `raft skip`; see docs/howto/skip.md.",
         ]
     ]
 
@@ -84,21 +84,23 @@ class Options(usage.Options):
         def __init__(self) -> None: ...
 
         def parseOptions(self, options: Sequence[str] | None = None) -> None:
-            """Read the words of a command line."""
+            """Parse the command-line arguments."""
 
     def postOptions(self) -> None:
-        """Refuse to go on without a file."""
+        """Require --config, and remove a stale pid file that names this process."""
         if not self["config"]:
-            raise usage.UsageError("--config is missing; give the node's file: -c node.toml")
+            raise usage.UsageError(
+                "--config is missing; give the node's configuration file: -c node.toml"
+            )
         parent: Any = self.parent or {}
-        forget_own_number(parent.get("pidfile") or "")
+        remove_own_pidfile(parent.get("pidfile") or "")
 
 
-def forget_own_number(pidfile: str) -> None:
-    """Remove a pid file that names this very process.
+def remove_own_pidfile(pidfile: str) -> None:
+    """Remove a stale pid file that contains this process's own id.
 
-    A container that was killed left it, and numbers its processes anew. twistd would take its own
-    number for another server that runs, and never start again.
+    A killed container leaves such a file, and reuses the same process ids after its restart. twistd
+    would mistake its own id for another running server, and refuse to start every time.
     """
     with contextlib.suppress(OSError, ValueError):
         if pidfile and int(Path(pidfile).read_text()) == os.getpid():
@@ -106,21 +108,21 @@ def forget_own_number(pidfile: str) -> None:
 
 
 class NodeProcess(MultiService):
-    """The process around one node: a node that cannot start ends the process, in one line."""
+    """The top-level service of a node's process. If the node fails, it logs one line and exits."""
 
     def __init__(
         self, config: NodeConfig, reactor: Any, daemonized: bool = False, hold: bool = False
     ) -> None:
-        """Assemble the node of `config`, to run in `reactor`.
+        """Assemble the node that `config` describes, to run in `reactor`.
 
-        `daemonized` says that twistd's parent process waits to hear of an error; `hold` that the
-        machine is to apply nothing.
+        `daemonized` means that twistd forks, and that its parent process waits for startup errors.
+        `hold` means that the node applies no entries.
         """
         super().__init__()  # type: ignore[no-untyped-call]
         self._config = config
         self._reactor = reactor
         self._terminal: int | None = None
-        """A copy of standard error, which twistd closes when it forks; open until the start."""
+        """A copy of standard error, which twistd closes when it forks; open until startup ends."""
         if daemonized:
             with contextlib.suppress(OSError):
                 self._terminal = os.dup(2)
@@ -130,7 +132,7 @@ class NodeProcess(MultiService):
         self.node = make_node(config, reactor, hold=hold)
         self.node.usage = own_usage
         if config.listen.http:
-            # After --uid or --chroot, Python's files may be out of reach.
+            # Import these now, because Python's files may be inaccessible after --uid or --chroot.
             importlib.import_module("raft.ops.http")
         if config.listen.http_api:
             importlib.import_module("raft.ops.api.server")
@@ -146,7 +148,7 @@ class NodeProcess(MultiService):
             parent.setComponent(ILogObserver, self.log)
 
     def stopService(self) -> Any:
-        """Hand the leadership over, answer what is pending, and close everything."""
+        """Transfer the leadership, answer pending requests, and close everything."""
         self._supervisor.stop()
         globalLogPublisher.removeObserver(cast("ILogObserver", self._logged))
         return super().stopService()  # type: ignore[no-untyped-call]
@@ -159,21 +161,21 @@ class NodeProcess(MultiService):
 
     def _hung_up(self, had_terminal: bool) -> None:
         if had_terminal and not os.isatty(1):
-            # The terminal was closed, and the node ends with it.
+            # The terminal was closed, so the node stops too.
             signal.raise_signal(signal.SIGTERM)
             return
-        # The log file follows its path by itself, with the next line.
+        # The log file reopens its path automatically when the next line is written.
         _log.info("SIGHUP: reloading certificates and reopening the log file, if there are any")
         if self.node.tls is not None:
             self.node.tls.reload()
 
     def _ended(self, error: BaseException | None) -> None:
-        """A node that stopped for a reason of its own takes its process with it."""
+        """End the process if the node has stopped because of an error."""
         if error is not None:
             self._fail(error)
 
     def startService(self) -> None:
-        """Start the node; let no traceback of a foreseen failure reach the operator."""
+        """Start the node, and report an expected failure as one line instead of a traceback."""
         self._take_signals()
         wanted = self.node.settings.client_limits.connections
         check_open_files(most_connections(self._reactor, wanted) + OTHER_FILES)
@@ -185,19 +187,19 @@ class NodeProcess(MultiService):
             super().startService()  # type: ignore[no-untyped-call]
         except (RaftError, OSError) as error:
             if self._daemonized:
-                _log.critical("The node does not start: {reason}", reason=str(error))
+                _log.critical("The node cannot start: {reason}", reason=str(error))
                 self._leave_terminal(f"{self._config.path}: {error}")
                 # twistd's parent prints about 80 characters of this, and exits with 1.
-                raise RuntimeError("the node does not start") from None
+                raise RuntimeError("the node cannot start") from None
             self._fail(error)
         else:
-            # Looking up a name takes a thread, and twistd may fork until the reactor runs.
+            # A DNS lookup uses a thread, which must not be started before twistd has forked.
             self._reactor.callWhenRunning(
                 check_own_names, self._config, monotonic_reactor(self._reactor)
             )
             self._reactor.callWhenRunning(self._supervisor.watch)
             globalLogPublisher.addObserver(cast("ILogObserver", self._logged))
-            settle_heap()
+            freeze_heap()
             keep_freed_memory()
         finally:
             self._leave_terminal()
@@ -219,14 +221,14 @@ class NodeProcess(MultiService):
             self._reactor.callFromThread(self._fail, out_of_memory())
 
     def _fail(self, error: BaseException) -> None:
-        """End the process, once: a node that cannot start may tell it in two ways."""
+        """End the process, but only once: a failed start may be reported in two ways."""
         if not self._failed:
             self._failed, self._reserve = True, b""
             fatal(self._reactor, f"{self._config.path}: {error}")
 
 
 def session_limits_of(limits: LimitsTable) -> SessionLimits:
-    """Return what sessions are bounded by, as a registration carries it."""
+    """Return the session limits that this node puts into the log entry that opens a session."""
     return SessionLimits(
         timeout_us=round(limits.session_timeout * 1_000_000),
         sessions=limits.sessions,
@@ -236,7 +238,7 @@ def session_limits_of(limits: LimitsTable) -> SessionLimits:
 
 
 def settings_of(config: NodeConfig, hold: bool = False) -> NodeSettings:
-    """Return what `config` tells a node, which may have to hold its machine."""
+    """Convert `config` to `NodeSettings`; with `hold`, the node applies no entries."""
     timings, limits, listen = config.timings, config.limits, config.listen
     return NodeSettings(
         id=config.node.id,
@@ -279,15 +281,15 @@ def make_node(
     """Assemble the node of a configuration file. It opens nothing until its service starts.
 
     Args:
-        config: the file's path, or what `raft.config.read_config` made of it.
+        config: the file's path, or the result of `raft.config.read_config`.
         reactor: the global one by default.
         machine: a state machine in its initial state, in place of the class that the file names.
-        hold: apply nothing; see `NodeSettings.hold`.
+        hold: apply no entries; see `NodeSettings.hold`.
         codec: by default the machine's `codec`, or plain values. If both it and the file set a
             limit for commands, the smaller one applies.
 
     Raises:
-        BadConfiguration: the file or the machine is wrong.
+        BadConfiguration: the file or the state machine is invalid.
     """
     if reactor is not None and not hasattr(reactor, "callLater"):
         raise BadConfiguration(
@@ -309,7 +311,7 @@ def make_node(
 
 def makeService(options: Options) -> IService:
     """Check the file and return the service that twistd will start."""
-    # Importing it installs it, so it waits until twistd has chosen one.
+    # Importing the reactor installs it, so the import must wait until twistd has chosen one.
     from twisted.internet import reactor
 
     use_monotonic_time(reactor)
@@ -330,7 +332,7 @@ def makeService(options: Options) -> IService:
 
 
 def _log_of(twistd: Mapping[str, Any]) -> ProcessLog | None:
-    """Return the log that twistd's options ask for; None leaves the matter to twistd."""
+    """Return the log that twistd's options select, or None to keep twistd's own logging."""
     if "logfile" not in twistd or twistd["logger"]:
         return None
     stays = twistd["nodaemon"] or twistd["debug"]
@@ -341,21 +343,21 @@ def _log_of(twistd: Mapping[str, Any]) -> ProcessLog | None:
 
 
 def use_monotonic_time(reactor: Any) -> None:
-    """Let `reactor` keep time by `elapsed_seconds`, so that a wall clock's step moves nothing.
+    """Make `reactor` use the monotonic `elapsed_seconds`, so that wall clock steps have no effect.
 
-    Twisted's reactors keep wall time: set an hour forward, every election timeout of every
-    node would pass at once. A delayed call keeps the time at which it was made, so the clock is
-    changed only while there is none; if there is one, the clock stays.
+    Twisted's reactors use wall time, so setting the clock an hour forward would fire every election
+    timeout at once. A delayed call stores its due time on the old clock, so the clock is replaced
+    only if no delayed call exists yet.
     """
     if not IReactorTime(reactor).getDelayedCalls():
         reactor.seconds = elapsed_seconds
 
 
 def allow_open_files() -> None:
-    """Raise this process's own limit of open files, as far as its hard limit lets it.
+    """Raise this process's soft limit of open files, as far as its hard limit allows.
 
-    The usual 1,024 is less than the connections a node accepts, so that clients alone could take
-    them all; a log that finds none for its next segment stops its node.
+    The usual limit of 1,024 is below the number of connections that a node accepts. Clients could
+    then use up all descriptors, and a node stops if it cannot open its next log segment.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     unlimited = resource.RLIM_INFINITY
@@ -367,23 +369,24 @@ def allow_open_files() -> None:
             return
 
 
-def settle_heap() -> None:
-    """Take what the process holds by now out of the garbage collector's sight.
+def freeze_heap() -> None:
+    """Exclude all existing objects from future garbage collections.
 
-    Modules, and the state that was restored, stay to the end. Every full collection would walk
-    over them again, in one piece: some 30 ms for the modules alone, a second for a few
-    million lists. Reference counts still free what is dropped.
+    Modules and the restored state live until the process ends. Every full collection would traverse
+    them again in one pause: some 30 ms for the modules alone, and a second for a few million lists.
+    Reference counting still frees objects that are dropped.
     """
     gc.collect()
     gc.freeze()
 
 
 def keep_freed_memory() -> None:
-    """Let glibc keep what large values leave free, in place of giving it back each time.
+    """Make glibc keep the memory of freed large values, instead of returning it each time.
 
-    It gives back what exceeds twice the largest block that was mapped and freed so far, and each
-    page of a new value is then a fault: a tenth of what a value of 1 MiB costs a node. So one block
-    is mapped and freed; no page of it is touched. Other allocators take no notice.
+    glibc returns free memory that exceeds twice the largest block mapped and freed so far. Each
+    page of a new value then causes a page fault, which is a tenth of what a 1 MiB value costs a
+    node. Mapping and freeing one large block, without touching its pages, raises that threshold.
+    Other allocators are not affected.
     """
     bytes(KEPT_BYTES // 2)
 
@@ -391,15 +394,15 @@ def keep_freed_memory() -> None:
 def fatal(
     reactor: Any, message: str, at_exit: Callable[[Callable[[], None]], object] = atexit.register
 ) -> None:
-    """Stop the reactor in good order, and let the process then end with exit code 1.
+    """Stop the reactor gracefully, and make the process exit with code 1.
 
-    `reactor.stop()` alone would end with 0, and SystemExit is swallowed by the reactor. What
-    runs before the interpreter ends (services stopped, the pid file removed) still runs.
-    `message` becomes one line on standard error and one in the log.
+    `reactor.stop()` alone would exit with 0, and the reactor swallows SystemExit. The usual
+    cleanup, such as stopping services and removing the pid file, still runs. `message` is written
+    as one line to both standard error and the log.
     """
     line = " ".join(message.split())
-    _log.critical("The node ends: {reason}", reason=line)
-    # twistd has put its log in place of `sys.stderr`.
+    _log.critical("The node is exiting: {reason}", reason=line)
+    # twistd has redirected `sys.stderr` to its log.
     print(f"raft: {line}", file=sys.__stderr__)
     at_exit(_leave)
     core = cast(IReactorCore, reactor)
@@ -412,7 +415,7 @@ def fatal(
 
 
 def refuse(message: str) -> NoReturn:
-    """End the process before anything was started: one line, exit code 1."""
+    """Exit with code 1 and a one-line message, before anything has been started."""
     raise SystemExit(f"raft: {' '.join(message.split())}")
 
 

@@ -46,7 +46,7 @@ groups:
         expr: raft_problems{kind=~"quota|quota-full|low-memory"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "The state nears its quota, or a node its memory. Run raft status."
+          summary: "The state is nearing its quota, or a node its memory limit. Run raft status."
       - alert: RaftVoterMissing
         expr: max by (job) (raft_voters - raft_voters_up) > 0
         for: 3m
@@ -115,7 +115,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot use its new certificates. Run raft status."
+          summary: "{{ $labels.instance }} cannot load its new certificates. Run raft status."
       - alert: RaftFewFilesLeft
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) raft_ready >= 0
         for: 5m

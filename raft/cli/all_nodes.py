@@ -1,4 +1,4 @@
-"""Asking every node of a cluster for its status."""
+"""Collection of the status of every node in a cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LONGEST_SECONDS = 5.0
 
 @frozen
 class Row:
-    """One node: what it says of itself, or why it says nothing."""
+    """One node's status, or the error that prevented fetching it."""
 
     address: str
     id: str = ""
@@ -28,14 +28,14 @@ class Row:
 
     @property
     def leads(self) -> bool:
-        """Whether it answered as the leader."""
+        """Whether the node reported that it is the leader."""
         return bool(self.status and self.status.get("role") == "leader")
 
 
 def gather(cluster: Cluster) -> list[Row]:
-    """Return a row for each node given and for each member that any of them knows.
+    """Return a row for each given endpoint, and for each member that any of those nodes lists.
 
-    All are asked at the same time, members once they are known.
+    The endpoints are queried in parallel. Members that they reveal are queried in further rounds.
     """
     rows: dict[str, Row] = {}
     asked: set[str] = set()
@@ -46,7 +46,8 @@ def gather(cluster: Cluster) -> list[Row]:
         found = of_one_cluster(ask_all(cluster, wanted), first)
         members: dict[str, str] = {}
         for row in found:
-            # Two addresses may lead to one node; one that failed may be asked again by name.
+            # Two addresses may lead to the same node. A node that failed may be queried again at
+            # the address that the member list gives.
             key = row.id or row.address
             if key not in rows or rows[key].status is None:
                 rows[key] = row
@@ -59,9 +60,9 @@ def gather(cluster: Cluster) -> list[Row]:
         }
         for id, address in members.items():
             if id not in rows and not address:
-                rows[id] = Row("", id, None, "the cluster knows no client address of it")
+                rows[id] = Row("", id, None, "the cluster has no client address for this node")
             for key in [key for key, row in rows.items() if _is_nameless_at(row, address)]:
-                # Given by address, did not answer, and is known by name now.
+                # This endpoint did not answer, but the member list has revealed its id.
                 silent = evolve(rows.pop(key), id=id)
                 if id not in answered:
                     rows[id] = silent
@@ -74,7 +75,7 @@ def _is_nameless_at(row: Row, address: str) -> bool:
 
 
 def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
-    """Ask each address for its status; `wanted` gives the ids that are expected there."""
+    """Fetch the status of each address in parallel; `wanted` maps addresses to expected ids."""
     rows = {address: Row(address, id, None, "no answer") for address, id in wanted.items()}
 
     def ask(client: BlockingClient, address: str, id: str) -> None:
@@ -87,7 +88,7 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
 
     # A node that hangs delays the whole table, so it gets only a part of a long --timeout.
     seconds = min(max(1.0, cluster.timeout_seconds / 3), LONGEST_SECONDS)
-    # Threads of a pool would hold up the end after Ctrl-C.
+    # These are daemon threads, because the threads of a pool would delay the exit after Ctrl-C.
     threads = [
         Thread(
             target=ask, args=(cluster.blocking(connect_timeout_seconds=seconds), *each), daemon=True
@@ -103,10 +104,11 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
 
 
 def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
-    """Yield `rows`; a node of another cluster than the first one is not believed."""
+    """Yield `rows`, with an error row for each node of another cluster than the first node's."""
     for row in rows:
         said = row.status or {}
-        # Before its first commit a node may have founded a cluster by a misspelt file.
+        # A node with a misspelled configuration file may have bootstrapped a cluster of its own.
+        # Its cluster id therefore counts only after its first commit.
         theirs = str(said.get("cluster_id", "")) if said.get("commit_index", 0) > 1 else ""
         try:
             found.meet(theirs, (said.get("recovered") or {}).get("time", 0))
@@ -116,7 +118,7 @@ def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
 
 
 def members_of(row: Row) -> dict[str, str]:
-    """Return the client addresses of the members that `row` knows, by id."""
+    """Return the client addresses of the members that the status in `row` lists, by id."""
     listed = row.status.get("members") if row.status else None
     return {
         str(member["id"]): str(member.get("client_address") or "")

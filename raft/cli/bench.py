@@ -1,4 +1,4 @@
-"""raft bench: what a cluster of three real processes on this machine reaches."""
+"""raft bench: measure the performance of a cluster, by default of three local processes."""
 
 from __future__ import annotations
 
@@ -29,28 +29,28 @@ EPILOG = "\b\n" + "\n".join(f"{each.name:4} {each.text}" for each in WORKLOADS)
 
 
 class Numbers(click.ParamType):  # type: ignore[type-arg]
-    """Whole numbers, parted by commas."""
+    """A parameter type for comma-separated integers."""
 
     name = "N,N,..."
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[int, ...]:
-        """Read the numbers."""
+        """Parse the list of integers."""
         if isinstance(value, tuple):
             return value
         try:
             return tuple(int(part) for part in value.split(",") if part)
         except ValueError:
-            self.fail(f"{value!r}: write whole numbers, parted by commas", param, ctx)
+            self.fail(f"{value!r}: expected integers separated by commas", param, ctx)
 
 
 def checked_sizes(
     _ctx: click.Context, _param: click.Parameter, value: tuple[int, ...]
 ) -> tuple[int, ...]:
-    """Return sizes of clusters; refuse those that no cluster of one machine should have."""
+    """Validate --sizes: each cluster must be small enough to run on one host."""
     if not value or not all(0 < size <= MOST_SERVERS for size in value):
-        raise click.BadParameter(f"write numbers of servers from 1 to {MOST_SERVERS}, as 3,5,7")
+        raise click.BadParameter(f"expected node counts from 1 to {MOST_SERVERS}, such as 3,5,7")
     return value
 
 
@@ -60,37 +60,41 @@ CLEANING_SECONDS = 60.0
 
 
 def writable(path: Path | None) -> Path | None:
-    """Return where the picture goes; refuse it before anything is measured.
+    """Validate the path of --plot before anything is measured, and return it.
 
     Raises:
-        click.BadParameter: it is no .svg file, or cannot be written.
+        click.BadParameter: the path does not end in .svg, or is not writable.
     """
     if path is not None:
         if path.suffix != ".svg":
-            raise click.BadParameter(f"{path}: the picture is SVG; end the name with .svg")
+            raise click.BadParameter(
+                f"{path}: the plot is an SVG file, so its name must end with .svg"
+            )
         if not path.parent.is_dir():
-            raise click.BadParameter(f"{path}: there is no directory {path.parent}; make it first")
+            raise click.BadParameter(
+                f"{path}: there is no directory {path.parent}; create it first"
+            )
         if not os.access(path if path.exists() else path.parent, os.W_OK):
-            raise click.BadParameter(f"{path} may not be written; choose another place")
+            raise click.BadParameter(f"{path} is not writable; choose another path")
     return path
 
 
 def counted(flag: str, least: int, most: int, default: int, text: str) -> Decorator:
-    """Return an option that is a whole number from `least` to `most`."""
+    """Return an option that takes an integer from `least` to `most`."""
     kind = click.IntRange(least, most)
     return click.option(flag, type=kind, default=default, show_default=True, help=text)
 
 
 def timed(flag: str, name: str, least: float, default: float, text: str) -> Decorator:
-    """Return an option that is a number of seconds, kept under `name`."""
+    """Return an option that takes a number of seconds, and passes it as the argument `name`."""
     kind = click.FloatRange(least, 600)
     return click.option(flag, name, type=kind, default=default, show_default=True, help=text)
 
 
 def listed(flag: str) -> Decorator:
-    """Return an option that stands in place of a workload's own numbers."""
+    """Return an option whose list of integers overrides a workload's defaults."""
     return click.option(
-        flag, type=Numbers(), default=(), help="Use these instead of the workload's own."
+        flag, type=Numbers(), default=(), help="Override the workload's default values."
     )
 
 
@@ -99,39 +103,41 @@ def listed(flag: str) -> Decorator:
 @click.option(
     "-e", "--endpoint", "endpoints", multiple=True, help="Measure the running cluster of this node."
 )
-@click.option("-c", "--config", type=NODE_FILE, help="A node's file, to take the addresses from.")
-@click.option("--allow-plaintext", is_flag=True, help="Talk to other computers without encryption.")
-@counted("--runs", 1, 100, 3, "How often to measure each line.")
-@timed("--seconds", "seconds", 0.1, 3.0, "How many seconds each run takes.")
+@click.option(
+    "-c", "--config", type=NODE_FILE, help="Take the addresses from this node configuration file."
+)
+@click.option(
+    "--allow-plaintext", is_flag=True, help="Allow unencrypted connections to other hosts."
+)
+@counted("--runs", 1, 100, 3, "The number of runs for each row of the table.")
+@timed("--seconds", "seconds", 0.1, 3.0, "The duration of each run, in seconds.")
 @timed(
     "--warm-up",
     "warm_up_seconds",
     0,
     1.0,
-    "How many seconds to load the nodes before the first run.",
+    "Seconds of unmeasured load before the first run.",
 )
 @listed("--outstanding")
 @listed("--value-bytes")
-@counted("--connections", 1, 2000, 100, "The connections of W2, W4c and W10c.")
-@counted("--clients", 1, 100, 8, "The clients of W10.")
+@counted("--connections", 1, 2000, 100, "The number of connections in W2, W4c and W10c.")
+@counted("--clients", 1, 100, 8, "The number of clients in W10.")
 @counted(
     "--load-processes",
     1,
     16,
     1,
-    "Processes that load the nodes in W2, W4c and W10, if one is too slow.",
+    "The number of load generators in W2, W4c and W10; raise it if one is too slow.",
 )
-@counted("--kills", 1, 1000, 20, "The kills of W7.")
+@counted("--kills", 1, 1000, 20, "The number of times that W7 kills the leader.")
 @counted(
     "--entries",
     1000,
     100_000_000,
     200_000,
-    "The entries of W8r and W8b; the published figures have 1000000.",
+    "The number of log entries in W8r and W8b; the published results use 1000000.",
 )
-@counted(
-    "--megabytes", 1, 10_000, 32, "The size of the snapshot in W8s; the published figures have 100."
-)
+@counted("--megabytes", 1, 10_000, 32, "The snapshot size in W8s; the published results use 100.")
 @counted(
     "--growth",
     3,
@@ -145,7 +151,7 @@ def listed(flag: str) -> Decorator:
     default=(3, 5, 7),
     show_default="3,5,7",
     callback=checked_sizes,
-    help="The numbers of servers for W9.",
+    help="The cluster sizes for W9.",
 )
 @click.option(
     "--directory",
@@ -156,13 +162,13 @@ def listed(flag: str) -> Decorator:
     "--plot",
     type=click.Path(path_type=Path, dir_okay=False),
     callback=lambda _ctx, _param, value: writable(value),
-    help="Draw the curves into this SVG file, and replace it if it is there.",
+    help="Plot the results to this SVG file, overwriting it if it exists.",
 )
 @click.option(
-    "--json", "as_json", is_flag=True, help="Print one JSON object for each line of the table."
+    "--json", "as_json", is_flag=True, help="Print one JSON object for each row of the table."
 )
 @click.option("--tls", is_flag=True, help="Start the nodes with mutual TLS.")
-@click.option("--encrypt", is_flag=True, help="Start them with encrypted logs and snapshots.")
+@click.option("--encrypt", is_flag=True, help="Start the nodes with encrypted logs and snapshots.")
 @click.option("--context", default="", metavar="NAME", help="Measure the cluster of this context.")
 @tls_options
 def bench(
@@ -175,36 +181,38 @@ def bench(
     directory: Path | None,
     plot: Path | None,
     as_json: bool,
-    **figures: Any,
+    **options: Any,
 ) -> None:
-    """Measure writes, reads and failover; all workloads, or those named.
+    """Measure writes, reads and failover, with all workloads or the named ones.
 
-    It starts three nodes for each workload on this computer, and ends them afterwards. Every write
-    is on the disks of a majority before it is answered; no option changes that.
+    For each workload, the command starts three nodes on this host and stops them afterwards. Every
+    write is on the disks of a majority before it is acknowledged; no option changes that.
 
-    With --endpoint or --config it measures a running cluster with the key-value store. It writes
-    and reads as fast as it gets answers, so other users of the cluster notice it. It prints the
-    prefix of its keys first, and removes them in the end.
+    With --endpoint or --config, it instead measures a running cluster that has the key-value store.
+    It sends requests as fast as the cluster answers, which slows down the cluster's other users. It
+    first prints the prefix of the keys that it writes, and deletes them at the end.
     """
     workloads = chosen(names, outstanding, value_bytes)
-    files = {name: figures.pop(name) for name in list(figures) if name.startswith("tls_")}
-    running = _running(endpoints, config, allow_plaintext, figures.pop("context"), **files)
+    files = {name: options.pop(name) for name in list(options) if name.startswith("tls_")}
+    running = _running(endpoints, config, allow_plaintext, options.pop("context"), **files)
     if running is not None:
-        if figures["tls"] or figures["encrypt"]:
-            raise click.UsageError("--tls and --encrypt are for nodes that are started here")
+        if options["tls"] or options["encrypt"]:
+            raise click.UsageError("--tls and --encrypt apply only to nodes that raft bench starts")
         if directory is not None:
-            raise click.UsageError("--directory is for nodes that are started here; leave it out")
+            raise click.UsageError(
+                "--directory applies only to nodes that raft bench starts; omit it"
+            )
         workloads = loadable(workloads, bool(names))
-        click.echo(f"raft: keys begin with {running.prefix}, and are removed in the end", err=True)
-    plan = Plan(running=running, **figures)
-    place = Path(tempfile.mkdtemp(prefix="raft-bench-", dir=_made(directory)))
+        click.echo(f"raft: keys begin with {running.prefix}, and are deleted at the end", err=True)
+    plan = Plan(running=running, **options)
+    run_directory = Path(tempfile.mkdtemp(prefix="raft-bench-", dir=_made(directory)))
     report = Report(as_json)
     try:
-        measure(workloads, plan, place, report)
+        measure(workloads, plan, run_directory, report)
         if plot is not None:
             plot.write_text(svg(report.rows), "utf-8")
     finally:
-        shutil.rmtree(place, ignore_errors=True)
+        shutil.rmtree(run_directory, ignore_errors=True)
 
 
 def _running(
@@ -214,10 +222,12 @@ def _running(
     context: str,
     **files: str | None,
 ) -> Running | None:
-    """Return the cluster that is named; None if one is to be started."""
+    """Return the running cluster that the options select, or None if one must be started."""
     if not endpoints and config is None and not context:
         if allow_plaintext:
-            raise click.UsageError("--allow-plaintext is for a cluster named by --endpoint")
+            raise click.UsageError(
+                "--allow-plaintext applies only to a cluster given by --endpoint"
+            )
         return None
     cluster = Cluster.chosen(endpoints, config, TIMEOUT_SECONDS, allow_plaintext, context, **files)
     cluster.verified()
@@ -226,18 +236,18 @@ def _running(
 
 
 def loadable(workloads: Sequence[Workload], named: bool) -> list[Workload]:
-    """Return what can be measured on a cluster that runs already.
+    """Return those of `workloads` that can run against an existing cluster.
 
-    What offers more than the cluster can do is among them only if it is `named`.
+    Overload workloads are included only if the user has `named` them explicitly.
 
     Raises:
-        click.UsageError: one that is named needs nodes of its own.
+        click.UsageError: a named workload needs to start its own nodes.
     """
     own = [each.name for each in workloads if each.needs_own_processes]
     if named and own:
         raise click.UsageError(
             f"{', '.join(own)}: starts, kills or fills nodes, and so needs a cluster of its own; "
-            "leave it out, or --endpoint and --config"
+            "omit this workload, or omit --endpoint and --config"
         )
     return [
         each
@@ -252,17 +262,19 @@ def _made(directory: Path | None) -> Path | None:
     return directory
 
 
-def measure(workloads: Sequence[Workload], plan: Plan, place: Path, report: Report) -> None:
-    """Measure `workloads` one after the other, each on a cluster of its own.
+def measure(workloads: Sequence[Workload], plan: Plan, run_directory: Path, report: Report) -> None:
+    """Measure `workloads` in sequence, each on a new cluster unless the plan names a running one.
 
     Raises:
-        click.ClickException: something failed; the text says what.
+        click.ClickException: a measurement failed.
     """
-    machine = facts.machine(place if plan.running is None else None)
+    machine = facts.machine(run_directory if plan.running is None else None)
 
     async def main(reactor: Any) -> None:
         for workload in workloads:
-            task = Task(reactor, place / workload.name, workload, plan, report.note)
+            task = Task(
+                reactor, run_directory / workload.name, workload, plan, report.show_progress
+            )
             report.found(await measured(task), machine)
 
     try:

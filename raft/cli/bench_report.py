@@ -1,4 +1,4 @@
-"""What `raft bench` tells: tables for people, lines of JSON for programs."""
+"""The output of `raft bench`, as tables or as JSON Lines."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ LATENCIES = ("p50_ms", "p99_ms", "p999_ms", "max_ms")
 
 
 class Report:
-    """Tells what is found, when it is found."""
+    """Prints benchmark results: JSON as each workload finishes, or tables at the end."""
 
     def __init__(self, as_json: bool) -> None:
-        """Write to standard output, and notes to standard error."""
+        """Write results to standard output, and progress to standard error."""
         self.as_json = as_json
-        # A table for people: where output is no terminal, it must not be cut to 80 columns.
+        # If the output is not a terminal, rich would otherwise truncate the tables to 80 columns.
         self._out = Console(width=None if Console().is_terminal else 160, highlight=False)
-        self._notes = Console(stderr=True, highlight=False)
-        self._status = self._notes.status("")
+        self._progress = Console(stderr=True, highlight=False)
+        self._status = self._progress.status("")
         self.rows: list[Row] = []
 
-    def note(self, text: str) -> None:
-        """Say what goes on, where somebody looks."""
-        if self._notes.is_terminal:
+    def show_progress(self, text: str) -> None:
+        """Show a progress message, if standard error is a terminal."""
+        if self._progress.is_terminal:
             self._status.update(Text(text))
             self._status.start()
 
     def found(self, rows: Sequence[Row], machine: dict[str, object]) -> None:
-        """Take the rows of one workload."""
+        """Record the result rows of one workload, and print them if the output is JSON."""
         self.rows += rows
         if self.as_json:
             for row in rows:
@@ -54,35 +54,35 @@ class Report:
             )
         )
         self._out.print(Text(durability(machine)))
-        self._out.print(figures(self.rows))
+        self._out.print(results(self.rows))
         self._out.print(costs(self.rows))
         if any(row["details"] for row in self.rows):
             self._out.print(details(self.rows))
 
 
 def durability(machine: dict[str, object]) -> str:
-    """Return what a sync means where this was measured."""
+    """Return a sentence about how durable the measured writes were on this file system."""
     kind = machine["filesystem"]
     if kind is None:
         return (
-            "The cluster ran already: a write was synced by a majority of its members before it "
-            "was answered; what their disks are, is not known here."
+            "This was an existing cluster: a majority of its members fsynced each write before it "
+            "was acknowledged, but their kind of disk is not known."
         )
     if kind in MEMORY_FILESYSTEMS:
         return (
-            f"The logs were on {kind}, which is memory: nothing here says anything about a disk. "
-            "Choose one with --directory."
+            f"The logs were on {kind}, which is memory, so these results do not reflect disk "
+            "performance. Choose a disk with --directory."
         )
     return (
-        f"Every write was synced to {kind} by a majority of three nodes before it was answered; "
-        f"one sync of 4 KiB takes {machine['fdatasync_p50_ms']} ms."
+        f"Every write was fsynced to {kind} by a majority of three nodes before it was "
+        f"acknowledged; one fsync of 4 KiB takes {machine['fdatasync_p50_ms']} ms."
     )
 
 
-def figures(rows: Sequence[Row]) -> Table:
-    """Return the table of rates and latencies."""
+def results(rows: Sequence[Row]) -> Table:
+    """Return the table of throughput and latencies."""
     shown = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("workload", "", "outstanding", "bytes", "ops/s", "(least", "most)"):
+    for heading in ("workload", "", "outstanding", "bytes", "ops/s", "(min", "max)"):
         shown.add_column(heading, justify="left" if heading in ("workload", "") else "right")
     for heading in ("p50 ms", "p99 ms", "p99.9 ms", "max ms", "entries/sync", "syncs/s"):
         shown.add_column(heading, justify="right")
@@ -99,7 +99,7 @@ def figures(rows: Sequence[Row]) -> Table:
 
 
 def costs(rows: Sequence[Row]) -> Table:
-    """Return the table of what each process used: medians over the runs, of memory the most."""
+    """Return the table of each process's median CPU use and peak memory over the runs."""
     shown = Table(box=None, pad_edge=False, header_style="bold")
     for heading in ("workload", "outstanding", "process", "cores", "us of CPU/op", "MiB"):
         shown.add_column(heading, justify="left" if heading in ("workload", "process") else "right")
@@ -116,9 +116,9 @@ def costs(rows: Sequence[Row]) -> Table:
 
 
 def details(rows: Sequence[Row]) -> Table:
-    """Return the table of what only some workloads have."""
+    """Return the table of workload-specific results."""
     shown = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("workload", "", "figures of its own"):
+    for heading in ("workload", "", "workload-specific results"):
         shown.add_column(heading, overflow="fold")
     for row in rows:
         if row["details"]:

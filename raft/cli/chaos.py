@@ -1,4 +1,4 @@
-"""raft chaos: a cluster of its own, everything that may go wrong with it, and a verdict."""
+"""raft chaos: start a local cluster, inject faults into it, and check its guarantees."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from attrs import asdict
 from rich.console import Console
 from rich.text import Text
 
-from raft.cli.exit_codes import BadInput, JudgingCommand
+from raft.cli.exit_codes import BadInput, VerdictCommand
 from raft.cli.reactor import perform
 from raft.errors import BadConfiguration, RaftError
 from raft.interfaces import Value
@@ -34,30 +34,32 @@ Draw = Callable[[random.Random], Value]
 
 
 class Names(click.ParamType):  # type: ignore[type-arg]
-    """Names of faults, parted by commas."""
+    """A parameter type for comma-separated fault names."""
 
     name = "NAME,..."
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
-        """Read the names."""
+        """Parse the list, and reject unknown faults."""
         if isinstance(value, tuple):
             return value
         names = tuple(name for name in str(value).split(",") if name)
         for name in names:
             if name not in FAULTS:
-                self.fail(f"{name!r} is no fault; there are {', '.join(FAULTS)}", param, ctx)
+                self.fail(
+                    f"{name!r} is not a known fault; choose from {', '.join(FAULTS)}", param, ctx
+                )
         return names
 
 
-@click.command("chaos", cls=JudgingCommand, epilog=EPILOG)
+@click.command("chaos", cls=VerdictCommand, epilog=EPILOG)
 @click.option(
     "--minutes",
     type=click.FloatRange(0.05, 60 * 24 * 31),
     default=1.0,
     show_default=True,
-    help="How long to cause faults; starting, healing and judging take more time.",
+    help="How long to inject faults; startup, healing and checking take additional time.",
 )
 @click.option(
     "-c",
@@ -66,7 +68,10 @@ class Names(click.ParamType):  # type: ignore[type-arg]
     multiple=True,
     type=click.Path(path_type=Path, dir_okay=False),
     metavar="FILE",
-    help="A node's file, for its state machine, timings and limits; give one for each node.",
+    help=(
+        "Take the state machine, timings and limits from this node configuration file; give one "
+        "for each node."
+    ),
 )
 @click.option(
     "--nodes",
@@ -86,13 +91,16 @@ class Names(click.ParamType):  # type: ignore[type-arg]
 @click.option(
     "--commands",
     metavar="MODULE:FUNCTION",
-    help="Draws commands for another state machine than kv, given a random.Random.",
+    help=(
+        "A function that takes a random.Random and returns a command; required for state machines "
+        "other than kv."
+    ),
 )
 @click.option(
     "--faults",
     type=Names(),
     default=(),
-    help="Cause only these faults. [default: each phase draws its own]",
+    help="Inject only these faults. [default: a random selection in each phase]",
 )
 @click.option(
     "--pace",
@@ -104,9 +112,9 @@ class Names(click.ParamType):  # type: ignore[type-arg]
 @click.option(
     "--directory",
     type=click.Path(path_type=Path, file_okay=False),
-    help="Where the nodes' files go.  [default: temporary]",
+    help="Keep the nodes' files in this directory.  [default: temporary]",
 )
-@click.option("--keep", is_flag=True, help="Keep them even if all is well.")
+@click.option("--keep", is_flag=True, help="Keep the nodes' files even if the run passes.")
 @click.option("--json", "as_json", is_flag=True, help="Print the outcome as one line of JSON.")
 @click.option("-v", "--verbose", is_flag=True, help="Print each step to standard error.")
 def chaos(
@@ -123,23 +131,24 @@ def chaos(
     as_json: bool,
     verbose: bool,
 ) -> int:
-    """Test a cluster under faults, and check everything that it promised.
+    """Test a new cluster under faults, and check its guarantees.
 
-    The command starts its own nodes and clients on this computer. It kills and stops processes,
-    cuts, slows and garbles their connections, lets disks fail and fill up, sets clocks, and changes
-    the members. Then everything heals. There must be a leader, every answered write, and the same
-    state on all nodes, and the answers to clients must be linearizable.
+    The command starts its own nodes and clients on this host. It kills and pauses processes,
+    partitions, delays and corrupts their connections, makes disks fail or fill up, steps clocks,
+    and changes the membership. Then it heals all faults. The run passes if there is a leader, no
+    acknowledged write is lost, all nodes have the same state, and the clients' history is
+    linearizable.
 
-    It never touches a cluster that runs already: from a --config it takes only the state machine,
-    timings and limits. If something is wrong, it keeps the nodes' files and logs with a list of all
-    faults, and prints the command that repeats the run.
+    It never touches an existing cluster: from --config it takes only the state machine, timings and
+    limits. If the run fails, it keeps the nodes' files and logs with a list of all faults, and
+    prints the command that repeats the run.
 
     \b
     Exit codes:
-      0  all is well
-      1  a promise was broken, or the cluster did not come back
-      2  a history could not be judged in time; all else is well
-      3  a file or the command line is wrong
+      0  all checks passed
+      1  a guarantee was violated, or the cluster did not recover
+      2  a history could not be checked in time; all other checks passed
+      3  a file or the command line is invalid
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
     template = _template(configs)
     draw = _draw(commands, template)
@@ -157,17 +166,19 @@ def chaos(
     console = Console(stderr=True, highlight=False)
     missing = unavailable()
     if faults and all(name in missing for name in faults):
-        raise BadInput(f"--faults: none of these is possible here: {missing[faults[0]]}")
+        raise BadInput(
+            f"--faults: none of these can be injected on this host: {missing[faults[0]]}"
+        )
     for name in [name for name in faults or FAULTS if name in missing]:
-        console.print(Text(f"raft: without {name}: {missing[name]}"))
-    place = _place(directory, chosen)
-    outcome = _run(place, plan, template, console, verbose)
+        console.print(Text(f"raft: skipping the fault {name}: {missing[name]}"))
+    run_directory = _make_run_directory(directory, chosen)
+    outcome = _run(run_directory, plan, template, console, verbose)
     is_fine = not (outcome.violations or outcome.undecided)
     if is_fine and not keep:
-        shutil.rmtree(place, ignore_errors=True)
-    click.echo(_as_json(outcome, place) if as_json else _as_text(outcome, plan))
+        shutil.rmtree(run_directory, ignore_errors=True)
+    click.echo(_as_json(outcome, run_directory) if as_json else _as_text(outcome, plan))
     if not is_fine or keep:
-        click.echo(f"files     {place}", err=as_json)
+        click.echo(f"files     {run_directory}", err=as_json)
     if not is_fine:
         click.echo(f"again     {_again(plan, minutes, configs, commands)}", err=as_json)
     if outcome.violations:
@@ -183,8 +194,8 @@ def _template(configs: Sequence[Path]) -> Template:
     for path, template in zip(configs, templates, strict=True):
         if template != templates[0]:
             raise BadInput(
-                f"{path}: another machine, other timings or limits than {configs[0]}; "
-                "all nodes of a cluster have the same"
+                f"{path}: its state machine, timings or limits differ from those of {configs[0]}; "
+                "they must be the same on all nodes"
             )
     return templates[0] if templates else Template()
 
@@ -193,8 +204,8 @@ def _draw(commands: str | None, template: Template) -> Draw | None:
     if commands is None:
         if template.machine != "kv":
             raise BadInput(
-                f"--commands: the machine is {template.machine}; give a function that draws "
-                "commands for it, as package.module:function"
+                f"--commands: the state machine is {template.machine}; give a function that "
+                "generates commands for it, as package.module:function"
             )
         return None
     module, _, name = commands.partition(":")
@@ -203,21 +214,21 @@ def _draw(commands: str | None, template: Template) -> Draw | None:
         found(random.Random(0))
     except Exception as error:
         raise BadInput(
-            f"--commands: {commands} draws nothing ({type(error).__name__}: {error}); give "
-            "package.module:function, which takes a random.Random and returns a command; "
+            f"--commands: {commands} did not return a command ({type(error).__name__}: {error}); "
+            "give package.module:function, which takes a random.Random and returns a command; "
             "set PYTHONPATH if it cannot be imported"
         ) from None
     return found  # type: ignore[no-any-return]
 
 
-def _place(directory: Path | None, seed: int) -> Path:
+def _make_run_directory(directory: Path | None, seed: int) -> Path:
     if directory is not None:
         directory.mkdir(parents=True, exist_ok=True)
     return Path(tempfile.mkdtemp(prefix=f"raft-chaos-{seed}-", dir=directory)).absolute()
 
 
 def _run(
-    place: Path, plan: ChaosPlan, template: Template, console: Console, verbose: bool
+    run_directory: Path, plan: ChaosPlan, template: Template, console: Console, verbose: bool
 ) -> ChaosResult:
     status = console.status("")
 
@@ -229,9 +240,9 @@ def _run(
             status.start()
 
     try:
-        return perform(lambda reactor: Run(reactor, place, plan, template, report).run())
+        return perform(lambda reactor: Run(reactor, run_directory, plan, template, report).run())
     except (RaftError, OSError) as error:
-        raise click.ClickException(f"chaos: {error}; see {place}") from error
+        raise click.ClickException(f"chaos: {error}; see {run_directory}") from error
     finally:
         status.stop()
 
@@ -239,18 +250,18 @@ def _run(
 def _as_text(outcome: ChaosResult, plan: ChaosPlan) -> str:
     done = outcome.outcomes
     faults = ", ".join(f"{count} {kind}" for kind, count in outcome.faults.most_common())
-    storms = f"{plan.seconds:.0f} s of storm in {outcome.phases} phases"
-    told = f"{done['ok']:,} done, {done['refused']:,} definitely not, {done['unknown']:,} unknown"
+    duration = f"{plan.seconds:.0f} s of faults in {outcome.phases} phases"
+    counts = f"{done['ok']:,} succeeded, {done['refused']:,} refused, {done['unknown']:,} unknown"
     longest = f"{outcome.longest_seconds:.1f} s at most without a write"
-    healing = f"{outcome.healing_seconds:.1f} s at most from healing to a fresh one"
+    healing = f"{outcome.healing_seconds:.1f} s at most from healing to the next write"
     lines = [
-        f"seed      {outcome.seed}: {plan.nodes} nodes, {plan.clients} clients, {storms}",
+        f"seed      {outcome.seed}: {plan.nodes} nodes, {plan.clients} clients, {duration}",
         f"faults    {faults}",
-        f"clients   {told}; {outcome.judged:,} operations judged in histories",
+        f"clients   {counts}; {outcome.judged:,} operations checked for linearizability",
         f"outage    {longest}; {healing}",
     ]
     if outcome.memory_slope is not None:
-        lines.append(f"memory    {outcome.memory_slope / (1 << 20):+.1f} MiB an hour and node")
+        lines.append(f"memory    {outcome.memory_slope / (1 << 20):+.1f} MiB per hour per node")
     if outcome.violations:
         lines += [f"WRONG     {text}" for text in outcome.violations]
     elif outcome.undecided:
@@ -260,8 +271,8 @@ def _as_text(outcome: ChaosResult, plan: ChaosPlan) -> str:
     return "\n".join(lines)
 
 
-def _as_json(outcome: ChaosResult, place: Path) -> str:
-    return json.dumps({**asdict(outcome), "directory": str(place)})
+def _as_json(outcome: ChaosResult, run_directory: Path) -> str:
+    return json.dumps({**asdict(outcome), "directory": str(run_directory)})
 
 
 def _again(plan: ChaosPlan, minutes: float, configs: Sequence[Path], commands: str | None) -> str:

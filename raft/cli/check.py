@@ -1,4 +1,4 @@
-"""raft check: is a history of operations linearizable?"""
+"""raft check: check whether a history of operations is linearizable."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import click
 
-from raft.cli.exit_codes import BadInput, JudgingCommand
+from raft.cli.exit_codes import BadInput, VerdictCommand
 from raft.testing.checker.drawing import svg
 from raft.testing.history import Operation
 from raft.testing.history_file import BadHistory, read_history
@@ -32,20 +32,20 @@ _NO_STEPS = sys.maxsize
 
 
 class _Undecided(click.ClickException):
-    """There was not enough of something other than time."""
+    """The check ran out of memory before it reached a verdict."""
 
     exit_code = UNKNOWN
 
 
 class _Budget(click.ParamType):  # type: ignore[type-arg]
-    """`30s` is a time, `5000000` a number of steps."""
+    """A parameter type for the search budget: a time such as `30s`, or a number of steps."""
 
     name = "budget"
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[int, float]:
-        """Return (steps, seconds), either of them without a bound."""
+        """Return (steps, seconds); the one that was not given is unlimited."""
         if isinstance(value, tuple):
             return value
         text = str(value).strip()
@@ -53,11 +53,14 @@ class _Budget(click.ParamType):  # type: ignore[type-arg]
             return int(text), math.inf
         found = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(s|m)", text)
         if found is None:
-            self.fail(f"{value!r} is no budget: write a time, as 30s or 5m, or steps, as 5000000")
+            self.fail(
+                f"{value!r} is not a budget; give a time such as 30s or 5m, or a number of steps "
+                "such as 5000000"
+            )
         return _NO_STEPS, float(found[1]) * (60 if found[2] == "m" else 1)
 
 
-@click.command("check", cls=JudgingCommand)
+@click.command("check", cls=VerdictCommand)
 @click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
 @click.option(
     "--model",
@@ -79,46 +82,50 @@ class _Budget(click.ParamType):  # type: ignore[type-arg]
     "--svg",
     "picture",
     type=click.Path(path_type=Path),
-    help="Draw the impossible operations as a timeline into this file.",
+    help=(
+        "If the history is not linearizable, draw the offending operations as a timeline in this "
+        "file."
+    ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the verdict as one line of JSON.")
 def check_(
     file: Path, model_name: str, budget: tuple[int, float], picture: Path | None, as_json: bool
 ) -> int:
-    """Judge whether the history in FILE is linearizable.
+    """Check whether the history in FILE is linearizable.
 
-    It is, if a single copy of the state could have given all these results, by doing one operation
-    at a time, each between its call and its return. Each key is judged by itself. A FILE of - is
-    standard input.
+    A history is linearizable if a single copy of the state could have produced all its results, by
+    executing one operation at a time, each between its call and its return. Each key is checked
+    separately. If FILE is -, the history is read from standard input.
 
     \b
-    FILE has one operation a line, as a JSON object:
-      client    a text or whole number, with one operation open at a time
+    FILE has one operation per line, as a JSON object:
+      client    a string or integer; a client has one operation open at a time
       op        kv: put, get, delete, cas, append; register: read, write, cas;
                 lock: acquire, release; queue: enqueue, dequeue
-      key       of what; only kv must have one
-      value     what is written
-      expected  what a cas compares with
-      output    the result: of get and dequeue the value, or null if there is
-                none; of append the length; of cas, delete and a lock true or false
-      ok        true (or left out): it returned; false: it was definitely not done;
+      key       the object that is operated on; required only for kv
+      value     the value that is written
+      expected  the value that a cas compares with
+      output    the result: for get and dequeue the value, or null if there is
+                none; for append the length; for cas, delete and locks a boolean
+      ok        true (default): it succeeded; false: it definitely had no effect;
                 null: unknown
-      call      when it began, in nanoseconds
-      return    when it ended, of the same clock; null: the outcome is unknown, it
-                may take effect at any time after its call, or never
+      call      the start time, in nanoseconds
+      return    the end time, on the same clock; null: the outcome is unknown,
+                so it may take effect at any time after its call, or never
 
     \b
     Exit codes:
       0  linearizable
-      1  not linearizable; the output has the few operations that show it
-      2  unknown: the budget or the memory was spent first
-      3  the file or the command line is wrong; the output says what would be right
+      1  not linearizable; the output lists a few operations that prove it
+      2  unknown: the budget or the memory ran out before a verdict
+      3  the file or the command line is invalid
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
     if picture is not None and picture.exists() and file.exists() and picture.samefile(file):
         raise BadInput(f"--svg {picture} would replace the history; name another file")
     model = MODELS[model_name]
     began = time.monotonic()
-    # What is read lives until the end, and holds no cycles: looking for some takes long.
+    # The history lives until the end and has no reference cycles, so garbage collection would only
+    # waste time.
     gc.disable()
     try:
         operations = _read(file, model)
@@ -135,14 +142,14 @@ def check_(
 
 
 def _print(text: str) -> None:
-    """Print what there is to say; if that is impossible, the exit code still says it."""
+    """Print the verdict. A failure to print is not fatal, because the exit code carries it too."""
     encoding = sys.stdout.encoding or "ascii"
     try:
         click.echo(text.encode(encoding, "backslashreplace").decode(encoding))
         sys.stdout.flush()
     except BrokenPipeError:
-        # The reader of the output, such as `head`, has seen enough; what is still buffered would
-        # raise once more when the interpreter flushes it.
+        # The reader of the output, such as `head`, has exited. Output that is still buffered would
+        # raise again when the interpreter flushes it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     except OSError as error:
         click.echo(f"raft: the verdict cannot be printed: {error.strerror or error}", err=True)
@@ -170,7 +177,7 @@ def _as_text(report: Report, seconds: float) -> str:
         return f"not linearizable: {about}\n{report.text}"
     return (
         f"unknown: {about}\n{report.text}\n"
-        "a larger --budget may tell; nothing here says that it is linearizable"
+        "a larger --budget may reach a verdict; this does not mean that it is linearizable"
     )
 
 
@@ -199,7 +206,7 @@ def _plain_key(key: Hashable) -> object:
 
 
 def _draw(picture: Path, report: Report, model: Model) -> None:
-    """Write the picture; if that fails, the verdict stands all the same."""
+    """Write the timeline as SVG. A failure is reported, but does not change the exit code."""
     try:
         picture.write_text(svg(report.key, report.piece, model.name), encoding="utf-8")
     except OSError as error:

@@ -1,6 +1,7 @@
-"""What the commands that talk to a cluster share: their options, and their clients.
+"""Common options and clients for the commands that connect to a cluster.
 
-A command that only asks uses `Cluster.connect`, and never imports Twisted. Long work uses `run`.
+A command that makes short requests uses `Cluster.connect`, and never imports Twisted. Long
+operations use `run`.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from msgspec.structs import replace
 from raft.blocking import BlockingClient
 from raft.cli.contexts import PATHS, Reach, read_contexts
 from raft.cli.reactor import perform
-from raft.cli.tables import harmless
+from raft.cli.tables import printable
 from raft.errors import BadConfiguration, RaftError
 from raft.security.credentials import Credentials, read_token
 from raft.transport.endpoints import parse_dial
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from raft.client import RaftClient
 
 DEFAULT_ENDPOINTS = ("tcp:127.0.0.1:8001", "tcp:127.0.0.1:8002", "tcp:127.0.0.1:8003")
-"""Where the nodes of a plain `raft init` listen for clients."""
+"""The client addresses of the nodes that `raft init` configures by default."""
 
 ENDPOINTS_VARIABLE = "RAFT_ENDPOINTS"
 TIMEOUT_SECONDS = 3.0
@@ -47,7 +48,7 @@ Work = Callable[["RaftClient"], Awaitable[int]]
 
 @frozen
 class Expected:
-    """The cluster of the node's file `path`; `id` is None if the file has no members."""
+    """The cluster that the configuration file `path` names; `id` is None if it lists no members."""
 
     path: Path
     name: str
@@ -56,20 +57,20 @@ class Expected:
     def check(self, status: Mapping[str, object]) -> None:
         """Raise BadConfiguration if the node of `status` belongs to another cluster.
 
-        Either of name and id is enough: an edit of `[[members]]` changes the id of the file.
+        A match of either the name or the id suffices, because editing `[[members]]` changes the id.
         """
         name, id = status.get("cluster"), str(status.get("cluster_id")).partition("+")[0]
         if name and name != self.name and id != self.id:
             raise BadConfiguration(
-                f"{self.path} is of the cluster {self.name}, but the node that answers is of "
-                f"{harmless(str(name))}; nothing is done. Give the address of a node of "
-                f"{self.name} with --endpoint, or correct node.cluster"
+                f"{self.path} belongs to the cluster {self.name}, but the node that answered "
+                f"belongs to {printable(str(name))}; nothing was done. Give the address of a node "
+                f"of {self.name} with --endpoint, or correct node.cluster"
             )
 
 
 @frozen
 class Cluster:
-    """Which cluster a command talks to, and how."""
+    """The endpoints, timeout and credentials with which a command connects to a cluster."""
 
     endpoints: tuple[str, ...]
     timeout_seconds: float = TIMEOUT_SECONDS
@@ -77,9 +78,9 @@ class Cluster:
     tls: Credentials | None = None
     token: str = field(default="", repr=False)
     context: str = ""
-    """The context from which the endpoints come, if they do."""
+    """The name of the context that supplied the endpoints, or empty."""
     expected: Expected | None = None
-    """The cluster that a node's file names, if the endpoints must lead to that one."""
+    """The cluster to which the endpoints must belong, if a configuration file names one."""
 
     @classmethod
     def chosen(
@@ -91,18 +92,19 @@ class Cluster:
         context: str | None = None,
         **files: str | None,
     ) -> Cluster:
-        """Take what is given; the rest comes from `config`, a context, or a plain `raft init`.
+        """Combine the given options with those of `config`, of a context, or the default endpoints.
 
-        `context` is None for the current one, and empty for none. `files` are `tls_options`.
+        `context` is None for the current context, and empty for no context. `files` holds the
+        values of `tls_options`.
 
         Raises:
-            BadConfiguration: a file is wrong; the text says what.
-            click.UsageError: it is unclear which cluster is meant.
+            BadConfiguration: a file is invalid.
+            click.UsageError: the options do not identify exactly one cluster.
         """
         given = tuple(one for each in endpoints for one in re.split(r"[\s,]+", each) if one)
         if endpoints and not given:
-            # A shell variable that is not set must not lead to the default cluster.
-            raise click.UsageError("--endpoint is empty; give a node's address for clients")
+            # An unset shell variable must not silently select the default cluster.
+            raise click.UsageError("--endpoint is empty; give the client address of a node")
         if config is not None and context:
             raise click.UsageError("--context and --config both name a cluster; give one")
         paths = {key.removeprefix("tls_"): path for key, path in files.items() if path}
@@ -114,7 +116,7 @@ class Cluster:
             name = context or known.current
             reach = known.named(name) if name else reach
         if "certificate" in paths or "token_file" in paths:
-            # The caller is somebody else then, and only the authorities stay.
+            # The caller has given another identity, so only the trusted CAs are inherited.
             roots = _credentials(reach)
             kept = roots.authorities_file if roots else ""
             reach = replace(reach, certificate="", key="", token_file="", authorities=kept)
@@ -130,12 +132,13 @@ class Cluster:
         )
 
     def verified(self) -> Cluster:
-        """Return this cluster after comparing one of its nodes with the expected cluster.
+        """Return this cluster after checking that one of its nodes belongs to the expected cluster.
 
-        Where no node answers, the command itself waits for one, or reports that.
+        If no node answers, the check is skipped: the command itself then waits for a node, or
+        reports the failure.
 
         Raises:
-            BadConfiguration: the endpoints lead to another cluster.
+            BadConfiguration: the endpoints belong to another cluster.
         """
         if self.expected is not None:
             with self.connect() as client:
@@ -158,32 +161,32 @@ class Cluster:
             "timeout_seconds": self.timeout_seconds,
             "connect_timeout_seconds": min(1.0, self.timeout_seconds),
             "allow_plaintext": self.allow_plaintext,
-            # One command is one write: opening and ending a session for it would write two
-            # entries more, and a loop in a shell would fill the cluster's memory of sessions.
+            # A command usually makes one write. Opening and closing a session for it would add two
+            # log entries, and a shell loop would fill the cluster's session table.
             "sessions": False,
             "tls": self.tls,
             "token": self.token,
         }
 
     def client(self, reactor: Any = None, **options: Any) -> RaftClient:
-        """Return a client of the cluster; close it."""
+        """Return a new Twisted client for the cluster, which the caller must close."""
         from raft.client import RaftClient
 
         return RaftClient(self.endpoints, reactor=reactor, **self._settings() | options)
 
     def blocking(self, **options: Any) -> BlockingClient:
-        """Return a blocking client of the cluster; close it."""
+        """Return a new blocking client for the cluster, which the caller must close."""
         return BlockingClient(self.endpoints, **self._settings() | options)
 
     def coordination(self) -> BlockingCoordination:
-        """Return the cluster's locks and watches; close them."""
+        """Return a new blocking client for locks and watches, which the caller must close."""
         from raft.blocking.coordination import BlockingCoordination
 
         return BlockingCoordination(self.endpoints, **self._settings() | {"sessions": True})
 
     @contextlib.contextmanager
     def connect(self, **options: Any) -> Iterator[BlockingClient]:
-        """Yield a blocking client; Ctrl-C and SIGTERM end its calls."""
+        """Yield a blocking client whose calls can be interrupted by Ctrl-C and SIGTERM."""
         with interruptible(), self.blocking(**options) as client:
             yield client
 
@@ -205,7 +208,7 @@ def _credentials(reach: Reach) -> Credentials | None:
 
 
 class Interrupted(click.Abort):
-    """The command got the signal `number`."""
+    """The command was interrupted by the signal `number`."""
 
     def __init__(self, number: int) -> None:
         super().__init__(number)
@@ -214,10 +217,10 @@ class Interrupted(click.Abort):
 
 @contextlib.contextmanager
 def interruptible(but: Collection[int] = ()) -> Iterator[None]:
-    """Raise `Interrupted` at Ctrl-C or SIGTERM, and ignore further ones during the cleanup.
+    """Raise `Interrupted` on Ctrl-C or SIGTERM, and ignore further signals during the cleanup.
 
-    Python drops an exception that is raised in a finalizer. The next signal then raises another.
-    The signals in `but` stay as they are.
+    Python discards an exception that is raised in a finalizer. If that happens, the next signal
+    raises a new one. The handlers of the signals in `but` are not changed.
     """
     is_main = threading.current_thread() is threading.main_thread()
     numbers = [each for each in (signal.SIGINT, signal.SIGTERM) if is_main and each not in but]
@@ -242,7 +245,7 @@ def interruptible(but: Collection[int] = ()) -> Iterator[None]:
 
 
 class Seconds(click.FloatRange):
-    """A time above 0."""
+    """A parameter type for a positive number of seconds."""
 
     name = "seconds"
 
@@ -250,7 +253,7 @@ class Seconds(click.FloatRange):
         super().__init__(min=0, min_open=True, max=most)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Refuse `nan` too, which is in every range."""
+        """Parse the number, and reject `nan`, which passes every range check."""
         seconds = super().convert(value, param, ctx)
         return self.fail("give a number of seconds", param, ctx) if math.isnan(seconds) else seconds
 
@@ -261,7 +264,7 @@ def _option(*names: str, variable: str, text: str, **more: Any) -> Decorator:
 
 def _file(flag: str, text: str) -> Decorator:
     name = flag.removeprefix("--").replace("-", "_")
-    # Commands have arguments called `key` too.
+    # The parameter name has a prefix because some commands also have an argument called `key`.
     return _option(
         flag,
         f"tls_{name}",
@@ -276,7 +279,7 @@ def _together(*options: Decorator) -> Decorator:
 
 
 def context_names(_context: object, _parameter: object, begun: str) -> list[str]:
-    """Return the contexts that a shell offers."""
+    """Return the context names that start with `begun`, for shell completion."""
     with contextlib.suppress(RaftError):
         return [name for name in read_contexts().contexts if name.startswith(begun)]
     return []
@@ -285,34 +288,35 @@ def context_names(_context: object, _parameter: object, begun: str) -> list[str]
 NODE_FILE = click.Path(path_type=Path, dir_okay=False)
 
 json_option = _option(
-    "--json", "as_json", variable="RAFT_JSON", text="Use JSON, for programs.", is_flag=True
+    "--json", "as_json", variable="RAFT_JSON", text="Use JSON, for scripts.", is_flag=True
 )
 tls_options = _together(
-    _file("--certificate", "Connect with TLS, and show this certificate."),
-    _file("--key", "The certificate's key, if it has a file of its own."),
+    _file("--certificate", "Connect with TLS, and authenticate with this certificate."),
+    _file("--key", "The certificate's private key, if it is in a separate file."),
     _file(
-        "--authorities", "The roots that sign nodes; else authorities.pem beside the certificate."
+        "--authorities",
+        "The trusted CA certificates; by default authorities.pem beside the certificate.",
     ),
-    _file("--token-file", "Show the token in this file in place of a certificate."),
+    _file("--token-file", "Authenticate with the token in this file instead of a certificate."),
 )
 _config_option = _option(
     "-c",
     "--config",
     variable="RAFT_CONFIG",
-    text="A node's file, to take addresses and certificates from.",
+    text="Take addresses and certificates from this node configuration file.",
     type=NODE_FILE,
 )
 _context_option = _option(
     "--context",
     variable="RAFT_CONTEXT",
-    text="Use this context in place of the current one.",
+    text="Use this context instead of the current one.",
     metavar="NAME",
     shell_complete=context_names,
 )
 
 
 def wait_option(seconds: float, text: str) -> Decorator:
-    """Return the option that bounds long work."""
+    """Return the --wait option, which is the timeout of a long operation."""
     kind = Seconds(86_400)
     return click.option(
         "--wait", "wait_seconds", type=kind, default=seconds, show_default=True, help=text
@@ -320,7 +324,7 @@ def wait_option(seconds: float, text: str) -> Decorator:
 
 
 def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorator:
-    """Return the options that a context can stand in for; `aliases` are those of --endpoint."""
+    """Return the connection options that a context can store; `aliases` also name --endpoint."""
     return _together(
         _option(
             "-e",
@@ -328,7 +332,7 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
             *aliases,
             "endpoints",
             variable=ENDPOINTS_VARIABLE,
-            text="A node's address for clients; may be repeated.",
+            text="The client address of a node; may be repeated.",
             metavar="ADDRESS",
             multiple=True,
         ),
@@ -344,7 +348,7 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
         _option(
             "--allow-plaintext",
             variable="RAFT_ALLOW_PLAINTEXT",
-            text="Talk to other computers without encryption.",
+            text="Allow unencrypted connections to other hosts.",
             is_flag=True,
         ),
         tls_options,
@@ -352,7 +356,7 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
 
 
 def cluster_options_with(*aliases: str, config: Decorator = _config_option) -> Decorator:
-    """Return `cluster_options` with more names for --endpoint, or another meaning of --config."""
+    """Return `cluster_options` with aliases for --endpoint, or with a different --config option."""
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)
@@ -373,26 +377,28 @@ cluster_options = cluster_options_with()
 
 
 def is_typed(name: str) -> bool:
-    """Tell whether the parameter `name` of the running command comes from its command line."""
+    """Return whether the running command's parameter `name` was given on the command line."""
     return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
 def take_options(given: dict[str, Any]) -> dict[str, Any]:
-    """Take the common options out of `given`, without the variables that a typed option overrules.
+    """Remove the common options from `given` and return them.
 
-    A forgotten variable must not lead to another cluster than the one that is typed.
+    Environment variables that a command-line option overrides are dropped, so that a forgotten
+    variable cannot select another cluster than the one on the command line.
     """
     names = ["endpoints", "config", "timeout_seconds", "allow_plaintext", "context"]
     names += [f"tls_{each}" for each in PATHS]
     taken = {name: given.pop(name, None) for name in names}
     if is_typed("context"):
         if not taken["context"] and not (is_typed("endpoints") or is_typed("config")):
-            raise click.UsageError("--context is empty; give a name of `raft context list`")
+            raise click.UsageError("--context is empty; give a name from `raft context list`")
         overruled = names
     elif is_typed("config"):
         overruled = ["endpoints", "context"]
     else:
-        # With an address, the two variables give no more than credentials: those of the file win.
+        # If endpoints are given, RAFT_CONFIG and RAFT_CONTEXT only supply credentials, and the
+        # configuration file takes precedence.
         overruled = ["context"] if taken["endpoints"] and taken["config"] else []
     taken.update({name: None for name in overruled if not is_typed(name)})
     if taken["config"] and taken["context"] and not is_typed("context"):
@@ -401,15 +407,16 @@ def take_options(given: dict[str, Any]) -> dict[str, Any]:
 
 
 def chosen_cluster(options: Mapping[str, Any]) -> Cluster:
-    """Return the cluster that the result of `take_options` names."""
+    """Return the cluster that `options`, the result of `take_options`, selects."""
     cluster = Cluster.chosen(**options)
-    # A file that the environment names says nothing about addresses from elsewhere.
+    # A file from RAFT_CONFIG says nothing about the cluster of endpoints that were given
+    # separately.
     is_meant = is_typed("config") or not options["endpoints"]
     return cluster if is_meant else evolve(cluster, expected=None)
 
 
 def run(cluster: Cluster, work: Work) -> int:
-    """Run `work` with a client of `cluster`, in a reactor of its own; return its exit code.
+    """Start a reactor, run `work` with a client of `cluster`, and return its exit code.
 
     Raises:
         RaftError: whatever `work` raises.
@@ -419,7 +426,7 @@ def run(cluster: Cluster, work: Work) -> int:
 
 
 async def with_client(cluster: Cluster, work: Work, reactor: Any = None) -> int:
-    """Await `work` with a client of `cluster`, and close it."""
+    """Await `work` with a new client of `cluster`, and close the client afterwards."""
     client = cluster.client(reactor)
     try:
         return await work(client)

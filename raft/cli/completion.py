@@ -1,4 +1,4 @@
-"""raft completion: the script with which a shell completes commands and options."""
+"""raft completion: print the shell completion script."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ SHELLS: dict[str, type[ShellComplete]] = {
 @click.command()
 @click.argument("shell", type=click.Choice(list(SHELLS)))
 def completion(shell: str) -> None:
-    """Print the script with which a shell completes commands, options and contexts."""
+    """Print a shell script that completes commands, options and context names."""
     root = click.get_current_context().find_root().command
     click.echo(SHELLS[shell](root, {}, "raft", "_RAFT_COMPLETE").source())

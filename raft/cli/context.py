@@ -1,4 +1,4 @@
-"""raft context: give a cluster's options once, under a name."""
+"""raft context: save a cluster's connection options under a name."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ from raft.cli.cluster_options import (
     take_options,
 )
 from raft.cli.contexts import Reach, contexts_path, read_contexts
-from raft.cli.json_output import tell, to_json
+from raft.cli.json_output import print_result, to_json
 from raft.cli.tables import print_table
 from raft.transport.endpoints import readable
 
 
 @click.group()
 def context() -> None:
-    """Keep the options of each cluster under a name.
+    """Save the connection options of each cluster under a name.
 
-    Commands use the current context unless --config or --context names another cluster. Options
-    and variables of the environment replace single settings of it. The file is
-    ~/.config/raft/contexts.toml, or $RAFT_CONTEXTS_FILE.
+    Commands use the current context unless --config or --context selects another cluster. Options
+    and environment variables override individual settings of the context. Contexts are stored in
+    ~/.config/raft/contexts.toml, or in $RAFT_CONTEXTS_FILE.
     """
 
 
@@ -36,14 +36,14 @@ def context() -> None:
 @reach_options()
 @json_option
 def set_(name: str, as_json: bool, **given: Any) -> None:
-    """Save the options as the context NAME, in place of all that it had."""
+    """Save the options as the context NAME, replacing all its previous settings."""
     if not name.strip() or not name.isprintable():
-        raise click.UsageError(f"{name!r} is no name; write a word, such as prod")
+        raise click.UsageError(f"{name!r} is not a valid name; use a word such as prod")
     given = take_options(given)
     if not given["endpoints"] and not given["config"]:
-        raise click.UsageError("name the cluster by --endpoint or --config")
+        raise click.UsageError("specify the cluster with --endpoint or --config")
     cluster = Cluster.chosen(**given | {"context": ""})
-    # A wrong address or file is told here, not by every later command.
+    # Report an invalid address or file here, rather than in every later command.
     cluster.blocking().close()
     tls, token_file = cluster.tls, given["tls_token_file"]
     found = read_contexts()
@@ -55,8 +55,8 @@ def set_(name: str, as_json: bool, **given: Any) -> None:
         token_file=os.path.abspath(token_file) if token_file else "",
     )
     found.save()
-    said = f"Saved the context {name} in {contexts_path()}: {' '.join(cluster.endpoints)}"
-    tell(as_json, said, context=name)
+    message = f"Saved the context {name} in {contexts_path()}: {' '.join(cluster.endpoints)}"
+    print_result(as_json, message, context=name)
 
 
 @context.command()
@@ -64,7 +64,7 @@ def set_(name: str, as_json: bool, **given: Any) -> None:
 @click.option("--none", is_flag=True, help="Use no context.")
 @json_option
 def use(name: str | None, none: bool, as_json: bool) -> None:
-    """Let all commands use the context NAME."""
+    """Make NAME the current context."""
     if bool(name) == none:
         raise click.UsageError("give NAME or --none")
     found = read_contexts()
@@ -73,10 +73,10 @@ def use(name: str | None, none: bool, as_json: bool) -> None:
     found.current = name or ""
     found.save()
     used = f"the context {name}" if name else "no context"
-    tell(as_json, f"Commands use {used}.", current=name)
+    print_result(as_json, f"Commands use {used}.", current=name)
     for variable in ("RAFT_ENDPOINTS", "RAFT_CONFIG", "RAFT_CONTEXT"):
         if os.environ.get(variable) not in (None, "", name):
-            click.echo(f"But {variable} is set, and goes before a context; unset it.", err=True)
+            click.echo(f"However, {variable} is set and overrides the context; unset it.", err=True)
 
 
 @context.command("list")
@@ -99,10 +99,10 @@ def list_(as_json: bool) -> None:
 @click.argument("name", shell_complete=context_names)
 @json_option
 def delete(name: str, as_json: bool) -> None:
-    """Forget the context NAME; its cluster is not touched."""
+    """Delete the context NAME; its cluster is not affected."""
     found = read_contexts()
     found.named(name)
     del found.contexts[name]
     found.current = "" if found.current == name else found.current
     found.save()
-    tell(as_json, f"Deleted the context {name}.", context=name)
+    print_result(as_json, f"Deleted the context {name}.", context=name)

@@ -1,4 +1,4 @@
-"""The file of contexts: how to reach each cluster, by name, and which one is in use."""
+"""The contexts file, which stores named connection settings and the current context's name."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PATHS: Final = ("certificate", "key", "authorities", "token_file")
 
 
 class Reach(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One context. Each key stands in for the option of that name."""
+    """The connection settings of one context. Each field supplies the option of that name."""
 
     endpoints: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
     timeout: Annotated[float, msgspec.Meta(gt=0, le=3600)] | None = None
@@ -30,18 +30,20 @@ class Reach(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
 
 
 class Contexts(msgspec.Struct, forbid_unknown_fields=True):
-    """The whole file."""
+    """The contents of the contexts file."""
 
     current: str = ""
     contexts: dict[str, Reach] = {}
 
     def named(self, name: str) -> Reach:
-        """Return a context; raise `BadConfiguration` if there is none of that name."""
+        """Return the context `name` with absolute paths, or raise `BadConfiguration`."""
         if name not in self.contexts:
-            known = f"there are {', '.join(self.contexts)}" if self.contexts else "there is none"
+            known = (
+                f"choose from {', '.join(self.contexts)}" if self.contexts else "none is defined"
+            )
             raise BadConfiguration(
-                f"{contexts_path()}: no context is called {name!r}; {known}; "
-                "`raft context set` makes one"
+                f"{contexts_path()}: no context is called {name!r}; {known}; `raft context set` "
+                "creates one"
             )
         found, here = self.contexts[name], contexts_path().parent
         files = {key: os.path.expanduser(getattr(found, key)) for key in PATHS}
@@ -50,7 +52,7 @@ class Contexts(msgspec.Struct, forbid_unknown_fields=True):
         )
 
     def save(self) -> None:
-        """Replace the file."""
+        """Write the contexts to the file, replacing its contents."""
         lines = [f"current = {_toml(self.current)}"]
         for name, reach in self.contexts.items():
             shown = name if re.fullmatch(r"[\w-]+", name, re.ASCII) else _toml(name)
@@ -62,13 +64,13 @@ class Contexts(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def contexts_path() -> Path:
-    """Return where the file is, or will be."""
+    """Return the path of the contexts file, which may not exist yet."""
     home = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     return Path(os.environ.get(FILE_VARIABLE) or f"{home}/raft/contexts.toml").absolute()
 
 
 def read_contexts() -> Contexts:
-    """Read the file, if there is one; raise `BadConfiguration` if it is wrong."""
+    """Read the contexts file if it exists; raise `BadConfiguration` if it is invalid."""
     path = contexts_path()
     if not os.path.exists(path):
         return Contexts()

@@ -1,4 +1,4 @@
-"""raft coordination and raft watch: look into the coordination machine, and end what is stuck."""
+"""raft coordination and raft watch: inspect and administer the coordination state machine."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible
-from raft.cli.json_output import moment, tell, to_json
+from raft.cli.json_output import moment, print_result, to_json
 from raft.cli.pipes import while_output_is_read
 from raft.cli.tables import print_table
 from raft.errors import CommandError, CommandFailed, HistoryGone
@@ -21,7 +21,7 @@ NUMBER: Final = click.IntRange(0, (1 << 63) - 1)
 
 
 def usage_of(client: BlockingClient) -> dict[Any, Any] | None:
-    """Return what the coordination machine uses, or None if the cluster has another machine."""
+    """Return the coordination machine's usage and limits, or None for any other state machine."""
     try:
         found = client.read(["usage"], consistency="local")
     except (CommandError, CommandFailed) as error:
@@ -44,35 +44,41 @@ def connect(cluster: Cluster) -> Iterator[BlockingClient]:
 
 @click.command()
 @click.argument("key")
-@click.option("--after", type=NUMBER, metavar="REVISION", help="Go on after this revision.")
-@click.option("--reload", is_flag=True, help="Print all keys at the start, and after a gap.")
+@click.option("--after", type=NUMBER, metavar="REVISION", help="Resume after this revision.")
+@click.option(
+    "--reload", is_flag=True, help="Print all keys at the start, and again after missed changes."
+)
 @cluster_options
 def watch(cluster: Cluster, as_json: bool, key: str, after: int | None, reload: bool) -> int:
     """Print a line of JSON for each revision that changes KEY, until Ctrl-C.
 
-    A KEY that is empty or ends in / is a directory. It also ends when the reader of its output has
-    ended. Exit with 4 if changes were missed.
+    A KEY that is empty or ends in / is a directory. The command also stops when the program that
+    reads its output exits. The exit code is 4 if changes were missed.
     """
     from raft.coordination import GONE
 
     del as_json
     with connect(cluster):
         pass
-    with interruptible(), cluster.coordination() as door, while_output_is_read():
+    with interruptible(), cluster.coordination() as client, while_output_is_read():
         try:
-            for change in door.watch(key, after=after, reload=reload):
+            for change in client.watch(key, after=after, reload=reload):
                 stored = {name: value for name, value in change.items if value is not GONE}
                 gone = [name for name, value in change.items if value is GONE]
                 line = {"revision": change.revision, "set": stored, "deleted": gone}
                 click.echo(to_json(line | {"reset": change.reset}))
         except HistoryGone as error:
-            click.echo(f"raft: changes up to {error.oldest} are forgotten; use --reload", err=True)
+            click.echo(
+                f"raft: changes up to revision {error.oldest} are no longer available; use "
+                "--reload",
+                err=True,
+            )
     return GAP
 
 
 @click.group()
 def coordination() -> None:
-    """List leases, locks, queues and timers, and end what is stuck."""
+    """List leases, locks, queues and timers; revoke leases and handle failed items."""
 
 
 def _list(
@@ -99,7 +105,7 @@ def _cell(head: str, value: Any) -> object:
         return ""
     if head in ("next", "last"):
         return moment(int(value))
-    # Names come from clients, and must not steer a terminal.
+    # Names come from clients, so control characters in them must be escaped.
     is_plain = type(value) is int or (type(value) is str and value.isprintable())
     return value if is_plain else to_json(value)
 
@@ -114,14 +120,14 @@ def leases(cluster: Cluster, as_json: bool) -> None:
 @coordination.command()
 @cluster_options
 def locks(cluster: Cluster, as_json: bool) -> None:
-    """List the locks, with the tokens and leases of their holders."""
+    """List the locks, with the fencing tokens and leases of their holders."""
     _list(cluster, as_json, ["locks"], "name size tokens leases waiting")
 
 
 @coordination.command()
 @cluster_options
 def queues(cluster: Cluster, as_json: bool) -> None:
-    """Count the items of each queue, and its idle workers."""
+    """Show the number of items and idle workers of each queue."""
     _list(cluster, as_json, ["queues"], "name ready delayed given failed waiting")
 
 
@@ -129,7 +135,7 @@ def queues(cluster: Cluster, as_json: bool) -> None:
 @click.argument("queue")
 @cluster_options
 def failed(cluster: Cluster, as_json: bool, queue: str) -> None:
-    """List the items of QUEUE that have no attempt left."""
+    """List the items of QUEUE that have used up all their attempts."""
     _list(cluster, as_json, ["failed", queue], "item value")
 
 
@@ -154,17 +160,21 @@ def _write(cluster: Cluster, command: list[object], missing: str) -> None:
 
 @coordination.command()
 @click.argument("lease", type=NUMBER)
-@click.option("--now", is_flag=True, help="End it at once, though its owner may still be at work.")
+@click.option(
+    "--now",
+    is_flag=True,
+    help="End the lease immediately, although its owner may still be working.",
+)
 @cluster_options
 def revoke(cluster: Cluster, as_json: bool, lease: int, now: bool) -> None:
-    """End LEASE, and so free its locks and items. With TLS only an admin may.
+    """Revoke LEASE, which frees its locks and items.
 
-    The owner hears of it at its next renewal. The lease ends when its time is over, so two
-    processes never hold one lock.
+    The owner finds out at its next renewal. Without --now, the lease lasts until its ttl runs out,
+    so two processes never hold the same lock. With TLS, this requires the admin role.
     """
     _write(cluster, ["revoke", lease, now], f"there is no lease {lease}")
     line = "has ended" if now else "ends within its ttl"
-    tell(as_json, f"Lease {lease} {line}.", lease=lease, ended=now)
+    print_result(as_json, f"Lease {lease} {line}.", lease=lease, ended=now)
 
 
 @coordination.command()
@@ -172,9 +182,9 @@ def revoke(cluster: Cluster, as_json: bool, lease: int, now: bool) -> None:
 @click.argument("item", type=NUMBER)
 @cluster_options
 def retry(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
-    """Offer a failed ITEM of QUEUE again."""
+    """Put the failed ITEM back into QUEUE."""
     _write(cluster, ["retry", queue, item], f"{queue} has no failed item {item}")
-    tell(as_json, "", queue=queue, item=item)
+    print_result(as_json, "", queue=queue, item=item)
 
 
 @coordination.command()
@@ -184,4 +194,4 @@ def retry(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
 def drop(cluster: Cluster, as_json: bool, queue: str, item: int) -> None:
     """Remove a failed ITEM of QUEUE."""
     _write(cluster, ["drop", queue, item], f"{queue} has no failed item {item}")
-    tell(as_json, "", queue=queue, item=item)
+    print_result(as_json, "", queue=queue, item=item)

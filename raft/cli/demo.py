@@ -1,4 +1,4 @@
-"""raft demo: a cluster in this terminal that loses its leader, and no write."""
+"""raft demo: run a local cluster, kill its leader, and show that no write is lost."""
 
 from __future__ import annotations
 
@@ -33,37 +33,37 @@ from raft.testing.processes import PORTS_ABOVE, ProcessCluster
 
 NODES_MOST: Final = 9
 AT_ONCE: Final = 1000
-"""The number of writes that are on their way together while the characters are loaded."""
+"""The number of concurrent writes while the Unicode characters are loaded."""
 
 ATTEMPTS: Final = 5
-PATIENCE_SECONDS: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 WRITE_EVERY_SECONDS: Final = 0.005
 OPEN_MOST: Final = 2000
 CALM_SECONDS: Final = 0.3
-"""For so long the small writes go on before the kill, and again once they succeed after it."""
+"""How long the stream of writes runs before the kill, and again after writes have resumed."""
 
 ALGORITHMIC: Final = ("CJK UNIFIED IDEOGRAPH-", "HANGUL SYLLABLE ")
 SAMPLES: Final = ("SNOWMAN", "GREEK SMALL LETTER PI", "LATIN SMALL LETTER E WITH ACUTE", "RAINBOW")
 
 
 class Story:
-    """What the demo tells, as it happens; plain lines where the output is no terminal."""
+    """Prints the demo's narration, without styles or progress bars if the output is no terminal."""
 
     def __init__(self) -> None:
         """Write to the standard output."""
         self.console = Console(highlight=False)
 
     def chapter(self, title: str) -> None:
-        """Begin something new."""
+        """Print the heading of a new section."""
         self._print("")
         self._print(title, "bold")
 
     def line(self, text: str, style: str = "") -> None:
-        """Tell one thing."""
+        """Print one indented line."""
         self._print(f"  {text}", style)
 
     def progress(self) -> Progress:
-        """Return a bar, to be used as a context; it is hidden if there is no terminal."""
+        """Return a progress bar for a `with` block; it is shown only on a terminal."""
         return Progress(
             TextColumn("  {task.description}"),
             BarColumn(),
@@ -75,17 +75,18 @@ class Story:
         )
 
     def _print(self, text: str, style: str = "") -> None:
-        # Paths may hold brackets, and a command that is cut at column 80 cannot be pasted.
+        # Paths may contain brackets, and a command that is wrapped at column 80 cannot be pasted.
         self.console.print(text, style=style, markup=False, soft_wrap=True)
 
 
 @define
 class Stream:
-    """A small stream of writes, one every few milliseconds, that goes on through the kill.
+    """A stream of small writes, one every few milliseconds, that continues during the failover.
 
     Attributes:
-        begun: how many were issued.
-        acknowledged: (when issued, when acknowledged) of each that was, in monotonic seconds.
+        begun: the number of writes issued.
+        acknowledged: (issue time, acknowledgement time) of each acknowledged write, in monotonic
+            seconds.
     """
 
     reactor: Any
@@ -97,7 +98,7 @@ class Stream:
     _stopped: bool = False
 
     async def run(self) -> None:
-        """Issue writes until `stop`, and wait for the last answers."""
+        """Issue writes until `stop` is called, then wait for those in flight."""
         while not self._stopped:
             if len(self._open) < OPEN_MOST:
                 self._begin()
@@ -115,7 +116,7 @@ class Stream:
         write.addBoth(ended)
 
     def stop(self) -> None:
-        """Issue no more."""
+        """Stop issuing writes."""
         self._stopped = True
 
     def refused_seconds(self, since: float) -> float | None:
@@ -127,27 +128,27 @@ class Stream:
     async def _write(self) -> None:
         number, begin = self.begun, time.monotonic()
         self.begun += 1
-        if await self.ledger.write(self.client, f"demo write {number}", number, PATIENCE_SECONDS):
+        if await self.ledger.write(self.client, f"demo write {number}", number, TIMEOUT_SECONDS):
             self.acknowledged.append((begin, time.monotonic()))
 
 
 class Demo:
-    """The demo from the first process to the last comparison."""
+    """The steps of the demo, from starting the nodes to verifying their data."""
 
     def __init__(self, reactor: Any, cluster: ProcessCluster, story: Story) -> None:
-        """Show `cluster`, none of whose nodes runs yet."""
+        """Prepare the demo for `cluster`, whose nodes have not been started yet."""
         self.reactor = reactor
         self.cluster = cluster
         self.story = story
         self.ledger = Ledger()
 
     async def run(self) -> None:
-        """Tell all of it.
+        """Run all steps.
 
         Raises:
-            click.ClickException: something failed; the text says what.
+            click.ClickException: a step failed.
         """
-        client = self.cluster.client(timeout_seconds=PATIENCE_SECONDS)
+        client = self.cluster.client(timeout_seconds=TIMEOUT_SECONDS)
         try:
             await self.start()
             await self.load(client)
@@ -162,20 +163,20 @@ class Demo:
     async def start(self) -> None:
         """Start the processes and wait for a leader."""
         nodes = self.cluster.nodes.values()
-        self.story.chapter(f"Starting {len(nodes)} nodes, each a `twistd raft` of its own")
+        self.story.chapter(f"Starting {len(nodes)} nodes, each in its own `twistd raft` process")
         begin = time.monotonic()
         self.cluster.start_processes()
         for node in nodes:
             pid = node.process.pid if node.process else "?"
             self.story.line(f"{node.id}  process {pid}, clients at {node.address}")
         self.story.line(f"in {self.cluster.directory}")
-        leader = await self.cluster.wait_for_leader(PATIENCE_SECONDS)
+        leader = await self.cluster.wait_for_leader(TIMEOUT_SECONDS)
         self.story.line(
             f"{leader} was elected, {time.monotonic() - begin:.1f} s after the start", "green"
         )
 
     async def load(self, client: RaftClient) -> None:
-        """Write all named characters, in batches; repeat what an outage swallowed."""
+        """Write all named Unicode characters in batches, and retry the writes that fail."""
         characters = named_characters()
         version = unicodedata.unidata_version
         self.story.chapter(f"Writing {len(characters):,} named characters of Unicode {version}")
@@ -189,13 +190,13 @@ class Demo:
         seconds = time.monotonic() - begin
         rate = len(characters) / seconds
         self.story.line(
-            f"all acknowledged in {seconds:.1f} s, {rate:,.0f} a second: each is on the disks of "
-            "a majority",
+            f"all acknowledged in {seconds:.1f} s, {rate:,.0f} per second: each is on the disks "
+            "of a majority",
             "green",
         )
 
     async def _write_all(self, client: RaftClient, pairs: Sequence[tuple[str, int]]) -> None:
-        """Write until all are acknowledged: writing the same again changes nothing."""
+        """Write `pairs`, retrying until all are acknowledged; the writes are idempotent."""
         for _ in range(ATTEMPTS):
             writes = [Deferred.fromCoroutine(self.ledger.write(client, *pair)) for pair in pairs]
             ended = await gatherResults(writes, consumeErrors=True)
@@ -206,18 +207,18 @@ class Demo:
 
     async def read_back(self, client: RaftClient) -> None:
         """Read some of the characters linearizably."""
-        self.story.chapter("Reading some back: what is read includes every acknowledged write")
+        self.story.chapter("Reading some back: a read sees every acknowledged write")
         for name in SAMPLES:
             found = await client.read(["get", name])
             expected = ord(unicodedata.lookup(name))
             if found != expected:
-                raise click.ClickException(f"{name} is {found!r}, written was {expected!r}")
+                raise click.ClickException(f"{name} is {found!r}, but {expected!r} was written")
             self.story.line(f"{name} is U+{expected:04X}")
 
     async def lose_the_leader(self, client: RaftClient) -> str:
-        """Kill the leader while writes go on; tell how long none succeeded; return its id."""
-        leader = await self.cluster.wait_for_leader(PATIENCE_SECONDS)
-        self.story.chapter(f"Killing the leader, {leader}, with SIGKILL while writes go on")
+        """Kill the leader during a stream of writes, report the outage, and return its id."""
+        leader = await self.cluster.wait_for_leader(TIMEOUT_SECONDS)
+        self.story.chapter(f"Killing the leader, {leader}, with SIGKILL while writes continue")
         stream = Stream(self.reactor, client, self.ledger)
         running = Deferred.fromCoroutine(stream.run())
         try:
@@ -229,10 +230,10 @@ class Demo:
                 return stream.refused_seconds(killed_at)
 
             refused = await self.cluster.until(
-                acknowledged, PATIENCE_SECONDS, "no write was acknowledged after the kill"
+                acknowledged, TIMEOUT_SECONDS, "no write was acknowledged after the kill"
             )
             await deferLater(self.reactor, CALM_SECONDS)
-            successor = await self.cluster.wait_for_leader(PATIENCE_SECONDS, other_than=leader)
+            successor = await self.cluster.wait_for_leader(TIMEOUT_SECONDS, other_than=leader)
         finally:
             stream.stop()
             await running
@@ -244,16 +245,16 @@ class Demo:
         unknown, definite = len(self.ledger.unknown), len(self.ledger.refused)
         self.story.line(
             f"of {stream.begun:,} small writes {len(stream.acknowledged):,} were acknowledged, "
-            f"{definite} definitely not applied, {unknown} cut off with an unknown outcome"
+            f"{definite} definitely not applied, {unknown} interrupted with an unknown outcome"
         )
         return leader
 
     async def verify(self, client: RaftClient, killed: str) -> None:
-        """Start the killed node again; hold every node against what was acknowledged."""
+        """Restart the killed node, and verify that all nodes agree and no write was lost."""
         self.story.chapter(f"Starting {killed} again and comparing")
         begin = time.monotonic()
-        await self.cluster.restart(killed, PATIENCE_SECONDS)
-        statuses = await self.cluster.wait_until_equal(1, PATIENCE_SECONDS)
+        await self.cluster.restart(killed, TIMEOUT_SECONDS)
+        statuses = await self.cluster.wait_until_equal(1, TIMEOUT_SECONDS)
         self.story.line(f"{killed} has caught up after {time.monotonic() - begin:.1f} s")
         for id, status in statuses.items():
             digest = status["digest"]
@@ -263,15 +264,15 @@ class Demo:
         if wrong:
             raise click.ClickException(f"{len(wrong)} differences: {'; '.join(wrong[:3])}")
         self.story.line(
-            f"all {len(self.ledger.acknowledged):,} acknowledged writes are there, and nothing "
-            f"that was refused; all {len(statuses)} nodes have applied the same",
+            f"all {len(self.ledger.acknowledged):,} acknowledged writes are there, and no refused "
+            f"write is; all {len(statuses)} nodes have the same digest",
             "green",
         )
 
 
 @click.command()
 @click.option(
-    "--exit", "ends", is_flag=True, help="End after that, with exit code 0 if all was well."
+    "--exit", "ends", is_flag=True, help="Exit after the demo, with code 0 if it succeeded."
 )
 @click.option(
     "--directory",
@@ -288,42 +289,42 @@ class Demo:
 @click.option(
     "--base-port",
     type=click.IntRange(0, PORT_END - 1),
-    help="As for `raft init`. [default: free ports]",
+    help="The base port, as for `raft init`. [default: free ports]",
 )
 def demo(ends: bool, directory: Path | None, nodes: int, base_port: int | None) -> None:
-    """Run a cluster in this terminal and lose a leader.
+    """Run a cluster in this terminal and watch it survive the loss of its leader.
 
-    It starts real nodes on this computer, writes to them, kills the leader, and checks that no
-    answered write is missing. Then you may use the cluster until Ctrl-C.
+    The command starts real nodes on this host, writes to them, kills the leader, and checks that no
+    acknowledged write is missing. The cluster then stays available until you press Ctrl-C.
     """
     taken = None if base_port is None else taken_port(base_port, nodes, PORTS_ABOVE)
     if taken is not None:
         raise click.ClickException(
-            f"port {taken} is in use; choose another --base-port, or leave it out"
+            f"port {taken} is in use; choose another --base-port, or omit the option"
         )
     with ExitStack() as stack:
         if directory is None:
             directory = Path(make_scratch("raft-demo-"))
             stack.callback(remove_scratch, str(directory))
-        # A signal to this process ends the nodes too; the reactor has its own way of hearing.
+        # SIGTERM must stop the nodes too. Once the reactor runs, it installs its own handler.
         stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, _interrupted))
         try:
             cluster = ProcessCluster(directory, nodes, base_port=base_port)
         except FileExistsError as error:
             raise click.ClickException(
-                f"{error.filename} is there already; choose another directory"
+                f"{error.filename} already exists; choose another directory"
             ) from error
         stack.callback(cluster.destroy)
         from twisted.internet import reactor
 
-        Performance(reactor, cluster, Story(), ends).run()
+        DemoRunner(reactor, cluster, Story(), ends).run()
 
 
-class Performance:
-    """The demo in a reactor of its own, and its end: by itself, by failure or by Ctrl-C."""
+class DemoRunner:
+    """Runs the demo in a reactor, and stops the nodes when it finishes, fails or is interrupted."""
 
     def __init__(self, reactor: Any, cluster: ProcessCluster, story: Story, ends: bool) -> None:
-        """Perform nothing yet; unless it `ends`, the cluster runs on after the demo."""
+        """Prepare the run. Unless `ends` is true, the cluster keeps running after the demo."""
         self._reactor = monotonic_reactor(reactor)
         self._cluster = cluster
         self._story = story
@@ -333,7 +334,7 @@ class Performance:
         self._failure: BaseException | None = None
 
     def run(self) -> None:
-        """Run the reactor until all is over and every node is stopped.
+        """Run the reactor until the demo has ended and every node has stopped.
 
         Raises:
             click.Abort: it was interrupted.
@@ -366,22 +367,22 @@ class Performance:
     def _stop(self) -> Deferred[None]:
         self._stopping = True
         if not self._playing.called:
-            # What it would say of nodes that are being stopped is misleading.
+            # Cancel the demo, because it would report the nodes that are being stopped as failures.
             self._failure = click.Abort()
             self._playing.cancel()
         return Deferred.fromCoroutine(end(self._cluster, self._story))
 
 
 async def end(cluster: ProcessCluster, story: Story) -> None:
-    """Stop all nodes in good order."""
+    """Stop all nodes gracefully."""
     if cluster.running:
         story.chapter("Stopping the nodes")
     await cluster.stop()
 
 
 async def invite(cluster: ProcessCluster, story: Story) -> None:
-    """Print what may be tried next."""
-    leader = await cluster.wait_for_leader(PATIENCE_SECONDS)
+    """Print commands that the user can try against the running cluster."""
+    leader = await cluster.wait_for_leader(TIMEOUT_SECONDS)
     node = cluster.nodes[leader]
     config = shlex.quote(str(node.config_path))
     raft, twistd = _pasted("raft"), _pasted("twistd")
@@ -391,7 +392,7 @@ async def invite(cluster: ProcessCluster, story: Story) -> None:
     story.chapter(
         f"The cluster's page is at http://{other.place.host}:{other.place.port + PORTS_ABOVE[-1]}/"
     )
-    story.chapter("The cluster runs on. In another terminal you may try:")
+    story.chapter("The cluster is still running. In another terminal you can try:")
     commands = (
         f"{raft} status --config {config}",
         f"{raft} kv get SNOWMAN --config {config}",
@@ -402,12 +403,12 @@ async def invite(cluster: ProcessCluster, story: Story) -> None:
     )
     for command in commands:
         story.line(command)
-    story.chapter("Press Ctrl-C here to end the nodes that were started here")
+    story.chapter("Press Ctrl-C here to stop the nodes that the demo started")
     story.line(f"The last two commands kill the leader, {leader}, and start it again.")
 
 
 def _pasted(program: str) -> str:
-    """Return how a shell finds `program` of this installation."""
+    """Return the shell word that runs this installation's `program`: its name or its full path."""
     mine = Path(sys.executable).parent / program
     found = shutil.which(program)
     if found and mine.exists() and Path(found).samefile(mine):
@@ -420,6 +421,6 @@ def _interrupted(*_: object) -> None:
 
 
 def named_characters() -> list[tuple[str, int]]:
-    """Return name and code point of each character whose name is no formula."""
+    """Return the name and code point of each character without a generated name."""
     names = ((unicodedata.name(chr(point), ""), point) for point in range(sys.maxunicode + 1))
     return [(name, point) for name, point in names if name and not name.startswith(ALGORITHMIC)]

@@ -98,9 +98,9 @@ raft completion fish > ~/.config/fish/completions/raft.fish
 
 
 def add_examples(command: click.Command, path: str) -> None:
-    """End the help of `command`, and that of its subcommands, with their examples."""
+    """Append the examples to the help of `command` and of its subcommands."""
     if lines := [f"  {line}" for line in EXAMPLES if f"{line} ".startswith(f"{path} ")]:
-        # The first character tells click to keep the lines as they are.
+        # The backspace character tells click not to rewrap the lines.
         own = (command.epilog or "").partition("\b\nExamples:")[0].rstrip()
         command.epilog = "\n".join([own, "", "\b", "Examples:", *lines]).lstrip("\n")
     if isinstance(command, click.Group):

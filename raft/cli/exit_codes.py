@@ -1,4 +1,4 @@
-"""Commands whose exit code is a verdict: wrong input needs another one than 1 or 2."""
+"""Exit codes of commands that use 1 and 2 for a verdict, and therefore 3 for invalid input."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ BAD_INPUT = 3
 
 
 class BadInput(click.ClickException):
-    """What was given to judge, or the command line, is wrong."""
+    """The input to be checked, or the command line, is invalid."""
 
     exit_code = BAD_INPUT
 
 
 class _BadCommandLine(click.UsageError):
-    """An option is wrong: 2, with which others end then, is a verdict here."""
+    """A usage error that exits with 3, because click's usual code 2 is a verdict here."""
 
     exit_code = BAD_INPUT
 
 
-class JudgingCommand(click.Command):
-    """A command whose wrong options end with an exit code of their own."""
+class VerdictCommand(click.Command):
+    """A command whose exit code is a verdict, so that usage errors exit with `BAD_INPUT`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the options."""

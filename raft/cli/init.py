@@ -1,4 +1,4 @@
-"""raft init: write the configuration files of a new cluster, each line explained."""
+"""raft init: write the commented configuration files of a new cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from raft.cli.certs import authority_in
 from raft.cli.cluster_options import json_option
-from raft.cli.json_output import tell
+from raft.cli.json_output import print_result
 from raft.config import NodeConfig, parse_config, read_tables
 from raft.config.machines import directory_with
 from raft.config.node_files import PORT_END, NodePlace, content, is_loopback, places, write_file
@@ -33,10 +33,13 @@ NODES_END = 100
 
 
 def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
-    """Return where node `number` is to be: beside the others on this machine, or on its own host.
+    """Return the id, host and port of the joining node `number`.
+
+    On the loopback interface its port follows those of the other nodes. On a host of its own it
+    uses the first port.
 
     Raises:
-        BadConfiguration: there is more than one host, or a port would not be in [1, 65536).
+        BadConfiguration: more than one host is given, or a port would be outside [1, 65536).
     """
     if len(hosts) != 1:
         raise BadConfiguration("--join writes one node's file; give --host once")
@@ -48,10 +51,10 @@ def newcomer(number: int, base_port: int, hosts: Sequence[str]) -> NodePlace:
 
 @frozen
 class Model:
-    """The file of a member, which the file of a node that joins follows.
+    """An existing member's configuration file, which is the template for a joining node's file.
 
     Attributes:
-        tables: its content as it is written, without defaults.
+        tables: the parsed TOML as it is written, without defaults.
     """
 
     number: int
@@ -60,7 +63,7 @@ class Model:
 
     @classmethod
     def found_in(cls, directory: Path) -> Model | None:
-        """Return the first node's file, or None if there is none that can be read."""
+        """Load the lowest-numbered node's file; return None if there is none or it is invalid."""
         for number in range(1, NODES_END):
             if (path := directory / f"node{number}.toml").is_file():
                 try:
@@ -68,18 +71,18 @@ class Model:
                         number, read_tables(path), tomllib.loads(decode_text(path.read_bytes()))
                     )
                 except BadConfiguration as error:
-                    click.echo(f"raft: no option is taken from {error}", err=True)
+                    click.echo(f"raft: cannot copy settings from {error}", err=True)
                     break
         return None
 
     @property
     def host(self) -> str:
-        """The host at which the others reach it."""
+        """The host at which other nodes reach this member."""
         peers = self.config.advertise.peers
         return (peers and parse_dial(peers).host) or "localhost"
 
     def settings_for(self, place: NodePlace) -> dict[str, dict[str, Any]]:
-        """Return the values that a node at `place` takes over, by table."""
+        """Return the settings that the new node at `place` inherits, by table."""
         own = ("id", "cluster", "machine", "machine_path")
         node = {key: value for key, value in self.tables["node"].items() if key not in own}
         directory = node["data_directory"]
@@ -91,7 +94,7 @@ class Model:
         return {"node": node | {"data_directory": renamed}, **shared}
 
     def report_others(self, path: Path, text: str) -> None:
-        """Name the keys that this file has and the new one lacks, such as those of encryption."""
+        """Warn about keys that this file sets and the new one lacks, such as for encryption."""
         new = tomllib.loads(text)
         missing = [
             f"{table}.{key}"
@@ -101,8 +104,8 @@ class Model:
             if key not in new.get(table, {})
         ]
         if missing:
-            said = f"{self.config.path} also sets {', '.join(missing)}; add what {path} needs"
-            click.echo(f"raft: {said}", err=True)
+            message = f"{self.config.path} also sets {', '.join(missing)}; add what {path} needs"
+            click.echo(f"raft: {message}", err=True)
 
 
 @click.command()
@@ -119,7 +122,10 @@ class Model:
     type=click.IntRange(0, PORT_END - 1),
     default=7000,
     show_default=True,
-    help="Ports for peers begin above it, those for clients 1000 and for HTTP 2000 higher.",
+    help=(
+        "Peer ports start at this port plus 1. Client ports are 1000 higher, and HTTP ports 2000 "
+        "higher."
+    ),
 )
 @click.option(
     "--host",
@@ -140,7 +146,7 @@ class Model:
 @click.option("--machine", default="kv", show_default=True, help="The state machine.")
 @click.option("--tls", is_flag=True, help="Use mutual TLS; write certificates into DIRECTORY/tls.")
 @click.option(
-    "--allow-plaintext", is_flag=True, help="Let nodes on several hosts talk without encryption."
+    "--allow-plaintext", is_flag=True, help="Allow unencrypted connections between hosts."
 )
 @json_option
 def init(
@@ -157,12 +163,12 @@ def init(
 ) -> None:
     """Write the configuration files of a new cluster into DIRECTORY.
 
-    It overwrites nothing, and prints the commands that start the nodes.
+    The command never overwrites a file. It prints the commands that start the nodes.
 
-    With --join it writes one file, for a node that joins a running cluster: start the node, then
-    run `raft join`. --host is then the host of this node, and is required unless the others are on
-    the loopback. The other options, the data directory, the access file, the timings and the limits
-    follow the files in DIRECTORY.
+    With --join it writes a single file, for a node that will join a running cluster: start the
+    node, then run `raft join`. --host is then the new node's host, and is required unless the other
+    nodes are on the loopback interface. The other options, the data directory, the access file, the
+    timings and the limits are derived from the existing files in DIRECTORY.
     """
     model = None if joining is None else Model.found_in(directory)
     if model is not None:
@@ -172,8 +178,8 @@ def init(
     hosts = [host[1:-1] if host[:1] + host[-1:] == "[]" else host for host in hosts]
     _check_encryption(hosts, tls, allow_plaintext)
     try:
-        founders = places(nodes, base_port, hosts) if joining is None else []
-        everyone = founders if joining is None else [newcomer(joining, base_port, hosts)]
+        first_members = places(nodes, base_port, hosts) if joining is None else []
+        everyone = first_members if joining is None else [newcomer(joining, base_port, hosts)]
     except BadConfiguration as error:
         raise click.UsageError(str(error)) from None
     paths = [directory / f"{place.id}.toml" for place in everyone]
@@ -182,7 +188,7 @@ def init(
     code = _machine_path(machine, directory)
     settings = model.settings_for(everyone[0]) if model else {}
     texts = [
-        content(place, founders, cluster, machine, start, tls, code, settings)
+        content(place, first_members, cluster, machine, start, tls, code, settings)
         for place, start in zip(everyone, starts, strict=True)
     ]
     for path, text in zip(paths, texts, strict=True):
@@ -195,11 +201,11 @@ def init(
     if model is not None:
         model.report_others(paths[0], texts[0])
     if as_json:
-        tell(True, "", files=[str(path) for path in paths], commands=starts)
+        print_result(True, "", files=[str(path) for path in paths], commands=starts)
         return
     _explain(directory, starts)
     if tls:
-        _explain_tls(directory / TLS_DIRECTORY, founders)
+        _explain_tls(directory / TLS_DIRECTORY, first_members)
     if joining is not None:
         _explain_join(paths[0], directory / TLS_DIRECTORY / "admin.pem" if tls else None)
 
@@ -207,17 +213,19 @@ def init(
 def _check_absent(paths: Sequence[Path]) -> None:
     for path in paths:
         if os.path.lexists(path):
-            raise click.ClickException(f"{path} is there already; choose another directory")
+            raise click.ClickException(f"{path} already exists; choose another directory")
 
 
 def _explain_join(path: Path, admin: Path | None) -> None:
     join = f"raft join --config {shlex.quote(str(path))} -e ADDRESS"
     join += f" --certificate {shlex.quote(str(admin))}" if admin else ""
-    click.echo(f"\nThen let it join, through any member's address for clients:\n\n    {join}")
+    click.echo(
+        f"\nThen add it to the cluster, where ADDRESS is any member's client address:\n\n    {join}"
+    )
 
 
 def _machine_path(machine: str, directory: Path) -> str:
-    """Return the way from `directory` to the machine's module, if nodes would not find it."""
+    """Return `node.machine_path` relative to `directory`; empty if nodes find the module anyway."""
     here, others = Path(os.path.abspath(directory)), [Path.cwd()]
     for path in sorted(directory.glob("node*.toml")):
         with suppress(BadConfiguration):
@@ -227,12 +235,12 @@ def _machine_path(machine: str, directory: Path) -> str:
 
 
 def _like_the_others(model: Model, **options: Any) -> list[Any]:
-    """Return the values of `options`; those that were not typed come from another node's file."""
+    """Return the values of `options`, taking those that were not given from `model`."""
     source = click.get_current_context().get_parameter_source
     if source("hosts") is ParameterSource.DEFAULT and not is_loopback(model.host):
         raise click.UsageError(
             f"{model.config.node.id} is at {model.host}, and could not reach a node on the "
-            "loopback; give the new node's --host"
+            "loopback interface; give the new node's --host"
         )
     found = _options_of(model.config, model.number)
     found["tls"] &= source("allow_plaintext") is ParameterSource.DEFAULT
@@ -241,7 +249,7 @@ def _like_the_others(model: Model, **options: Any) -> list[Any]:
 
 
 def _options_of(config: NodeConfig, number: int) -> dict[str, Any]:
-    """Return the options that lead to the file of node `number`."""
+    """Return the `raft init` options that would have produced `config` for node `number`."""
     node, peers = config.node, parse_listen(config.listen.peers)
     found = {"cluster": node.cluster, "machine": node.machine, "tls": bool(config.credentials)}
     above = number if is_loopback(peers.host) else 1
@@ -250,11 +258,11 @@ def _options_of(config: NodeConfig, number: int) -> dict[str, Any]:
 
 def _check_encryption(hosts: Sequence[str], tls: bool, allow_plaintext: bool) -> None:
     if tls and allow_plaintext:
-        raise click.UsageError("--allow-plaintext would undo --tls; give one of them")
+        raise click.UsageError("--allow-plaintext would undo --tls; give only one of them")
     beyond = [host for host in hosts if not is_loopback(host)]
     if beyond and not (tls or allow_plaintext):
         raise click.UsageError(
-            f"nodes at {beyond[0]} would talk without encryption; give --tls, or give "
+            f"nodes at {beyond[0]} would communicate without encryption; give --tls, or give "
             "--allow-plaintext on a network that you trust"
         )
 
@@ -267,25 +275,25 @@ def _write_certificates(
         return
     (node,) = nodes
     path = directory / TLS_DIRECTORY / f"{node.id}.pem"
-    # The authority may be kept elsewhere, and have issued it there.
+    # The certificate may already have been issued elsewhere, where the CA is kept.
     if not path.exists():
         _, authority = authority_in(directory)
         if authority.cluster != cluster:
             raise click.UsageError(
-                f"the authority is another's; give --cluster {authority.cluster}"
+                f"the CA belongs to another cluster; give --cluster {authority.cluster}"
             )
         write_private(path, authority.issue(Principal(cluster, "peer", node.id), [node.host]))
 
 
-def _explain_tls(directory: Path, founders: Sequence[NodePlace]) -> None:
+def _explain_tls(directory: Path, first_members: Sequence[NodePlace]) -> None:
     click.echo(
-        f"\nEach node needs its own file of {directory}, and {AUTHORITIES_FILE}."
-        f"\nKeep {AUTHORITY_FILE} off the nodes: it can sign any name. Be the cluster's admin:\n"
+        f"\nEach node needs its own .pem file from {directory}, and {AUTHORITIES_FILE}."
+        f"\nKeep {AUTHORITY_FILE} off the nodes: it can sign any name. To connect as the admin:\n"
     )
     admin = os.path.abspath(directory / "admin.pem")
     click.echo(f"    export RAFT_CERTIFICATE={shlex.quote(admin)}")
-    if founders:
-        endpoints = ",".join(each.clients for each in founders)
+    if first_members:
+        endpoints = ",".join(each.clients for each in first_members)
         click.echo(f"    export RAFT_ENDPOINTS={shlex.quote(endpoints)}\n    raft status")
 
 

@@ -1,4 +1,4 @@
-"""Values as they are printed: JSON has neither bytes nor keys that are no text."""
+"""JSON input and output of the command line, including bytes and keys that are not strings."""
 
 from __future__ import annotations
 
@@ -11,22 +11,22 @@ from typing import Any, NoReturn
 import click
 
 
-def tell(as_json: bool, line: str, /, **facts: object) -> None:
-    """Print what was done: `line` for people, unless it is empty, or `facts` for programs."""
+def print_result(as_json: bool, line: str, /, **facts: object) -> None:
+    """Print a command's result: `facts` as JSON if `as_json`, otherwise `line` if not empty."""
     if as_json or line:
         click.echo(to_json(facts, indent=2) if as_json else line)
 
 
 def to_json(value: Any, indent: int | None = None) -> str:
-    """Write a plain value as JSON; bytes as text if they are UTF-8, else in base64."""
+    """Encode a plain value as JSON. Bytes become a string if they are UTF-8, otherwise base64."""
     return json.dumps(_shaped(value), ensure_ascii=False, indent=indent)
 
 
 def from_json(text: str) -> Any:
-    """Read JSON that a person wrote, and nothing that would be stored as something else.
+    """Parse JSON from the user, and reject anything that could not be stored unchanged.
 
     Raises:
-        ValueError: it is no JSON, a number is larger than any float, or a key stands twice.
+        ValueError: the text is not JSON, a number is not a finite float, or a key is duplicated.
     """
     return json.loads(
         text,
@@ -37,23 +37,23 @@ def from_json(text: str) -> Any:
 
 
 def finite_float(text: str) -> float:
-    """Return a number of JSON; raise ValueError if it is larger than any float."""
+    """Parse a JSON number as a float; raise ValueError if it overflows."""
     value = float(text)
     return value if math.isfinite(value) else refuse_constant(text)
 
 
 def refuse_constant(text: str) -> NoReturn:
-    """Raise ValueError for a word such as NaN."""
-    raise ValueError(f"{text[:60]} is no number that can be stored")
+    """Raise ValueError for a number that is not finite, such as NaN."""
+    raise ValueError(f"{text[:60]} is not a number that can be stored")
 
 
 def without_doubles(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Return an object of JSON; raise ValueError if a key stands twice."""
+    """Build a dict from the pairs of a JSON object; raise ValueError if a key is duplicated."""
     found = dict(pairs)
     if len(found) < len(pairs):
         names = [name for name, _ in pairs]
         twice = next(name for name in names if names.count(name) > 1)
-        raise ValueError(f"the key {twice[:60]!r} stands twice")
+        raise ValueError(f"the key {twice[:60]!r} appears twice")
     return found
 
 
@@ -80,7 +80,7 @@ def _key(key: Any) -> str:
 
 
 def moment(seconds: int) -> str:
-    """Return a wall clock's seconds since 1970 as people read them; a clock may say anything."""
+    """Format a Unix time as a UTC date, or as a number of seconds if it is out of range."""
     try:
         return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     except (ValueError, OverflowError, OSError):

@@ -14,19 +14,19 @@ from raft.security.keys import NO_KEYS, Keyring
 
 
 def key_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the argument `keys`: those of its options, or else of its --config."""
+    """Add the encryption options to a command, and pass it `keys` from them or from --config."""
 
     @click.option(
         "--encryption-keys",
         envvar="RAFT_ENCRYPTION_KEYS",
         type=click.Path(dir_okay=False),
-        help="The file of keys for encrypted data. [env: RAFT_ENCRYPTION_KEYS]",
+        help="The file with the encryption keys. [env: RAFT_ENCRYPTION_KEYS]",
     )
     @click.option(
         "--encryption-command",
         envvar="RAFT_ENCRYPTION_COMMAND",
         metavar="COMMAND",
-        help="A program that prints these keys. [env: RAFT_ENCRYPTION_COMMAND]",
+        help="A program that prints the encryption keys. [env: RAFT_ENCRYPTION_COMMAND]",
     )
     @functools.wraps(function)
     def called(*first: Any, **given: Any) -> Any:
@@ -45,7 +45,9 @@ def _chosen(path: str | None, command: str | None) -> Keyring:
         try:
             program, *arguments = shlex.split(command)
         except ValueError:
-            raise click.UsageError("--encryption-command is empty, or lacks a quote") from None
+            raise click.UsageError(
+                "--encryption-command is empty, or has an unclosed quote"
+            ) from None
         return Keyring.from_command([program, *arguments])
     config = click.get_current_context().params.get("config")
     return read_tables(config).read_keys() if config else NO_KEYS

@@ -9,7 +9,7 @@ import click
 
 from raft.cli.certs import unused
 from raft.cli.cluster_options import NODE_FILE, json_option
-from raft.cli.json_output import tell
+from raft.cli.json_output import print_result
 from raft.cli.progress import progress
 from raft.config import read_config
 from raft.security.keys import KEY_BYTES, Keyring, key_id
@@ -21,37 +21,43 @@ from raft.storage.files import RealFiles, failure
 
 @click.group()
 def keys() -> None:
-    """Make and change the keys that encrypt log, snapshots and backups."""
+    """Create and rotate the keys that encrypt logs, snapshots and backups."""
 
 
 @keys.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, resolve_path=True))
 @json_option
 def new(file: Path, as_json: bool) -> None:
-    """Put a new key at the top of FILE; former keys stay below it.
+    """Add a new key at the top of FILE; previous keys stay below it.
 
-    From its next start on, a node writes new segments and snapshots with it.
+    After its next restart, a node encrypts new log segments and snapshots with the new key.
     """
     former = b""
     if file.exists():
-        # Any other file must stay as it is.
+        # Parsing raises an error if this is not a key file, so that no other file is overwritten.
         Keyring.from_file(file)
         former = read_guarded(file, secret=True).removeprefix(b"\xef\xbb\xbf")
     else:
         unused(file)
     id = key_id(key := secrets.token_bytes(KEY_BYTES))
     write_private(file, f"{key.hex()}  # {id}\n".encode() + former)
-    said = f"Wrote the key {id} into {file}. Keep a copy: without it the data is lost."
-    tell(as_json, said, file=str(file), key_id=id)
+    message = (
+        f"Wrote the key {id} into {file}. Keep a copy: without the key, the encrypted data cannot "
+        "be read."
+    )
+    print_result(as_json, message, file=str(file), key_id=id)
 
 
 @keys.command()
-@click.option("-c", "--config", type=NODE_FILE, required=True, help="The stopped node's file.")
+@click.option(
+    "-c", "--config", type=NODE_FILE, required=True, help="The stopped node's configuration file."
+)
 @json_option
 def rewrite(config: Path, as_json: bool) -> None:
-    """Write a stopped node's log and snapshots again, as [encryption] says.
+    """Rewrite a stopped node's log and snapshots with its current [encryption] settings.
 
-    After it they need no former key. It needs space for a second copy, and may be interrupted.
+    Afterwards the node needs no previous key. The command needs disk space for a second copy, and
+    can safely be interrupted.
     """
     node = read_config(config)
     files = RealFiles(node.read_keys())
@@ -66,7 +72,9 @@ def rewrite(config: Path, as_json: bool) -> None:
         directory.release()
     id = files.keyring.writing_id
     left = [name for name in files.names(directory.path) if ".damaged-" in name]
-    said = f"Rewrote {count} files " + (f"with the key {id}." if id else "without encryption.")
+    message = f"Rewrote {count} files " + (f"with the key {id}." if id else "without encryption.")
     if left:
-        said += f" A repair has set these aside, and they stay as they are: {', '.join(left)}"
-    tell(as_json, said, count=count, key_id=id, unchanged=left)
+        message += (
+            f" These damaged files, which a repair set aside, were not rewritten: {', '.join(left)}"
+        )
+    print_result(as_json, message, count=count, key_id=id, unchanged=left)

@@ -22,18 +22,18 @@ PAGE = 1000
 
 
 class Context:
-    """What the options of one command say: which cluster, and how values are written."""
+    """The cluster that a command uses, and whether its values are JSON or plain text."""
 
     def __init__(self, cluster: Cluster, as_json: bool) -> None:
-        """Keep both."""
+        """Store the options."""
         self.cluster = cluster
         self.as_json = as_json
 
     def value(self, text: str, name: str) -> Any:
-        """Read a value of the command line.
+        """Parse the value of the command-line argument `name`.
 
         Raises:
-            click.BadParameter: it should be JSON, and is not.
+            click.BadParameter: JSON is expected, and `text` is not valid JSON.
         """
         if not self.as_json:
             return text
@@ -42,11 +42,12 @@ class Context:
         except (ValueError, RecursionError) as error:
             shown = text if len(text) <= 80 else f"{text[:77]}..."
             raise click.BadParameter(
-                f"{shown!r} is no JSON ({error}); a text needs quotes: '\"text\"'", param_hint=name
+                f"{shown!r} is not JSON ({error}); a string needs quotes: '\"text\"'",
+                param_hint=name,
             ) from error
 
     def text(self, value: Any) -> str:
-        """Write a value: text as it is unless JSON is asked for, everything else as JSON."""
+        """Format a value as JSON, except that strings and bytes are printed raw without --json."""
         if isinstance(value, str) and not self.as_json:
             return value
         if isinstance(value, bytes) and not self.as_json:
@@ -55,14 +56,16 @@ class Context:
 
     @contextmanager
     def connect(self) -> Iterator[BlockingClient]:
-        """Yield a client; a time-out says what it means for the caller."""
+        """Yield a client, and add advice to the timeout of a write whose outcome is unknown."""
         try:
             with self.cluster.connect() as client:
                 yield client
         except Timeout as error:
             if not error.appended:
                 raise
-            raise click.ClickException(f"{error} Read before you write again.") from error
+            raise click.ClickException(
+                f"{error} Check whether the write was applied before you retry it."
+            ) from error
 
 
 def _command(function: Callable[..., int]) -> click.Command:
@@ -79,7 +82,7 @@ def _command(function: Callable[..., int]) -> click.Command:
 def kv() -> None:
     """Read and write keys of the key-value store or the coordination machine.
 
-    Values are text, or JSON with --json. Reads see every write that was answered before.
+    Values are text, or JSON with --json. By default, reads see every acknowledged write.
     """
 
 
@@ -87,10 +90,13 @@ def kv() -> None:
 @click.option(
     "--consistency",
     type=click.Choice(CONSISTENCIES),
-    help="How current the state must be; linearizable by default.",
+    help="The read consistency level; linearizable by default.",
 )
 @click.option(
-    "--max-age", type=float, metavar="SECONDS", help="The largest age in seconds, for bounded."
+    "--max-age",
+    type=float,
+    metavar="SECONDS",
+    help="The maximum staleness in seconds, for --consistency bounded.",
 )
 def get(context: Context, key: str, consistency: str | None, max_age: float | None) -> int:
     """Print the value of KEY; exit with 1 if there is none."""
@@ -117,7 +123,7 @@ def set_(context: Context, key: str, value: str) -> int:
 
 @click.argument("key")
 def delete(context: Context, key: str) -> int:
-    """Remove KEY; exit with 1 if it was not there."""
+    """Delete KEY; exit with 1 if it did not exist."""
     with context.connect() as client:
         if client.write(["delete", key]):
             return 0
@@ -127,7 +133,7 @@ def delete(context: Context, key: str) -> int:
 
 @click.argument("key")
 @click.argument("values", nargs=-1, required=True, metavar="[EXPECTED] NEW")
-@click.option("--absent", is_flag=True, help="Expect no value, and give only NEW.")
+@click.option("--absent", is_flag=True, help="Store NEW only if KEY does not exist; omit EXPECTED.")
 def cas(context: Context, key: str, values: tuple[str, ...], absent: bool) -> int:
     """Store NEW under KEY if the value is EXPECTED; otherwise exit with 1."""
     if len(values) != (1 if absent else 2):
@@ -147,7 +153,7 @@ def cas(context: Context, key: str, values: tuple[str, ...], absent: bool) -> in
 def scan(context: Context, prefix: str, limit: int | None, after: str | None) -> int:
     """Print the keys that begin with PREFIX, in order, each with its value.
 
-    Long lists are read in pages. Each page shows one moment, but the whole list does not.
+    Long lists are read in pages. Each page is consistent, but writes may happen between pages.
     """
     with context.connect() as client:
         left, last = limit, after
@@ -165,7 +171,7 @@ def scan(context: Context, prefix: str, limit: int | None, after: str | None) ->
 
 
 def _coordinates(client: BlockingClient) -> bool:
-    """Tell whether the machine is the coordination machine, whose keys have revisions."""
+    """Return whether the cluster runs the coordination machine, whose keys have revisions."""
     return usage_of(client) is not None
 
 

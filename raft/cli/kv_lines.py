@@ -1,7 +1,7 @@
-"""Keys and values as JSON Lines, without loss.
+"""Lossless encoding of keys and values as JSON Lines.
 
-A line is `{"key": KEY, "value": VALUE}`. What JSON does not have is an object with one tag; the
-first three are those of histories:
+A line is `{"key": KEY, "value": VALUE}`. A value that JSON cannot represent is written as an object
+with a single tag. History files use the first three of these tags too:
 
     {"$bytes": "00ff"}   {"$map": [[KEY, VALUE], ...]}   {"$float": "nan"}   {"$time": "2026-..."}
 """
@@ -22,13 +22,13 @@ from raft.cli.json_output import finite_float, refuse_constant, without_doubles
 FORM: Final = 'write {"key": KEY, "value": VALUE}'
 
 _UNSAFE: Final = re.compile("[\x7f-\x9f\u2028\u2029]")
-"""JSON allows these, but a terminal obeys them, or a reader takes them for line ends."""
+"""Characters that JSON allows, but that control a terminal or may be read as line ends."""
 
 _NOT_TEXT: Final = re.compile("[\ud800-\udfff]")
 
 
 def line_of(key: str | bytes, value: Any) -> bytes:
-    """Return the line of a key, with its line end."""
+    """Encode a key and its value as one line, including the newline."""
     text = _to_json({"key": _tagged(key), "value": _tagged(value)})
     return _UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", text).encode() + b"\n"
 
@@ -50,13 +50,13 @@ def _tagged(value: Any) -> Any:
 
 
 def numbered_lines(file: io.BufferedReader) -> Iterator[tuple[int, str]]:
-    """Yield the lines that are not blank, of UTF-8, or of UTF-16 with a byte order mark."""
+    """Yield the number and text of each non-blank line of UTF-8, or of UTF-16 with a BOM."""
     is_wide = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     errors = "surrogatepass" if is_wide else "surrogateescape"
     text = io.TextIOWrapper(file, "utf-16" if is_wide else "utf-8", errors)
     try:
         for number, line in enumerate(text, 1):
-            # Files that were joined have a byte order mark each.
+            # In concatenated files, each part may start with a byte order mark.
             if stripped := line.lstrip("\ufeff").strip():
                 yield number, stripped
     finally:
@@ -65,27 +65,31 @@ def numbered_lines(file: io.BufferedReader) -> Iterator[tuple[int, str]]:
 
 
 def pair_of(line: str) -> tuple[str | bytes, Any]:
-    """Return the key and value of a line.
+    """Decode a line into its key and value.
 
     Raises:
-        ValueError: it has none; the text says why.
+        ValueError: the line is invalid; the message says why.
     """
     if not line.isascii() and _NOT_TEXT.search(line):
-        raise ValueError("it is not UTF-8; convert the file")
+        raise ValueError("the line is not UTF-8; convert the file")
     try:
         found = _from_json(line)
     except json.JSONDecodeError as error:
         what = error.msg.removesuffix(" at")
-        raise ValueError(f"no JSON: {what} at column {error.colno}; {FORM} on one line") from None
+        raise ValueError(
+            f"invalid JSON: {what} at column {error.colno}; {FORM} on one line"
+        ) from None
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+        raise ValueError("the value is nested too deeply") from None
     if type(found) is not dict:
-        raise ValueError(f"it is no JSON object; {FORM}")
+        raise ValueError(f"the line is not a JSON object; {FORM}")
     if found.keys() != {"key", "value"}:
         names = ", ".join(repr(name)[:40] for name in list(found)[:5]) or "nothing"
-        raise ValueError(f"it has {names}; {FORM}")
+        raise ValueError(f"the object has {names}; {FORM}")
     if type(found["key"]) not in (str, bytes):
-        raise ValueError(f'the key {str(found["key"])[:40]} is no string and no {{"$bytes": HEX}}')
+        raise ValueError(
+            f'the key {str(found["key"])[:40]} is neither a string nor {{"$bytes": HEX}}'
+        )
     return found["key"], found["value"]
 
 
@@ -122,7 +126,7 @@ def _time(text: str) -> datetime:
 
 _TAGS: Final[dict[str, tuple[Callable[[Any], Any], str]]] = {
     "$bytes": (bytes.fromhex, "hexadecimal digits, two for each byte"),
-    "$map": (_map, "a list of [KEY, VALUE], with distinct keys that are no objects"),
+    "$map": (_map, "a list of [KEY, VALUE], with distinct keys that are not objects"),
     "$float": (
         lambda word: {"nan": float("nan"), "inf": math.inf, "-inf": -math.inf}[word],
         '"nan", "inf" or "-inf"',

@@ -1,4 +1,4 @@
-"""raft kv import and raft kv export: all keys from and to JSON Lines."""
+"""raft kv import and raft kv export: transfer keys from and to a JSON Lines file."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from msgspec import Raw
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
 from raft.cli.coordination import usage_of
-from raft.cli.json_output import tell
+from raft.cli.json_output import print_result
 from raft.cli.kv_lines import line_of, numbered_lines, pair_of
 from raft.cli.progress import progress
-from raft.cli.tables import harmless
+from raft.cli.tables import printable
 from raft.codec import COMMAND_LIMIT_BYTES, PLAIN, Codec
 from raft.errors import (
     BadCommand,
@@ -36,19 +36,20 @@ from raft.errors import (
 from raft.formats.partial_files import open_partial, publish
 
 PAGE: Final = 1000
-"""The keys of one read, and between two updates of the progress bar."""
+"""The number of keys per read, and between two updates of the progress bar."""
 
 _HEAD: Final = struct.Struct("<QI")
-"""Before each command in the temporary file: the number of its line, and its size."""
+"""The header of each command in the temporary file: its line number and its size."""
 
 
 @frozen
 class Store:
-    """What a cluster's machine takes.
+    """The size limits of a cluster's state machine, and the commands that store a value in it.
 
     Attributes:
-        codec: has the node's limit for a command.
-        value_bytes: the largest value of the coordination machine; None for the key-value store.
+        codec: enforces the node's size limit for a command.
+        value_bytes: the coordination machine's size limit for a value; None for the key-value
+            store.
     """
 
     codec: Codec
@@ -56,7 +57,7 @@ class Store:
 
     @classmethod
     def of(cls, client: BlockingClient) -> Store:
-        """Ask the cluster; raise `click.ClickException` if its machine has no keys."""
+        """Fetch the limits; raise `click.ClickException` if the state machine has no keys."""
         try:
             has_keys = type(client.read(["scan", "", 1])) is list
         except (CommandError, CommandFailed, BadCommand):
@@ -69,7 +70,7 @@ class Store:
         return cls(codec, None if usage is None else usage["limits"]["value_bytes"])
 
     def commands(self, key: str | bytes, value: Any) -> list[bytes]:
-        """Return the encoded commands that store a value; raise the error that they would get."""
+        """Return the encoded commands that store `value`; raise if they would be refused."""
         encode = self.codec.encode
         if self.value_bytes is not None:
             from raft.machines.coordination.checks import name
@@ -87,7 +88,8 @@ class Store:
             except (CommandTooLarge, BadCommand):
                 if not count:
                     raise
-                # `append` can make a list larger, or one level deeper, than a command may be.
+                # `append` can build a list that is larger, or one level deeper, than one command
+                # may be. Such a list is stored as a `set` followed by appends.
                 count //= 2
             else:
                 rest = value[count:] if type(value) is list else ()
@@ -100,11 +102,11 @@ class Store:
     "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
 )
 def import_(cluster: Cluster, as_json: bool, file: Path) -> int:
-    """Store the keys of FILE, which has {"key": KEY, "value": VALUE} in each line.
+    """Import the keys of FILE, which has one {"key": KEY, "value": VALUE} per line.
 
-    All lines are checked before the first is written, in temporary space of about the size of the
-    file. Other keys stay. The import is not atomic; after a failure, run it again. A FILE of - is
-    read from standard input.
+    All lines are validated before the first is written, which needs temporary space of about the
+    file's size. Existing keys that are not in FILE are kept. The import is not atomic; after a
+    failure, run it again. If FILE is -, the keys are read from standard input.
     """
     shown = "standard input" if str(file) == "-" else str(file)
     with cluster.connect(sessions=True) as client, tempfile.TemporaryFile() as checked:
@@ -113,12 +115,14 @@ def import_(cluster: Cluster, as_json: bool, file: Path) -> int:
             keys = _check(cast("io.BufferedReader", source), shown, store, checked)
         checked.seek(0)
         _write(client, checked, shown, keys)
-    tell(as_json, harmless(f"Imported {_counted(keys)} from {shown}."), file=str(file), keys=keys)
+    print_result(
+        as_json, printable(f"Imported {_counted(keys)} from {shown}."), file=str(file), keys=keys
+    )
     return 0
 
 
 def _check(source: io.BufferedReader, shown: str, store: Store, checked: IO[bytes]) -> int:
-    """Write the commands for all lines to `checked`; return the number of lines."""
+    """Validate all lines, write their commands to `checked`, and return the number of keys."""
     keys = number = 0
     with progress("Checking", unit="keys") as done:
         try:
@@ -140,7 +144,7 @@ def _check(source: io.BufferedReader, shown: str, store: Store, checked: IO[byte
 
 
 def _write(client: BlockingClient, checked: IO[bytes], shown: str, keys: int) -> None:
-    """Write the checked commands; stop at the first that fails."""
+    """Send the validated commands to the cluster, and stop at the first that fails."""
     lines: deque[int] = deque()
 
     def commands() -> Iterator[Raw]:
@@ -151,7 +155,7 @@ def _write(client: BlockingClient, checked: IO[bytes], shown: str, keys: int) ->
 
     def rest(line: int) -> str:
         return (
-            f"The lines before {line} are written, and none after {max([line, *lines])}; "
+            f"The lines before {line} were imported, and none after {max([line, *lines])}; "
             "importing again is safe"
         )
 
@@ -178,9 +182,9 @@ def _write(client: BlockingClient, checked: IO[bytes], shown: str, keys: int) ->
 @click.option("--prefix", default="", help="Export only the keys that begin with this.")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
 def export(cluster: Cluster, as_json: bool, prefix: str, file: str) -> int:
-    """Write the keys as JSON Lines to the new file FILE, or to standard output.
+    """Export the keys as JSON Lines to the new file FILE, or to standard output.
 
-    They are read in pages. Each page shows one moment, but the whole export does not; for that, use
+    The keys are read in pages, and writes may happen between pages. For a consistent copy, use
     `raft backup`.
     """
     keys, is_on_screen = 0, file == "-" and sys.stdout.isatty()
@@ -195,7 +199,9 @@ def export(cluster: Cluster, as_json: bool, prefix: str, file: str) -> int:
                     keys += len(page)
                     done(keys)
     if file != "-":
-        tell(as_json, harmless(f"Exported {_counted(keys)} to {file}."), file=file, keys=keys)
+        print_result(
+            as_json, printable(f"Exported {_counted(keys)} to {file}."), file=file, keys=keys
+        )
     return 0
 
 
@@ -208,7 +214,7 @@ def _pages(client: BlockingClient, prefix: str | bytes) -> Iterator[list[Any]]:
 
 @contextmanager
 def _output(file: str) -> Iterator[IO[bytes]]:
-    """Yield where to write; a file gets its name only when it is whole and durable."""
+    """Yield the output stream. A file gets its final name only once it is complete and synced."""
     if file == "-":
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()

@@ -1,6 +1,6 @@
 """raft lock: run a command while this process holds a lock.
 
-`raft.cli.lock_guard` has the processes that stand between this one and the command.
+`raft.cli.lock_guard` implements the helper processes that supervise the command.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ NOT_GRANTED, LOST = 75, 76
 POLL_SECONDS: Final = 0.02
 
 _OWN_SIGNALS: Final = "CHLD CONT TSTP TTIN TTOU PIPE XFSZ URG ABRT BUS EMT FPE ILL SEGV SYS TRAP"
-"""Job control, and what the kernel says of this process itself."""
+"""Signals that are not forwarded: job control, and the kernel's signals about this process."""
 PASSED_ON: Final = CATCHABLE - {getattr(signal, f"SIG{name}", 0) for name in _OWN_SIGNALS.split()}
 
 
 class LockCommand(click.Command):
-    """A command that takes none of COMMAND's arguments for an option of its own."""
+    """A click command that never mistakes an argument of COMMAND for one of its own options."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Refuse a word with a dash behind the start of COMMAND, unless `--` came before that."""
+        """Reject an option-like word after the start of COMMAND, unless `--` precedes COMMAND."""
         options = (each for each in self.params if isinstance(each, click.Option))
         takes_value = {name for each in options if not each.is_flag for name in each.opts}
         words, positionals = iter(() if ctx.resilient_parsing else args), []
@@ -66,14 +66,19 @@ class LockCommand(click.Command):
     default=10,
     show_default=True,
     metavar="SECONDS",
-    help="How long the lock outlives this process.",
+    help="The lease's time to live: how long the lock stays held if this process dies.",
 )
-@click.option("--wait", "wait_seconds", type=Seconds(86_400), help="Wait no longer for the lock.")
+@click.option(
+    "--wait",
+    "wait_seconds",
+    type=Seconds(86_400),
+    help="Give up if the lock is not granted within this many seconds.",
+)
 @click.option("--no-wait", is_flag=True, help="Give up at once if the lock is held.")
 @click.option(
     "--leave-children",
     is_flag=True,
-    help="Release when COMMAND itself ends, and let its background processes run on.",
+    help="Release the lock when COMMAND itself exits, and leave its background processes running.",
 )
 @cluster_options
 def lock(
@@ -88,10 +93,11 @@ def lock(
 ) -> int:
     """Wait for the lock NAME, run COMMAND, and exit with its code. Put -- before COMMAND.
 
-    The lock is held until COMMAND and all its descendants have ended. RAFT_LOCK_TOKEN has the
-    fencing token. If the lease cannot be renewed, they all get SIGTERM, and SIGKILL a fifth of the
-    ttl later; the exit code is 76. It is 75 if the lock was not granted in time. The cluster needs
-    machine = "coordination", or a Coordinated class.
+    The lock is held until COMMAND and all its descendants have exited. The environment variable
+    RAFT_LOCK_TOKEN holds the fencing token. If the lease cannot be renewed, the processes get
+    SIGTERM, then SIGKILL a fifth of the ttl later, and the exit code is 76. The exit code is 75 if
+    the lock was not granted in time. The cluster needs machine = "coordination", or a Coordinated
+    class.
     """
     del as_json
     if no_wait and wait_seconds:
@@ -116,7 +122,7 @@ def lock(
 
 
 def _die_of_sigint() -> None:
-    """End so that a shell ends its script too: after any exit code it would go on."""
+    """Die of SIGINT, so that a calling shell aborts its script; after an exit it would continue."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.raise_signal(signal.SIGINT)
 
@@ -129,10 +135,12 @@ def _ignored_signals() -> list[int]:
 
 @define(eq=False)
 class Job:
-    """The command as this process sees it, through its guard. Make it before any signal handler.
+    """The user's command, which this process controls through the guard process.
+
+    Create it before installing any signal handler, because it records which signals are ignored.
 
     Attributes:
-        was_interrupted: whether this process got SIGINT while the command ran.
+        was_interrupted: whether this process received SIGINT while the command ran.
     """
 
     command: Sequence[str]
@@ -144,7 +152,7 @@ class Job:
     def run(self, token: int, lease: Any) -> int:
         """Run the command until none of its processes is left; return the exit code."""
         for number in PASSED_ON:
-            signal.signal(number, self._note_signal)
+            signal.signal(number, self._queue_signal)
         near, far = socket.socketpair()
         with near:
             with far:
@@ -157,14 +165,16 @@ class Job:
             case [int(status), *_]:
                 return status if status >= 0 else 128 - status
             case [cause, *_]:
-                said = f"{cause}, so the command was ended"
+                message = f"{cause}, so the command was terminated"
             case _:
-                said = "both helper processes of raft lock have died; the command may still run"
+                message = (
+                    "both helper processes of raft lock have died; the command may still be running"
+                )
         with suppress(OSError):
-            click.echo(f"raft: {said}", err=True)
+            click.echo(f"raft: {message}", err=True)
         return LOST
 
-    def _note_signal(self, number: int, _: object) -> None:
+    def _queue_signal(self, number: int, _: object) -> None:
         self.was_interrupted |= number == signal.SIGINT
         self._signals.append(number)
 
@@ -202,14 +212,14 @@ def _grace_seconds(lease: Any) -> float:
 
 
 def _deadline(lease: Any) -> float:
-    """Return when no process of the command may be left, by the guard's clock."""
+    """Return the time, on the guard's clock, by which all the command's processes must be gone."""
     # The clock is read first, so that a pause between the two readings makes the time earlier.
     read_at, seconds_left = now(), float(lease.seconds_left)
     return read_at + (min(seconds_left, _grace_seconds(lease)) if lease.is_lost else seconds_left)
 
 
 def _start_guard(descriptor: int) -> subprocess.Popen[bytes]:
-    """Start the guard with the socket `descriptor`, and all that the caller has passed down."""
+    """Start the guard, which inherits the socket `descriptor` and all inheritable descriptors."""
     inherited = [descriptor]
     for each in map(int, os.listdir("/dev/fd")) if os.path.isdir("/dev/fd") else range(1024):
         with suppress(OSError):

@@ -2,16 +2,16 @@
 
     raft lock             renews the lease, and sends its deadline and the signals that it gets
       relay               stays in the caller's process group, and so sees the group's signals
-        supervisor        leaves for a session of its own; adopts orphans; keeps the deadline
+        supervisor        starts its own session, adopts orphans, and enforces the deadline
           COMMAND         in the caller's process group and session, with the caller's terminal
 
 The supervisor outlives a SIGKILL or SIGSTOP of `raft lock` and of its whole group, and then ends
 the command. The relay does the same if the supervisor is killed. Both begin with all signals
 blocked.
 
-Messages are lines of JSON on a socket. `raft lock` sends an order (see `Supervisor`), and then
-`["deadline", time]` and `["signal", number]`. It gets one report, when no process is left: the
-command's `returncode`, or the reason for which the guard has ended the command.
+Messages are lines of JSON on a socket. `raft lock` first sends the order, which describes the
+command (see `Supervisor`), and then `["deadline", time]` and `["signal", number]` messages. When no
+process is left, it receives one report: the command's `returncode`, or why the guard terminated it.
 
 This file runs as a script without site packages, so it imports only the standard library.
 """
@@ -31,14 +31,14 @@ from typing import Any, Final, NoReturn
 
 CANNOT_RUN, NOT_FOUND = 126, 127
 STOP_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT})
-"""These go to the command's children too. Any other signal is for the command alone."""
+"""Signals that also go to the command's children. Any other goes only to the command itself."""
 CATCHABLE: Final = signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}
 
 POLL_SECONDS: Final = 0.1
-"""The longest wait: the timeout of a system call does not count while the host is suspended."""
+"""The longest single wait, because a system call's timeout pauses while the host is suspended."""
 
 SCAN_SECONDS: Final = 1.0
-"""How often descendants are looked for on a system that lets orphans escape."""
+"""How often to scan for descendants on a system where orphans cannot be adopted."""
 
 LEASE_ENDED: Final = "the lease could not be renewed"
 GUARD_KILLED: Final = "a helper process of raft lock was killed"
@@ -52,10 +52,10 @@ def now() -> float:
 
 
 class Channel:
-    """Lines of JSON on a socket.
+    """A socket that carries one JSON message per line.
 
     Attributes:
-        is_closed: whether the other side has ended.
+        is_closed: whether the other side has closed the connection.
     """
 
     def __init__(self, connection: socket.socket) -> None:
@@ -68,7 +68,7 @@ class Channel:
         return self.connection.fileno()
 
     def send(self, message: object) -> None:
-        """Send a message; `receive` reports a side that has ended."""
+        """Send a message. A closed connection is ignored here, and detected by `receive`."""
         with suppress(ConnectionError):
             self.connection.sendall(json.dumps(message).encode() + b"\n")
 
@@ -83,7 +83,7 @@ class Channel:
 
 
 def wait_for(*sources: Channel | int, seconds: float = POLL_SECONDS) -> None:
-    """Wait until one of `sources` can be read. Unlike `select`, it takes any descriptor."""
+    """Wait until one of `sources` is readable. Unlike `select`, `poll` accepts high descriptors."""
     poller = select.poll()
     for source in sources:
         poller.register(source, select.POLLIN)
@@ -91,13 +91,14 @@ def wait_for(*sources: Channel | int, seconds: float = POLL_SECONDS) -> None:
 
 
 class Descendants:
-    """The processes below this one.
+    """The descendants of this process.
 
     On Linux, orphans become children of this process, so none can escape. Elsewhere a process is
-    known only if `scan` has seen it while its parent lived.
+    tracked only if `scan` saw it while its parent was alive.
 
     Attributes:
-        statuses: for each child that is put in with None, its `returncode` once it has ended.
+        statuses: the `returncode` of each watched child, by process id. The caller adds a child
+            with the value None, and `reap` fills it in.
         adopts: whether orphans become children of this process.
     """
 
@@ -108,10 +109,10 @@ class Descendants:
         self._known: set[int] = set()
 
     def scan(self) -> dict[int, tuple[int, int]]:
-        """Return the parent and the process group of each, by process id.
+        """Return the parent and the process group of each descendant, by process id.
 
-        A parent comes before its children: a script that is signalled later than its child would
-        go on with its next line.
+        A parent comes before its children, because a script that is signalled after its child would
+        continue with its next line.
         """
         table = _process_table()
         children: dict[int, list[int]] = {}
@@ -128,7 +129,7 @@ class Descendants:
         return found
 
     def reap(self) -> bool:
-        """Collect the children that have ended; tell whether any descendant is left."""
+        """Reap the children that have exited, and return whether any descendant is left."""
         try:
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if self.statuses.get(ended[0], 0) is None:
@@ -141,7 +142,7 @@ class Descendants:
         return has_children or bool(self._known)
 
     def kill(self) -> None:
-        """Kill them all, also those that are forked meanwhile, and wait until they are gone."""
+        """Kill all descendants, including those forked meanwhile, and wait until they are gone."""
         pause_seconds = 0.001
         while self.reap():
             for pid in self.scan():
@@ -151,7 +152,7 @@ class Descendants:
 
 
 def _prctl(option: int, value: int) -> bool:
-    """Set an option of this process on Linux; tell whether that was possible."""
+    """Call Linux's prctl(2) for this process, and return whether it succeeded."""
     with suppress(ImportError, OSError, AttributeError):
         import ctypes
 
@@ -188,15 +189,15 @@ def _signal(pid: int, number: int) -> None:
 
 
 class Supervisor:
-    """Runs the command of an order, and ends all its processes before the deadline.
+    """Runs the command, and terminates all its processes before the deadline.
 
-    The order's keys:
+    The order, which is the first message from `raft lock`, has these keys:
 
-    - `command`, `environment`: the bytes of each string, as Latin-1.
-    - `ignored`, `blocked`: the signals that are so in the command.
-    - `deadline`: by `now`, when the lease comes into doubt. SIGKILL is sent then.
+    - `command`, `environment`: the bytes of each string, decoded as Latin-1.
+    - `ignored`, `blocked`: the signals to ignore and to block in the command.
+    - `deadline`: the earliest time, by `now`, at which the lease may expire. SIGKILL is sent then.
     - `grace_seconds`: how long before the deadline SIGTERM is sent.
-    - `leaves_children`: whether the command's own end is enough.
+    - `leaves_children`: whether to finish when the command exits, even if descendants remain.
     """
 
     def __init__(self, order: dict[str, Any], relay: Channel) -> None:
@@ -207,18 +208,18 @@ class Supervisor:
         self._pid = 0
         self._is_stopping = False
         self._signalled: dict[int, set[int]] = {}
-        """By stop signal, the processes that have had it while the command ran."""
+        """For each stop signal, the processes that received it while the command was running."""
 
     @property
     def _status(self) -> int | None:
         return self._processes.statuses[self._pid]
 
     def run(self) -> int | str:
-        """Return the command's `returncode`, or why it had to be ended."""
+        """Return the command's `returncode`, or the reason why it had to be terminated."""
         if self._seconds_left() <= 0:
             return LEASE_ENDED
         wakeup = _wake_at_sigchld()
-        # Where `ps` lists the processes, its own end would wake this one again and again.
+        # Where `ps` lists the processes, the SIGCHLD of each `ps` would wake this loop again.
         sources = (self._relay, wakeup) if self._processes.adopts else (self._relay,)
         self._start()
         while True:
@@ -238,7 +239,7 @@ class Supervisor:
                 os.read(wakeup, 1 << 12)
 
     def _seconds_left(self) -> float:
-        """Return the time until SIGTERM is due, or after that SIGKILL."""
+        """Return the time until SIGTERM is due or, once it has been sent, until SIGKILL is due."""
         grace_seconds: float = 0.0 if self._is_stopping else self._order["grace_seconds"]
         return self._deadline - grace_seconds - now()
 
@@ -248,7 +249,7 @@ class Supervisor:
             _execute(self._order)
         self._processes.statuses[self._pid] = None
         os.setsid()
-        # The group may have got these before the command was in it.
+        # The process group may have received these signals before the command was forked.
         for number in signal.sigpending() & STOP_SIGNALS:
             _signal(self._pid, number)
 
@@ -271,7 +272,7 @@ class Supervisor:
                     self._forward(number, group_has_it)
 
     def _forward(self, number: int, group_has_it: bool) -> None:
-        """Pass a signal on, so that each process that is to get it gets it once."""
+        """Forward a signal so that each target process receives it exactly once."""
         found = self._processes.scan()
         if self._status is not None:
             orphans = {pid for pid, (parent, _) in found.items() if parent not in found}
@@ -288,7 +289,7 @@ class Supervisor:
                 _signal(pid, number)
 
     def _signal_survivors(self, status: int) -> None:
-        """Pass the signal that has ended the command to the processes in other groups."""
+        """Forward the signal that killed the command to its descendants in other process groups."""
         signalled, self._signalled = self._signalled, {}
         for number, pids in signalled.items():
             if status in (-number, 128 + number):
@@ -298,7 +299,7 @@ class Supervisor:
 
 
 def _wake_at_sigchld() -> int:
-    """Return a descriptor that can be read when a child has ended."""
+    """Return a descriptor that becomes readable when a child exits."""
     reading, writing = os.pipe()
     for descriptor in (reading, writing):
         os.set_blocking(descriptor, False)
@@ -309,7 +310,7 @@ def _wake_at_sigchld() -> int:
 
 
 def _find(name: bytes) -> bytes:
-    """Return a program's path as a shell does: it passes over directories that it cannot search."""
+    """Search PATH for a program as a shell does, skipping directories that are not accessible."""
     if b"/" in name:
         return name
     paths = (os.path.join(os.fsencode(each), name) for each in os.get_exec_path())
@@ -319,7 +320,7 @@ def _find(name: bytes) -> bytes:
 
 
 def _execute(order: dict[str, Any]) -> NoReturn:
-    """Become the command, with the signals of `raft lock`'s caller."""
+    """Execute the command in this process, with the signal settings of `raft lock`'s caller."""
     code = CANNOT_RUN
     command = [each.encode("latin-1") for each in order["command"]]
     try:
@@ -349,11 +350,12 @@ def _execute(order: dict[str, Any]) -> NoReturn:
 
 
 def _relay(messages: list[Any], wrapper: Channel, supervisor: Channel) -> None:
-    """Pass the messages of `raft lock` on, until it or the supervisor has ended."""
+    """Forward the messages of `raft lock` to the supervisor until either of them exits."""
     while True:
         for message in messages:
             if message[0] == "signal":
-                # This process has it only if it was sent to the whole group, as Ctrl-C is.
+                # The relay has the signal pending only if it was sent to the whole process group,
+                # as Ctrl-C is.
                 group_has_it = message[1] in signal.sigpending()
                 if group_has_it:
                     signal.sigwait({message[1]})
@@ -367,7 +369,7 @@ def _relay(messages: list[Any], wrapper: Channel, supervisor: Channel) -> None:
 
 
 def main(descriptor: int) -> None:
-    """Take the order from the socket `descriptor`, carry it out, and report."""
+    """Read the order from the socket `descriptor`, run the command, and report its result."""
     os.set_inheritable(descriptor, False)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     wrapper = Channel(socket.socket(fileno=descriptor))
@@ -382,7 +384,7 @@ def main(descriptor: int) -> None:
         wrapper.send(Supervisor(order, Channel(far)).run())
         os._exit(0)
     far.close()
-    # These came before the command was in the group, so they must be passed on.
+    # These signals arrived before the command was in the process group, so they must be forwarded.
     for number in signal.sigpending() & STOP_SIGNALS:
         signal.sigwait({number})
     with near:

@@ -1,4 +1,4 @@
-"""raft log: look into the data directory of a stopped node."""
+"""raft log: inspect the data directory of a stopped node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import click
 from attrs import asdict
 
 from raft.cli.cluster_options import NODE_FILE, json_option
-from raft.cli.json_output import tell, to_json
+from raft.cli.json_output import print_result, to_json
 from raft.cli.key_options import key_options
 from raft.cli.progress import progress
 from raft.cli.tables import print_table, say
@@ -30,7 +30,7 @@ SHOWN: Final = 100
 
 @click.group()
 def log() -> None:
-    """Look into the data directory DIR of a stopped node. Nothing in it changes."""
+    """Inspect the data directory DIR of a stopped node, without changing it."""
 
 
 def _command(function: Callable[..., None]) -> click.Command:
@@ -43,7 +43,7 @@ def _command(function: Callable[..., None]) -> click.Command:
         "--config",
         type=NODE_FILE,
         envvar="RAFT_CONFIG",
-        help="The node's file, in place of DIR.",
+        help="The node's configuration file, instead of DIR.",
     )
     @json_option
     @key_options
@@ -51,7 +51,9 @@ def _command(function: Callable[..., None]) -> click.Command:
     def called(directory: str | None, config: Path | None, **given: Any) -> None:
         if directory is None:
             if config is None:
-                raise click.UsageError("give the node's data directory, or its file with --config")
+                raise click.UsageError(
+                    "give the node's data directory, or its configuration file with --config"
+                )
             directory = str(read_tables(config).node.data_directory)
         function(directory, **given)
 
@@ -68,9 +70,9 @@ def _command(function: Callable[..., None]) -> click.Command:
     help="Print at most this many entries.",
 )
 def show(directory: str, keys: Keyring, as_json: bool, start: int | None, limit: int) -> None:
-    """Print entries; the last ones by default, which may not be committed.
+    """Print log entries, by default the last ones, which may not be committed.
 
-    With --json each entry is one line, with its whole command.
+    With --json, each entry is printed on one line with its complete command.
     """
     with stopped_log(directory, keys) as found:
         first, end = found.survey.first_index, found.survey.last_index + 1
@@ -100,7 +102,7 @@ def _cells(entry: dict[str, object]) -> list[object]:
 
 @_command
 def stat(directory: str, keys: Keyring, as_json: bool) -> None:
-    """Print whose log it is, how far it reaches, and what takes the space."""
+    """Print the log's node and cluster, its range of entries, and its disk usage."""
     with progress("Reading"), stopped_log(directory, keys) as found:
         survey = found.survey
         kinds = Counter(
@@ -118,7 +120,7 @@ def stat(directory: str, keys: Keyring, as_json: bool) -> None:
         "log_file_bytes": sum(each.stat().st_size for each in Path(directory).glob("*.wal")),
         "snapshot_file_bytes": sum(each.stat().st_size for each in Path(directory).glob("*.snap")),
     }
-    tell(as_json, "", **facts)
+    print_result(as_json, "", **facts)
     for key, value in () if as_json else facts.items():
         say(f"{key.replace('_', ' '):21}" + to_json(value).strip("[]{}").replace('"', ""))
 
@@ -128,7 +130,7 @@ def verify(directory: str, keys: Keyring, as_json: bool) -> None:
     """Check every segment and snapshot against its checksums; exit with 1 if one is damaged."""
     with progress("Checking"):
         found = damages(directory, keys)
-    said = "\n".join(map(str, found)) or f"{directory} is whole."
-    tell(as_json, said, whole=not found, damages=[asdict(each) for each in found])
+    message = "\n".join(map(str, found)) or f"{directory} is intact."
+    print_result(as_json, message, whole=not found, damages=[asdict(each) for each in found])
     if found:
         raise click.ClickException(f"{directory} is damaged; see docs/howto/troubleshooting.md")

@@ -1,7 +1,7 @@
-"""The `raft` command itself: the list of subcommands, and how errors reach the user.
+"""The entry point of the `raft` command: its subcommands, and how errors are reported.
 
-Exit codes: 0 done, 1 the operation failed, 2 the command line is wrong, 130 interrupted. An
-error is one line on standard error that begins with `raft:`.
+The exit code is 0 on success, 1 if the operation failed, 2 for a usage error, and 130 after an
+interruption. An error is one line on standard error that begins with `raft:`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from raft.cli.examples import add_examples
-from raft.cli.tables import harmless
+from raft.cli.tables import printable
 from raft.errors import InvariantViolated, RaftError
 from raft.release import VERSION
 
@@ -25,22 +25,25 @@ DONE, FAILED, INTERRUPTED = 0, 1, 130
 
 COMMANDS: Mapping[str, tuple[str, str]] = {
     "init": ("raft.cli.init:init", "Write the configuration files of a new cluster."),
-    "certs": ("raft.cli.certs:certs", "Make, renew and explain certificates and tokens."),
-    "keys": ("raft.cli.keys:keys", "Make and change the keys that encrypt a node's data."),
-    "context": ("raft.cli.context:context", "Keep the options of each cluster under a name."),
-    "status": ("raft.cli.status:status", "Show the leader, and how far each node has come."),
+    "certs": ("raft.cli.certs:certs", "Create, renew and inspect certificates and tokens."),
+    "keys": ("raft.cli.keys:keys", "Create and rotate the keys that encrypt a node's data."),
+    "context": ("raft.cli.context:context", "Save each cluster's connection options under a name."),
+    "status": ("raft.cli.status:status", "Show the cluster's health and each node's progress."),
     "member": ("raft.cli.member:member", "Show and change the members of the cluster."),
     "members": ("raft.cli.member:members", "List the members, as `member list` does."),
-    "join": ("raft.cli.member:join", "Let a new node join a running cluster."),
-    "transfer": ("raft.cli.nodes:transfer", "Hand the leadership to another node."),
-    "snapshot": ("raft.cli.nodes:snapshot", "Let nodes take a snapshot."),
+    "join": ("raft.cli.member:join", "Add a new node to a running cluster."),
+    "transfer": ("raft.cli.nodes:transfer", "Transfer the leadership to another node."),
+    "snapshot": ("raft.cli.nodes:snapshot", "Make nodes take a snapshot."),
     "version": ("raft.cli.nodes:version", "Show the release of each node."),
-    "upgrade": ("raft.cli.upgrade:upgrade", "Finalize an upgrade, which ends the way back."),
+    "upgrade": (
+        "raft.cli.upgrade:upgrade",
+        "Finalize an upgrade, after which it cannot be rolled back.",
+    ),
     "backup": ("raft.cli.backup:backup", "Save the state of a running cluster to a file."),
-    "restore": ("raft.cli.backup:restore", "Replace the state of a running cluster by a backup."),
-    "recover": ("raft.cli.recover:recover", "Let one survivor go on after a lost majority."),
-    "skip": ("raft.cli.skip:skip", "Skip a command at which all servers stop."),
-    "log": ("raft.cli.log:log", "Look into the data directory of a stopped node."),
+    "restore": ("raft.cli.backup:restore", "Replace the state of a running cluster with a backup."),
+    "recover": ("raft.cli.recover:recover", "Force a new one-node cluster after quorum loss."),
+    "skip": ("raft.cli.skip:skip", "Skip a log entry that crashes or hangs every node."),
+    "log": ("raft.cli.log:log", "Inspect the data directory of a stopped node."),
     "replay": ("raft.cli.replay:replay", "Run a stopped node's log through the installed code."),
     "kv": ("raft.cli.kv:kv", "Read and write the built-in key-value store."),
     "sql": ("raft.cli.sql.group:sql", "Query, load and dump the replicated SQLite database."),
@@ -48,23 +51,26 @@ COMMANDS: Mapping[str, tuple[str, str]] = {
     "watch": ("raft.cli.coordination:watch", "Print each change of a key or directory."),
     "coordination": ("raft.cli.coordination:coordination", "List leases, locks, queues, timers."),
     "timers": ("raft.cli.timers:timers", "List, cancel and resume the timers of a class."),
-    "write": ("raft.cli.write_read:write", "Send any state machine a command, as JSON."),
-    "read": ("raft.cli.write_read:read", "Send any state machine a query, as JSON."),
-    "demo": ("raft.cli.demo:demo", "Run a cluster in this terminal and lose a leader."),
-    "check": ("raft.cli.check:check_", "Judge whether a history is linearizable."),
+    "write": ("raft.cli.write_read:write", "Send a JSON command to any state machine."),
+    "read": ("raft.cli.write_read:read", "Send a JSON query to any state machine."),
+    "demo": ("raft.cli.demo:demo", "Run a cluster in this terminal and kill its leader."),
+    "check": ("raft.cli.check:check_", "Check whether a history is linearizable."),
     "chaos": ("raft.cli.chaos:chaos", "Test a new cluster under faults."),
     "bench": ("raft.cli.bench:bench", "Measure a cluster's writes and reads."),
-    "completion": ("raft.cli.completion:completion", "Let bash, zsh or fish complete commands."),
+    "completion": (
+        "raft.cli.completion:completion",
+        "Print the completion script for bash, zsh or fish.",
+    ),
 }
-"""Each subcommand: where it is, and its line in `raft --help`.
+"""The import path and the summary in `raft --help` of each subcommand.
 
-The line stands here so that help imports none of them: some import Twisted, which takes longer
-than everything else together.
+The summaries are repeated here so that the help imports no subcommand. Some of them import Twisted,
+which takes longer than everything else together.
 """
 
 
 class LazyGroup(click.Group):
-    """A group that imports a subcommand when it is asked for."""
+    """A group that imports a subcommand only when it is used."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the subcommands in the order in which a newcomer needs them."""
@@ -80,7 +86,7 @@ class LazyGroup(click.Group):
             raise InvariantViolated(f"{module}:{name} is no command")
         add_examples(command, f"raft {cmd_name}")
         for each in getattr(command, "commands", {}).values():
-            # click wraps a summary that it is given, and cuts off one that it derives.
+            # click wraps an explicit summary, but truncates one that it derives from the docstring.
             each.short_help = each.get_short_help_str(limit=sys.maxsize)
         return command
 
@@ -103,9 +109,9 @@ class LazyGroup(click.Group):
 )
 @click.version_option(VERSION, prog_name="raft")
 def raft() -> None:
-    """A replicated state machine: write files, look at a cluster, use it.
+    """Set up, inspect, administer and use a Raft cluster.
 
-    A node itself is run by `twistd raft --config node.toml`.
+    To run a node, use `twistd raft --config node.toml`.
     """
 
 
@@ -113,10 +119,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and exit with its code."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # What a terminal's encoding does not have is still told.
+            # Characters that the terminal's encoding lacks are escaped instead of raising an error.
             stream.reconfigure(errors="backslashreplace")
     code = run(arguments)
-    # Else the interpreter searches all modules for garbage, only to end afterwards.
+    # Without this, the interpreter would run a full garbage collection just before it exits.
     gc.freeze()
     sys.exit(code)
 
@@ -131,35 +137,37 @@ def run(arguments: Sequence[str] | None = None) -> int:
             click.echo(error.format_message(), err=True)
             return error.exit_code
         where = error.ctx.command_path if error.ctx else "raft"
-        return _told(f"{_usage_text(error)} (see {where} --help)", error.exit_code)
+        return _report_error(f"{_usage_text(error)} (see {where} --help)", error.exit_code)
     except click.ClickException as error:
-        return _told(error.format_message(), error.exit_code)
+        return _report_error(error.format_message(), error.exit_code)
     except BrokenPipeError:
-        # The reader of the output, such as `head`, has seen enough; what is still buffered would
-        # raise once more when the interpreter flushes it.
+        # The reader of the output, such as `head`, has exited. Output that is still buffered would
+        # raise again when the interpreter flushes it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
     except (RaftError, OSError) as error:
-        return _told(str(error), FAILED)
+        return _report_error(str(error), FAILED)
     except (click.Abort, KeyboardInterrupt):
-        return _told("interrupted", INTERRUPTED)
+        return _report_error("interrupted", INTERRUPTED)
     except Exception as error:
         if os.environ.get("RAFT_TRACEBACK"):
             raise
-        return _told(f"unexpected: {error!r}; RAFT_TRACEBACK=1 shows where", FAILED)
+        return _report_error(
+            f"unexpected error: {error!r}; set RAFT_TRACEBACK=1 to see the traceback", FAILED
+        )
     return code if isinstance(code, int) else DONE
 
 
 def _usage_text(error: click.UsageError) -> str:
-    """Return what is wrong with the command line; a value may have been taken for an option."""
+    """Return a usage error's message, with a hint if a value may have been parsed as an option."""
     text = error.format_message()
     parameters = error.ctx.command.params if error.ctx else []
     takes_values = any(isinstance(each, click.Argument) for each in parameters)
     if isinstance(error, click.NoSuchOption) and takes_values:
-        return f"{text.rstrip('.')}; a value that begins with - goes behind --, after all options"
+        return f"{text.rstrip('.')}; put a value that begins with - after all options and --"
     return text
 
 
-def _told(message: str, code: int) -> int:
-    click.echo(f"raft: {harmless(' '.join(message.split()))}", err=True)
+def _report_error(message: str, code: int) -> int:
+    click.echo(f"raft: {printable(' '.join(message.split()))}", err=True)
     return code

@@ -23,9 +23,9 @@ from raft.cli.cluster_options import (
     run,
     wait_option,
 )
-from raft.cli.json_output import tell, to_json
+from raft.cli.json_output import print_result, to_json
 from raft.cli.progress import progress
-from raft.cli.tables import harmless, print_table
+from raft.cli.tables import print_table, printable
 from raft.config import NodeConfig, read_config
 from raft.config.addresses import refuse_everywhere
 from raft.errors import (
@@ -47,7 +47,7 @@ CONNECT_SECONDS = 3.0
 Change = Callable[["RaftClient", float], Awaitable[None]]
 
 _wait = wait_option(
-    WAIT_SECONDS, "How many seconds the change may take; a new server has to catch up first."
+    WAIT_SECONDS, "Seconds to wait for the change; a new node has to catch up first."
 )
 
 
@@ -57,9 +57,10 @@ def member() -> None:
 
 
 def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> bool:
-    """Carry out one change, and explain a failure.
+    """Carry out one membership change, and explain a failure.
 
-    With a `newcomer`, see that the leader reaches it, and return whether it is a learner there.
+    If `newcomer` is the id of an added node, verify that the leader is connected to it, and return
+    whether it is a learner.
     """
 
     async def work(client: RaftClient) -> int:
@@ -68,11 +69,11 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
         except Timeout as error:
             if not error.appended:
                 raise
-            otherwise = f"{error} It may still go on: see raft member list."
+            otherwise = f"{error} The change may still be in progress: see raft member list."
             raise click.ClickException(await _describe_joining(client) or otherwise) from error
         except ConfigurationInProgress as error:
             if joining := await _describe_joining(client):
-                raise click.ClickException(f"nothing is done, because {joining}") from error
+                raise click.ClickException(f"nothing was done, because {joining}") from error
             raise
         return 0
 
@@ -80,13 +81,16 @@ def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str
         with progress("Changing the members"):
             run(cluster, work)
     except ConfigurationAbandoned as error:
-        hint = f"The leader's log says whether it could connect to {error.server}, and where."
+        hint = (
+            f"The leader's log shows whether it could connect to {error.server}, and at which "
+            "address."
+        )
         raise click.ClickException(f"{error} {hint}") from error
     return bool(newcomer) and _await_connection(cluster, newcomer)
 
 
 async def _describe_joining(client: RaftClient) -> str:
-    """Say which node the change in progress is waiting for; nothing if that is not known."""
+    """Describe the node for which a membership change is waiting; return "" if it is not known."""
     try:
         status: Any = await client.leader_status()
     except RaftError:
@@ -95,18 +99,23 @@ async def _describe_joining(client: RaftClient) -> str:
     if row is None:
         return ""
     if row["connected"]:
-        return f"{row['id']} is still catching up, and joins after that: see raft member list."
+        return f"{row['id']} is still catching up, and will join afterwards: see raft member list."
     return (
         f"{row['id']} has not joined yet: the leader has no connection with it at "
         f"{readable(row['peer_address'])} ({row.get('refusal') or 'nothing answers there'}). "
-        "Start it at that address. If it stays silent, the leader cancels the change by itself."
+        "Start it at that address. If it stays unreachable, the leader cancels the change "
+        "automatically."
     )
 
 
 def _await_connection(cluster: Cluster, id: str) -> bool:
-    """Return whether a member is a learner; raise unless the leader reaches it.
+    """Wait until the leader is connected to the member `id`, and return whether it is a learner.
 
-    Adding a listed member changes nothing, so a change that has succeeded does not show that.
+    Adding a node that is already a member succeeds without any change, so a successful change does
+    not prove that the node is reachable.
+
+    Raises:
+        click.ClickException: the leader has no connection to the member.
     """
     deadline = time.monotonic() + CONNECT_SECONDS
     with cluster.connect() as client:
@@ -130,16 +139,18 @@ def _check_move(cluster: Cluster, id: str, clients: str) -> None:
     """Warn unless the member answers at its new address. It may be started there afterwards."""
     (row,) = ask_all(cluster, {clients: id})
     if row.status is None or row.id != id:
-        cause = row.error or f"that is {row.id}"
-        said = f"{id} does not answer there yet ({cause}). Start it with these addresses."
-        click.echo(harmless(said), err=True)
+        cause = row.error or f"the node there is {row.id}"
+        message = (
+            f"{id} does not answer at its new address yet ({cause}). Start it with these addresses."
+        )
+        click.echo(printable(message), err=True)
 
 
 def fields(id: str, peers: str, clients: str) -> dict[str, object]:
-    """Return a member as the client takes it.
+    """Return a member in the form that the client's membership methods accept.
 
     Raises:
-        BadConfiguration: nobody could reach it at an address.
+        BadConfiguration: an address is invalid, or is a wildcard that cannot be connected to.
     """
     for address in (peers, clients):
         try:
@@ -150,9 +161,13 @@ def fields(id: str, peers: str, clients: str) -> dict[str, object]:
 
 
 def _change(
-    name: str, *parameters: str, told: str, asks: str = ""
+    name: str, *parameters: str, success: str, asks: str = ""
 ) -> Callable[[Any], click.Command]:
-    """Make a subcommand of `raft member` that carries out one change, after it `asks`."""
+    """Return a decorator that makes a `raft member` subcommand for one membership change.
+
+    `success` is printed at the end, and `asks` is the confirmation prompt, if there is one. Both
+    are formatted with the command's arguments.
+    """
 
     def made(function: Callable[..., Change]) -> click.Command:
         def called(cluster: Cluster, as_json: bool, wait_seconds: float, **given: Any) -> None:
@@ -160,7 +175,7 @@ def _change(
                 consent.ask(cluster, given.pop("yes"), given.pop("name"), asks.format(**given))
             newcomer = given["id"] if name not in ("remove", "move") else ""
             changed(cluster, function(**given), wait_seconds, newcomer)
-            tell(as_json, told.format(**given), change=name, id=given["id"])
+            print_result(as_json, success.format(**given), change=name, id=given["id"])
             if name == "move":
                 _check_move(cluster, given["id"], given["clients"])
 
@@ -175,39 +190,40 @@ def _change(
     return made
 
 
-@_change("add", "id", "peers", "clients", told="{id} is a voter of the cluster.")
+@_change("add", "id", "peers", "clients", success="{id} is a voter of the cluster.")
 def add(id: str, peers: str, clients: str) -> Change:
     """Add a running node as a voter.
 
-    PEERS and CLIENTS are the addresses of the node ID. It catches up as a learner first. If it does
-    not, nothing changes.
+    PEERS and CLIENTS are the peer and client addresses of the node ID. The node first catches up as
+    a learner. If it fails to catch up, the membership does not change.
     """
     return lambda client, seconds: client.add(fields(id, peers, clients), seconds)
 
 
-@_change("add-learner", "id", "peers", "clients", told="{id} is a learner of the cluster.")
+@_change("add-learner", "id", "peers", "clients", success="{id} is a learner of the cluster.")
 def add_learner(id: str, peers: str, clients: str) -> Change:
-    """Add a running node that does not vote.
+    """Add a running node as a learner, which does not vote.
 
-    PEERS and CLIENTS are the addresses of the node ID. It gets the log, and answers reads.
+    PEERS and CLIENTS are the peer and client addresses of the node ID. A learner replicates the log
+    and serves reads.
     """
     return lambda client, seconds: client.add_learner(fields(id, peers, clients), seconds)
 
 
-@_change("promote", "id", told="{id} is a voter of the cluster.")
+@_change("promote", "id", success="{id} is a voter of the cluster.")
 def promote(id: str) -> Change:
-    """Let the learner ID vote, once it has caught up."""
+    """Make the learner ID a voter, once it has caught up."""
     return lambda client, seconds: client.promote(id, seconds)
 
 
 @_change(
     "remove",
     "id",
-    told="{id} is removed from the cluster; stop it if it runs.",
+    success="{id} was removed from the cluster; stop it if it is still running.",
     asks="remove {id}?",
 )
 def remove(id: str) -> Change:
-    """Remove the node ID, dead or alive."""
+    """Remove the node ID, whether it is running or not."""
     return lambda client, seconds: client.remove(id, seconds)
 
 
@@ -217,13 +233,14 @@ def remove(id: str) -> Change:
     "id",
     "peers",
     "clients",
-    told="{id} has taken the place of {old}; stop {old}.",
-    asks="remove {old} for {id}?",
+    success="{id} has replaced {old}; stop {old}.",
+    asks="replace {old} with {id}?",
 )
 def replace(old: str, id: str, peers: str, clients: str) -> Change:
-    """Replace a member by a running node.
+    """Replace a member with a running node.
 
-    The node ID, at the addresses PEERS and CLIENTS, joins, and OLD is removed in the same step.
+    The node ID, with the peer address PEERS and the client address CLIENTS, is added, and OLD is
+    removed in the same membership change.
     """
     return lambda client, seconds: client.replace(old, fields(id, peers, clients), seconds)
 
@@ -233,21 +250,22 @@ def replace(old: str, id: str, peers: str, clients: str) -> Change:
     "id",
     "peers",
     "clients",
-    told="{id} is to be reached at {peers}, for clients at {clients}.",
+    success="{id} now has the peer address {peers} and the client address {clients}.",
 )
 def move(id: str, peers: str, clients: str) -> Change:
     """Change the addresses of a member.
 
-    The node ID should listen at PEERS and CLIENTS already, or be started with these addresses now.
+    The node ID should already listen at the peer address PEERS and the client address CLIENTS.
+    Otherwise, restart it with these addresses right afterwards.
     """
 
     async def change(client: RaftClient, seconds: float) -> None:
-        told: Any = await client.leader_status()
-        known = {row["id"]: row["voter"] for row in told["members"]}
+        status: Any = await client.leader_status()
+        known = {row["id"]: row["voter"] for row in status["members"]}
         if id not in known:
             raise NotFound(f"no member is called {id!r}; members are {', '.join(known)}")
         moved = {**fields(id, peers, clients), "voter": known[id]}
-        index = told["configuration_index"]
+        index = status["configuration_index"]
         await client.set_configuration([moved], seconds, expected_index=index)
 
     return change
@@ -258,16 +276,16 @@ def move(id: str, peers: str, clients: str) -> Change:
 def list_(cluster: Cluster, as_json: bool) -> None:
     """List the members as the leader knows them."""
     with cluster.connect() as client:
-        told: dict[str, Any] = client.leader_status()
+        status: dict[str, Any] = client.leader_status()
     if as_json:
         keys = ("leader", "configuration_index", "joint", "target", "members")
-        click.echo(to_json({key: told.get(key) for key in keys}, indent=2))
+        click.echo(to_json({key: status.get(key) for key in keys}, indent=2))
         return
-    listed = told.get("members") or ()
+    listed = status.get("members") or ()
     rows = [
         (
             row["id"],
-            f"{row['role']}, leads" if row["id"] == told["leader"] else row["role"],
+            f"{row['role']}, leader" if row["id"] == status["leader"] else row["role"],
             "yes" if row["connected"] else "no",
             *(readable(row["peer_address"]), readable(row["client_address"])),
         )
@@ -285,13 +303,13 @@ _own_file = click.option(
     "path",
     type=NODE_FILE,
     required=True,
-    help="The new node's file, without [[members]].",
+    help="The new node's configuration file, which must have no [[members]].",
 )
 
 
 @click.command()
 @cluster_options_with("--to", config=_own_file)
-@click.option("--learner", is_flag=True, help="Never let it vote.")
+@click.option("--learner", is_flag=True, help="Add the node as a learner, which does not vote.")
 @click.option("--replace", "old", metavar="ID", help="Remove this member in the same step.")
 @consent.consent_options
 @_wait
@@ -305,13 +323,13 @@ def join(
     name: str | None,
     wait_seconds: float,
 ) -> None:
-    """Let the node of CONFIG join a running cluster, through any of its members.
+    """Add the node that --config describes to a running cluster, through any member.
 
-    Start it first, with `twistd raft --config CONFIG`: it waits to be added. Its id and
-    addresses come from its file. No other file changes.
+    Start the node first with `twistd raft --config FILE`; it then waits to be added. Its id and
+    addresses are read from that file. The other nodes' files need no change.
     """
     if learner and old:
-        raise click.UsageError("--learner and --replace exclude each other")
+        raise click.UsageError("give --learner or --replace, not both")
     if cluster.endpoints is DEFAULT_ENDPOINTS:
         raise click.UsageError("name a member of the cluster: give --endpoint, or use a context")
     node = read_config(path)
@@ -324,10 +342,11 @@ def join(
             "admin's certificate, such as admin.pem"
         )
     if not (is_typed("endpoints") or is_typed("context")):
-        # The file is all that was typed, so a variable or the current context must agree with it.
+        # Only the file was given on the command line, so the cluster from the environment or the
+        # current context must match it.
         evolve(cluster, expected=Expected(path, node.node.cluster)).verified()
     if old:
-        consent.ask(cluster, yes, name, f"remove {old} for {node.node.id}?")
+        consent.ask(cluster, yes, name, f"replace {old} with {node.node.id}?")
     elif name is not None:
         consent.check_name(cluster, True, name)
 
@@ -342,18 +361,21 @@ def join(
     # The node that replaces a learner is a learner too.
     is_learner = changed(cluster, change, wait_seconds, node.node.id)
     role = "learner" if learner or is_learner else "voter"
-    tell(as_json, f"{node.node.id} is a {role} of the cluster.", change="join", id=node.node.id)
+    print_result(
+        as_json, f"{node.node.id} is a {role} of the cluster.", change="join", id=node.node.id
+    )
 
 
 def newcomer_of(node: NodeConfig) -> dict[str, object]:
-    """Return what a node's file says of it as a member.
+    """Return the member fields for the joining node that `node` configures.
 
     Raises:
-        BadConfiguration: with those members the node would found a cluster of its own.
+        BadConfiguration: the file lists members, so the node would bootstrap its own cluster.
     """
     if node.members:
         raise BadConfiguration(
-            f"{node.path}: [[members]]: a node that joins has none, or it would found a cluster "
-            "with them; remove them, and start the node with an empty data directory"
+            f"{node.path}: [[members]]: a joining node must list no members, or it would "
+            "bootstrap a new cluster with them; remove them, and start the node with an empty "
+            "data directory"
         )
     return fields(node.node.id, node.advertise.peers, node.advertise.clients)

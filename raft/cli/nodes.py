@@ -1,4 +1,4 @@
-"""raft transfer, snapshot and version: small orders to running nodes."""
+"""raft transfer, raft snapshot and raft version: simple requests to running nodes."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import click
 from raft.blocking import BlockingClient
 from raft.cli.all_nodes import gather
 from raft.cli.cluster_options import Cluster, cluster_options, wait_option
-from raft.cli.json_output import tell, to_json
+from raft.cli.json_output import print_result, to_json
 from raft.cli.progress import progress
-from raft.cli.tables import harmless, print_table
+from raft.cli.tables import print_table, printable
 from raft.errors import NotFound, RaftError, Timeout, cause_of
 from raft.release import VERSION
 from raft.transport.endpoints import readable
@@ -22,23 +22,23 @@ from raft.transport.endpoints import readable
 @click.argument("id", default="")
 @cluster_options
 def transfer(cluster: Cluster, as_json: bool, id: str) -> None:
-    """Hand the leadership to the voter ID, or to the one with the longest log."""
+    """Transfer the leadership to the voter ID, or to the voter with the longest log."""
     with cluster.connect() as client:
         before, _ = client.leader()
         try:
             leader = before if before == id else client.transfer_leadership(id)
         except Timeout as error:
-            if error.appended or not (said := _why_not_taken(client, id)):
+            if error.appended or not (message := _why_not_taken(client, id)):
                 raise
-            raise click.ClickException(said) from error
+            raise click.ClickException(message) from error
     if id and leader != id:
         raise click.ClickException(f"{leader} won the election, not {id}; try again")
-    said = "leads already" if leader == before else f"leads in place of {before}"
-    tell(as_json, harmless(f"{leader} {said}."), leader=leader, previous=before)
+    message = "is already the leader" if leader == before else f"took over as leader from {before}"
+    print_result(as_json, printable(f"{leader} {message}."), leader=leader, previous=before)
 
 
 def _why_not_taken(client: BlockingClient, id: str) -> str:
-    """Explain a failed transfer by the leader's status; return nothing if no leader answers."""
+    """Explain a failed transfer from the leader's status; return "" if no leader answers."""
     try:
         status: Any = client.leader_status()
     except RaftError:
@@ -47,38 +47,42 @@ def _why_not_taken(client: BlockingClient, id: str) -> str:
         each for each in status.get("problems", ()) if each["node"] and id in ("", each["node"])
     ]
     causes = "".join(f" {each['title']}." for each in problems) or " Try again."
-    return f"{id or 'the other voters'} did not take over, and {status['id']} leads.{causes}"
+    return (
+        f"{id or 'the other voters'} did not take over, and {status['id']} is still the "
+        f"leader.{causes}"
+    )
 
 
 @click.command()
 @click.argument("ids", nargs=-1, metavar="[ID]...")
-@wait_option(600.0, "How many seconds each node may take.")
+@wait_option(600.0, "Seconds to wait for each node.")
 @cluster_options
 def snapshot(cluster: Cluster, as_json: bool, ids: Sequence[str], wait_seconds: float) -> None:
-    """Let the nodes ID, or all of them, take a snapshot, one after the other.
+    """Take a snapshot on each node ID, or on all nodes, one at a time.
 
-    A snapshot shortens a node's log and its next start. For a copy to keep, use `raft backup`.
+    A snapshot shortens a node's log and speeds up its next start. To keep a copy of the state, use
+    `raft backup`.
     """
     found = gather(cluster)
-    # The leader names all members, so an address without a name is that of a former one.
+    # The leader lists all members, so an endpoint without an id belongs to a former member.
     has_leader = any(row.leads for row in found)
     rows = {row.id or row.address: row for row in found if row.id or not has_leader}
     if unknown := set(ids) - set(rows):
-        raise NotFound(f"no node is called {min(unknown)!r}; found were {', '.join(rows)}")
+        raise NotFound(f"no node is called {min(unknown)!r}; the nodes are {', '.join(rows)}")
     nodes = []
     for id in ids or rows:
         index, error = None, rows[id].error
         try:
-            with cluster.connect() as client, progress(f"Snapshot of {harmless(id)}"):
+            with cluster.connect() as client, progress(f"Snapshot of {printable(id)}"):
                 index = None if error else client.take_snapshot(rows[id].address, wait_seconds)
         except RaftError as failure:
             error = cause_of(failure)
         nodes.append({"id": id, "snapshot_index": index, "error": error})
         if not error and not as_json:
-            click.echo(harmless(f"{id} has a snapshot up to entry {index}."))
-    tell(as_json, "", nodes=nodes)
+            click.echo(printable(f"{id} has a snapshot up to entry {index}."))
+    print_result(as_json, "", nodes=nodes)
     if failed := [f"{each['id']}: {each['error']}" for each in nodes if each["error"]]:
-        raise click.ClickException(f"no snapshot of {'; '.join(failed)}")
+        raise click.ClickException(f"the snapshot failed on {'; '.join(failed)}")
 
 
 @click.command()
@@ -97,7 +101,7 @@ def version(cluster: Cluster, as_json: bool) -> None:
         rows = [
             (
                 each["id"] or readable(str(each["address"])),
-                "unreachable" if each["error"] else each["version"] or "not told",
+                "unreachable" if each["error"] else each["version"] or "unknown",
                 each["machine_version"] or "",
                 " to ".join(map(str, each["machine_versions"] or ())),
             )

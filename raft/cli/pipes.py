@@ -1,4 +1,4 @@
-"""The end of a command whose output has no reader any more."""
+"""Stopping a command when the reader of its standard output has exited."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from contextlib import contextmanager
 
 
 class _ReaderGone(BaseException):
-    """Ends the main thread's wait; no handler for errors of sockets takes it for its own."""
+    """Interrupts the main thread's wait. As a BaseException, it bypasses socket error handlers."""
 
 
 @contextmanager
 def while_output_is_read() -> Iterator[None]:
-    """Raise BrokenPipeError in the block when standard output's reader ends, without a write."""
+    """Raise BrokenPipeError in the block as soon as stdout's reader exits, even without a write."""
     if threading.current_thread() is not threading.main_thread() or not _is_piped():
         yield
         return

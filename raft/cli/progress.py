@@ -1,4 +1,4 @@
-"""A bar for long work, on standard error and only on a terminal."""
+"""A progress bar on standard error, which is shown only on a terminal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import contextmanager
 def progress(
     what: str, total: int | None = None, is_shown: bool = True, unit: str = ""
 ) -> Iterator[Callable[[int], object]]:
-    """Show that `what` goes on; yield the function that takes the bytes, or `unit`, done so far."""
+    """Show a bar labelled `what`; yield a function that takes the bytes or `unit` done so far."""
     if not is_shown or not sys.stderr.isatty():
         yield lambda _: None
         return

@@ -1,4 +1,4 @@
-"""A command's work in the reactor, and its end by Ctrl-C or SIGTERM."""
+"""Running a command's coroutine in the reactor, with cancellation by Ctrl-C or SIGTERM."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 import click
 
 END_SECONDS: Final = 5.0
-"""How long what is interrupted may take to end."""
+"""How long interrupted work may take to clean up."""
 
 Result = TypeVar("Result")
 
@@ -17,13 +17,12 @@ Result = TypeVar("Result")
 def perform(
     work: Callable[[Any], Coroutine[Any, Any, Result]], end_seconds: float = END_SECONDS
 ) -> Result:
-    """Run `work(reactor)` and return its result; a process can do so once.
+    """Run `work(reactor)` and return its result. This can be called only once per process.
 
-    Where the reactor is told to stop, the work is cancelled, and has `end_seconds` to remove what
-    it would leave behind.
+    If the reactor is stopped early, the work is cancelled and has `end_seconds` to clean up.
 
     Raises:
-        click.Abort: it was interrupted.
+        click.Abort: the work was interrupted.
         Exception: whatever `work` raises.
     """
     from twisted.internet.defer import Deferred
@@ -64,7 +63,7 @@ def perform(
     try:
         react(begun, [])
     except SystemExit:
-        # How `react` ends; the exit code is the caller's to give.
+        # `react` always ends with SystemExit, but the caller chooses the exit code.
         pass
     if interruptions:
         raise click.Abort

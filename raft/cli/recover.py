@@ -1,4 +1,4 @@
-"""raft recover: go on with the survivor of a cluster that has lost its majority for good."""
+"""raft recover: force a new one-node cluster from a survivor after a permanent quorum loss."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import click
 
 from raft.cli.cluster_options import json_option
-from raft.cli.json_output import moment, tell, to_json
+from raft.cli.json_output import moment, print_result, to_json
 from raft.cli.key_options import key_options
 from raft.cli.tables import print_table
 from raft.errors import BadConfiguration, RaftError
@@ -21,18 +21,28 @@ from raft.storage.repair.survey import recover as carry_out
 FAILED = 1
 
 Found = Survey | Wreck | RaftError
-"""What a survey tells of one directory."""
+"""The result of surveying one data directory: intact, damaged, or unreadable."""
 
 
 @click.command()
-@click.option("--survey", "only_survey", is_flag=True, help="Only show the content of each DIR.")
+@click.option("--survey", "only_survey", is_flag=True, help="Only show what each DIR contains.")
 @json_option
-@click.option("--peers", default="", metavar="ADDRESS", help="Where other servers will dial it.")
-@click.option("--clients", default="", metavar="ADDRESS", help="Where clients will dial it.")
+@click.option(
+    "--peers", default="", metavar="ADDRESS", help="A new peer address for the surviving node."
+)
+@click.option(
+    "--clients", default="", metavar="ADDRESS", help="A new client address for the surviving node."
+)
 @click.option("--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--cluster", "cluster_id", metavar="ID", help="Refuse unless DIR is of this cluster.")
-@click.option("--force", is_flag=True, help="Even if the survivors are a majority.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--cluster", "cluster_id", metavar="ID", help="Refuse unless DIR belongs to this cluster."
+)
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Recover even if the survivors are a majority, or the node is not a member.",
+)
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True)
 @key_options
 def recover(
@@ -47,11 +57,12 @@ def recover(
     force: bool,
     directories: Sequence[str],
 ) -> int:
-    """Let the stopped server with the first data directory DIR go on alone.
+    """Force a new one-node cluster from the stopped node whose data directory is the first DIR.
 
-    Only for a cluster that has lost a majority of its voters for good: writes that only the lost
-    ones had are gone. Name the directories of all other survivors after it; the command refuses if
-    one of them has more. Empty them afterwards, and let them join again as new servers.
+    Use this only if a majority of the voters is permanently lost: writes that only the lost nodes
+    had are gone. List the data directories of all other survivors after the first; the command
+    refuses if one of them has a more recent log. Afterwards, empty those directories and add their
+    nodes again with `raft join`.
     """
     if only_survey:
         return show(directories, as_json, keys)
@@ -66,26 +77,29 @@ def recover(
         command=shlex.join(["raft", "recover", *directories, *(["--force"] if force else [])]),
         force=force,
     )
-    for line in told(intended, others):
+    for line in describe_plan(intended, others):
         click.echo(line, err=as_json)
     if dry_run:
-        tell(as_json, "Nothing is done.", survivor=as_mapping(chosen), cluster_id=None)
+        print_result(as_json, "Nothing was done.", survivor=as_mapping(chosen), cluster_id=None)
         return 0
     if not yes:
         if not sys.stdin.isatty():
-            raise BadConfiguration("nobody can be asked here: look at --dry-run, then give --yes")
-        click.confirm("Recover it?", abort=True, err=as_json)
+            raise BadConfiguration(
+                "cannot prompt, because stdin is not a terminal; check --dry-run, then pass --yes"
+            )
+        click.confirm("Recover from this node?", abort=True, err=as_json)
     carry_out(intended, keys)
-    said = (
-        f"{chosen.identity.server_id} is cluster {intended.note.cluster_id} by itself. Start it; "
-        "then wipe the others, and let them join (raft join)."
+    message = (
+        f"{chosen.identity.server_id} is now the only member of cluster "
+        f"{intended.note.cluster_id}. Start it; then empty the data directories of the other "
+        "nodes, and add them with raft join."
     )
-    tell(as_json, said, survivor=as_mapping(chosen), cluster_id=intended.note.cluster_id)
+    print_result(as_json, message, survivor=as_mapping(chosen), cluster_id=intended.note.cluster_id)
     return 0
 
 
-def told(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]:
-    """Say what a recovery does, and what may be lost by it."""
+def describe_plan(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]:
+    """Return the lines that describe what a recovery will do, and which data may be lost."""
     found, id = intended.survey, intended.survey.identity.server_id
     gone = sorted(found.configuration.ids - {id})
     alive = {other.identity.server_id for other in others}
@@ -93,28 +107,35 @@ def told(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]:
     kept = f"Entries {found.committed + 1} to {found.last_index}"
     reached = f"entry {found.last_index} of term {found.last_term}"
     lines = [
-        f"{id} has the log up to {reached}, and goes on alone as {intended.note.cluster_id}.",
+        (
+            f"{id} has the log up to {reached}, and will continue alone as cluster "
+            f"{intended.note.cluster_id}."
+        ),
     ]
     if lost:
-        lines.append(f"Entries that only {' or '.join(lost)} had are lost, answered writes too.")
+        lines.append(
+            f"Entries that only {' or '.join(lost)} had are lost, including acknowledged writes."
+        )
     if found.is_repairing:
         lines.append(
-            f"What {id} had before its log was damaged is lost too: up to entry "
+            f"The entries that {id} had before its log was damaged are lost too: up to entry "
             f"{found.lost[1]} of term {found.lost[0]}."
         )
     if found.last_index > found.committed:
-        lines.append(f"{kept} are kept, though some of them may never have been answered.")
+        lines.append(f"{kept} are kept, although some of them may never have been acknowledged.")
     if alive:
         behind = ", ".join(sorted(alive))
         lines.append(
-            f"Empty the data directories of {behind} afterwards: {id} needs nothing of them."
+            f"Empty the data directories of {behind} afterwards: {id} needs no data from them."
         )
-    lines.append(f"Never start {', '.join(gone) or 'anybody'} with the old data directory again.")
+    lines.append(
+        f"Never start {', '.join(gone) or 'another node'} with the old data directory again."
+    )
     return lines
 
 
 def show(directories: Sequence[str], as_json: bool, keys: Keyring = NO_KEYS) -> int:
-    """Print what is in each directory; fail if one of them cannot be told."""
+    """Print a survey of each directory; return `FAILED` if one is damaged or unreadable."""
     found = list(look(directories, keys))
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))
@@ -149,7 +170,7 @@ def _print_surveys(found: Sequence[tuple[str, Found]]) -> None:
 
 
 def remarks(found: Sequence[tuple[str, Found]]) -> list[str]:
-    """Return what there is to say of single directories, and of the clusters they belong to."""
+    """Return notes about individual directories, followed by the nodes of each cluster."""
     lines = []
     clusters: dict[str, list[str]] = {}
     for path, each in found:
@@ -157,31 +178,32 @@ def remarks(found: Sequence[tuple[str, Found]]) -> list[str]:
             lines.append(_error_line(path, each))
             continue
         if isinstance(each, Wreck):
-            lines += left_of(path, each)
+            lines += describe_damage(path, each)
             continue
         clusters.setdefault(each.identity.cluster_id, []).append(each.identity.server_id)
         if each.is_pending:
-            lines.append(f"{path}: a recovery was begun; the next start finishes it")
+            lines.append(f"{path}: a recovery is pending; the node's next start completes it")
         if each.is_repairing:
             lines.append(
-                f"{path}: the log was damaged, and lacks what it had up to entry {each.lost[1]} of "
-                f"term {each.lost[0]}; until others send it, {each.identity.server_id} votes for "
-                "nobody who lacks it too, and stands for no election"
+                f"{path}: the log was damaged, and has lost entries up to entry {each.lost[1]} of "
+                f"term {each.lost[0]}; until other nodes resend them, {each.identity.server_id} "
+                "starts no election, and votes only for nodes that have them"
             )
         if each.divergence is not None:
             lines.append(
-                f"{path}: the state of this server has diverged, since entry "
-                f"{each.divergence.index}; it does not serve"
+                f"{path}: the state of this node has diverged since entry "
+                f"{each.divergence.index}, so it does not serve"
             )
         for note in each.recoveries:
             at = moment(note.recovered_at)
             members = ", ".join(sorted(note.previous_configuration.ids))
             lines.append(
                 f"{each.identity.server_id}: recovered {at} as cluster {note.cluster_id}, from "
-                f"{note.previous_cluster_id} with {members}, by: {note.command}"
+                f"cluster {note.previous_cluster_id} with the members {members}, by the command: "
+                f"{note.command}"
             )
     for cluster, servers in clusters.items():
-        lines.append(f"Of cluster {cluster or 'without an id'}: {', '.join(servers)}")
+        lines.append(f"Nodes of cluster {cluster or 'without an id'}: {', '.join(servers)}")
     return lines
 
 
@@ -189,25 +211,27 @@ def _error_line(path: str, error: Exception) -> str:
     return f"raft: {error}" if os.path.abspath(path) in str(error) else f"raft: {path}: {error}"
 
 
-def left_of(path: str, found: Wreck) -> list[str]:
-    """Say what is left in a damaged directory, and whether the other servers can repair it."""
+def describe_damage(path: str, found: Wreck) -> list[str]:
+    """Describe what is intact in a damaged directory, and whether other nodes can repair it."""
     id, salvaged = found.identity.server_id, found.salvaged
     good = ", ".join(f"{each.start} to {each.end - 1}" for each in salvaged.stretches)
-    lines = [_error_line(path, found.error), f"{id}: good are entries {good or 'none'}."]
+    lines = [_error_line(path, found.error), f"{id}: intact entries: {good or 'none'}."]
     if salvaged.last is not None:
         lines.append(
             f"{id}: its log went up to entry {salvaged.last[1]} of term {salvaged.last[0]}."
         )
-    lines += [f"{id}: damaged is {damage}" for damage in salvaged.damages]
+    lines += [f"{id}: damaged: {damage}" for damage in salvaged.damages]
     if found.helpless:
         lines.append(f"{id}: {found.helpless}")
     else:
-        lines.append(f"{id}: the others can repair it, with `repair = true` under [node].")
+        lines.append(
+            f"{id}: the other nodes can repair it; set `repair = true` under [node] and start it."
+        )
     return lines
 
 
 def as_mapping(each: Found) -> dict[str, object]:
-    """Return what is in a directory as plain values."""
+    """Return the survey of a directory as plain values for JSON output."""
     if isinstance(each, RaftError):
         return {"error": str(each)}
     if isinstance(each, Wreck):

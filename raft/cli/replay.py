@@ -14,7 +14,7 @@ import click
 from attrs import frozen
 
 from raft.cli.cluster_options import NODE_FILE, json_option
-from raft.cli.exit_codes import BadInput, JudgingCommand
+from raft.cli.exit_codes import BadInput, VerdictCommand
 from raft.cli.json_output import from_json
 from raft.cli.key_options import key_options
 from raft.cli.progress import progress
@@ -32,14 +32,14 @@ from raft.tools.replay.recording import FORMAT_VERSION, Header, Recording, Recor
 from raft.tools.replay.source import Source
 
 REPEAT_SECONDS: Final = 1.0
-"""A signal that follows another within this time must not interrupt the cleanup."""
+"""A second signal within this time is ignored, so that it cannot interrupt the cleanup."""
 
 _FILE: Final = click.Path(dir_okay=False)
 
 
 @frozen
 class _Request:
-    """The command line."""
+    """The parsed command line of `raft replay`."""
 
     directory: str | None
     config: Path | None
@@ -57,8 +57,8 @@ class _Request:
     keys: Keyring
 
 
-class _ReplayCommand(JudgingCommand):
-    """Ends with the exit code of bad input for all that is no verdict."""
+class _ReplayCommand(VerdictCommand):
+    """A command that exits with `BAD_INPUT` for every error that is not a verdict on the replay."""
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
@@ -78,46 +78,64 @@ class _ReplayCommand(JudgingCommand):
     "--config",
     type=NODE_FILE,
     envvar="RAFT_CONFIG",
-    help="The node's file, for its data directory, machine and keys. [env: RAFT_CONFIG]",
+    help=(
+        "Take the data directory, state machine and keys from this node configuration file. [env: "
+        "RAFT_CONFIG]"
+    ),
 )
-@click.option("--machine", metavar="NAME", help="Run this machine, such as kv or module:Class.")
+@click.option(
+    "--machine", metavar="NAME", help="Run this state machine, such as kv or module:Class."
+)
 @click.option(
     "--from",
     "first",
     type=click.IntRange(min=1),
     metavar="INDEX",
-    help="Start from the last snapshot before this entry, and record and compare from it on.",
+    help=(
+        "Start from the last snapshot before this entry, and record and compare from this entry on."
+    ),
 )
-@click.option("--to", "last", type=click.IntRange(min=0), metavar="INDEX", help="Stop after it.")
-@click.option("--query", metavar="JSON", help="Answer this query after the last entry.")
-@click.option("--migrate", is_flag=True, help="Then try the switch to a class's new schema.")
+@click.option(
+    "--to", "last", type=click.IntRange(min=0), metavar="INDEX", help="Stop after this entry."
+)
+@click.option("--query", metavar="JSON", help="Run this query after the last entry.")
+@click.option(
+    "--migrate",
+    is_flag=True,
+    help="After the last entry, try the migration to a replicated class's new schema.",
+)
 @click.option("--record", type=_FILE, help="Write the results to this new file.")
-@click.option("--plaintext", is_flag=True, help="Do not encrypt that file with the node's key.")
+@click.option("--plaintext", is_flag=True, help="Do not encrypt the recording with the node's key.")
 @click.option("--compare", type=_FILE, help="Compare the results with this recording.")
 @click.option(
     "--state-every",
     type=click.IntRange(min=0),
     metavar="ENTRIES",
-    help="Record a hash of the state this often; 0 neither records nor compares states.",
+    help=(
+        "Record a hash of the state every ENTRIES entries; with 0, states are neither recorded "
+        "nor compared."
+    ),
 )
-@click.option("--traceback", is_flag=True, help="Show where the machine's code raised.")
+@click.option(
+    "--traceback", is_flag=True, help="Show the tracebacks of exceptions in the state machine."
+)
 @json_option
 @key_options
 def replay(**given: Any) -> None:
     """Run a stopped node's snapshot and log through the installed code.
 
-    Nothing in the data directory changes. Name the node's file, or its data directory DIR and
-    --machine. The replay starts as early as the data allows, and is compared with each snapshot of
-    the node that it passes.
+    The data directory is not changed. Give the node's configuration file, or its data directory DIR
+    and --machine. The replay starts as early as the data allows. Its state is compared with each of
+    the node's snapshots that it passes.
 
     \b
     Exit codes:
       0  the code replays the data, and no difference was found
       1  a result or a state differs, a migration fails, or a node would stop
-      3  the data, the recording, the query or the command line is wrong
+      3  the data, the recording, the query or the command line is invalid
     """  # noqa: D301 - a backspace character tells click to keep the lines of a paragraph
     request = _Request(**given)
-    # What the machine prints must not mix with the report.
+    # Output of the state machine must not mix with the report.
     with _interruptible() as check_signals, redirect_stdout(sys.stderr):
         replayed = _replayed(request, check_signals)
     replayed.show(request.as_json, request.traceback)
@@ -127,7 +145,9 @@ def _replayed(request: _Request, check_signals: Callable[[], None]) -> Replayed:
     config = read_tables(request.config) if request.config else None
     directory = request.directory or (config and str(config.node.data_directory))
     if not directory:
-        raise click.UsageError("give the node's file with --config, or its DIR and --machine")
+        raise click.UsageError(
+            "give the node's configuration file with --config, or its DIR and --machine"
+        )
     query = None if request.query is None else _encoded_query(request.query)
     factory = _factory(request, config)
     with ExitStack() as stack:
@@ -161,7 +181,7 @@ def _encoded_query(argument: str) -> bytes:
         return ANY_SIZE.encode(from_json(text))
     except (ValueError, RecursionError) as error:
         raise click.UsageError(
-            f"--query {text[:80]!r} is no JSON ({error}); a text needs quotes: '\"text\"'"
+            f"--query {text[:80]!r} is not JSON ({error}); a string needs quotes: '\"text\"'"
         ) from error
 
 
@@ -175,13 +195,13 @@ def _writer(path: str, request: _Request, source: Source) -> RecordingWriter:
 
 
 def _factory(request: _Request, config: NodeConfig | None) -> run.MachineFactory:
-    """Import the machine's class; return what makes it as a node does, in another directory."""
+    """Import the state machine's class; return a factory that instantiates it as a node does."""
     try:
         kind = _machine_class(request.machine, config)
     except (ValueError, SystemExit) as error:
         if request.traceback:
             print_traceback(error)
-        raise BadConfiguration(f"the machine cannot be loaded: {error}") from error
+        raise BadConfiguration(f"the state machine cannot be loaded: {error}") from error
 
     def make(directory: str) -> tuple[object, Codec]:
         try:
@@ -190,8 +210,9 @@ def _factory(request: _Request, config: NodeConfig | None) -> run.MachineFactory
             if request.traceback:
                 print_traceback(error)
             raise BadConfiguration(
-                f"the machine cannot be made ({type(error).__name__}: {error}); a class that "
-                "implements IOnDiskStateMachine gets its directory, any other no argument"
+                f"the state machine cannot be created ({type(error).__name__}: {error}); a class "
+                "that implements IOnDiskStateMachine is called with its directory, and any other "
+                "with no arguments"
             ) from error
         codec = codec_of(machine)
         return machine, config.limited(codec) if config else codec
@@ -202,7 +223,7 @@ def _factory(request: _Request, config: NodeConfig | None) -> run.MachineFactory
 def _machine_class(name: str | None, config: NodeConfig | None) -> Callable[..., object]:
     if name is None:
         if config is None:
-            raise click.UsageError("give --machine, or the node's file with --config")
+            raise click.UsageError("give --machine, or the node's configuration file with --config")
         return config.machine_class()
     beside = [config.node.machine_path, config.path.absolute().parent] if config else []
     return load_machine(as_machine(name), [Path.cwd(), *filter(None, beside)])
@@ -210,10 +231,10 @@ def _machine_class(name: str | None, config: NodeConfig | None) -> Callable[...,
 
 @contextmanager
 def _interruptible() -> Iterator[Callable[[], None]]:
-    """End with `click.Abort` after a signal; yield a function that raises it if one came.
+    """Raise `click.Abort` after a signal; yield a function that raises it if a signal has arrived.
 
-    The handler's exception may be lost: the machine may catch it, and SQLite turns it into an error
-    of the statement. That error must not pass for the command's result.
+    The signal handler's own exception may be lost: the state machine may catch it, and SQLite turns
+    it into a statement error. That error must not be mistaken for the command's result.
     """
     times: list[float] = []
 

@@ -1,4 +1,4 @@
-"""The report of `raft replay`, for people and as JSON."""
+"""The report of `raft replay`, as text and as JSON."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from attrs import frozen
 
 from raft.cli.exit_codes import BadInput
 from raft.cli.json_output import to_json
-from raft.cli.tables import harmless
+from raft.cli.tables import printable
 from raft.codec import PLAIN, UNREADABLE
 from raft.errors import BadCommand, RaftError, from_wire
 from raft.formats.records import Kind
@@ -32,7 +32,7 @@ from raft.tools.replay.source import Source
 SHOWN: Final = 200
 """How many characters of a command or result are shown."""
 CONTEXT: Final = 40
-"""How many of them stand before the first one that differs, in a longer result."""
+"""In a long result, how many characters are shown before the first difference."""
 
 _LIBRARY: Final = (f"{Path(__file__).parents[1]}{os.sep}", "<frozen ", "<attrs ")
 
@@ -59,14 +59,14 @@ class Replayed:
         return cls(source, options, report, {index: _entry(source, index) for index in named})
 
     def show(self, as_json: bool, with_traceback: bool) -> None:
-        """Print the report; raise the `ClickException` with the verdict, unless all is well."""
+        """Print the report; raise `ClickException` with the verdict if the replay did not pass."""
         report = self.report
         if as_json:
             click.echo(to_json(self._facts(), indent=2))
         else:
             # With a query, standard output has nothing but the answer.
             for line in self._lines():
-                click.echo(harmless(line), err=self.options.query is not None)
+                click.echo(printable(line), err=self.options.query is not None)
             if report.answer is not None and not report.answer[0]:
                 click.echo(to_json(_value(report.answer[1])))
         for error in self._exceptions() if with_traceback else ():
@@ -171,7 +171,7 @@ class Replayed:
             index, error = report.first_exception
             yield (
                 f"{_count(report.exceptions, 'command')} raised an exception, first at entry "
-                f"{index}: {class_name(error)} in {_place(error)}."
+                f"{index}: {class_name(error)} in {_location(error)}."
             )
 
     def _agreements(self) -> Iterator[str]:
@@ -211,7 +211,7 @@ class Replayed:
             first = found.equal_index + 1
             finer = f" --from {first} --to {found.index} --state-every 1" * (found.kind == "state")
             yield (
-                f"  The cause is among {_entries(first, found.index)}. To name it, compare with a "
+                f"  The cause is among {_entries(first, found.index)}. To find it, compare with a "
                 f"recording of the other code or node{finer and ', made with'}{finer}."
             )
 
@@ -222,7 +222,10 @@ class Replayed:
         yield f"The replay stopped at entry {failed}."
         yield self._entry_line(failed)
         if failed <= newest:
-            yield f"The node itself starts after it; so does a replay with --from {newest + 1}."
+            yield (
+                "The node itself starts after this entry; so does a replay with --from "
+                f"{newest + 1}."
+            )
 
     def _entry_line(self, index: int) -> str:
         entry = self.entries[index]
@@ -241,13 +244,13 @@ def print_traceback(error: BaseException) -> None:
         if own or isinstance(cause, SyntaxError):
             text = "".join([*traceback.format_list(own), *traceback.format_exception_only(cause)])
             for line in ["Traceback (most recent call last):", *text.splitlines()]:
-                click.echo(harmless(line), err=True)
+                click.echo(printable(line), err=True)
             return
         cause = cause.__cause__
 
 
-def _place(error: BaseException) -> str:
-    """Return the last line of the application's own code before `error`, or else the last line."""
+def _location(error: BaseException) -> str:
+    """Return file:line of the application's innermost frame in `error`, or else of the last one."""
     frames = traceback.extract_tb(error.__traceback__)
     frame = next((each for each in frames[::-1] if not _is_library(each.filename)), frames[-1])
     return f"{frame.filename}:{frame.lineno}"
@@ -286,7 +289,7 @@ def _shown(outcome: Result) -> str:
 
 
 def _contrasted(one: Result, other: Result) -> tuple[str, str]:
-    """Return two outcomes as texts that show their difference."""
+    """Format two outcomes so that the strings show where they differ."""
     left, right = _shown(one), _shown(other)
     if left == right:
         # JSON shows bytes as text.
@@ -312,4 +315,4 @@ def _entries(first: int, last: int) -> str:
 def _text(failure: Exception) -> str:
     if isinstance(failure, RaftError):
         return "; ".join(map(str, failure.args)) or str(failure)
-    return f"{class_name(failure)} in {_place(failure)}"
+    return f"{class_name(failure)} in {_location(failure)}"

@@ -1,4 +1,4 @@
-"""raft skip: let no server execute a command at which all of them stop."""
+"""raft skip: make all nodes skip a log entry that crashes or hangs their state machine."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from attrs import frozen
 from raft.cli.all_nodes import Row, gather
 from raft.cli.cluster_options import Cluster, cluster_options, run
 from raft.cli.consent import check_name, consent_options
-from raft.cli.json_output import tell, to_json
+from raft.cli.json_output import print_result, to_json
 from raft.client import RaftClient
 from raft.errors import BadConfiguration, NotFound, Refused
 
@@ -22,11 +22,11 @@ SHOWN: Final = 200
 """How many characters of a command are shown."""
 
 _COMMAND: Final = (
-    "This command is lost on every server, for good. A client that repeats it gets an error."
+    "This command is permanently lost on every node. A client that retries it gets an error."
 )
 _SWITCH: Final = (
-    "The switch does not happen. The leader tries it again once every node has been restarted "
-    "after the skip, so correct the code first."
+    "The version switch does not happen. The leader tries it again once every node has been "
+    "restarted after the skip, so correct the code first."
 )
 CONSEQUENCES: Final = {
     "command": _COMMAND,
@@ -36,12 +36,12 @@ CONSEQUENCES: Final = {
     "restore": "The backup is not restored, and the state stays as it was.",
     "recovery": "The state machine's revived() is not called for this recovery.",
 }
-"""What it means to skip an entry, by the kinds that can be skipped."""
+"""The consequence of skipping an entry, for each kind of entry that can be skipped."""
 
 
 @frozen
-class Looked:
-    """What there is to know before an entry is skipped."""
+class SkipPlan:
+    """The entry to be skipped, and the status of every node."""
 
     entry: dict[str, object]
     rows: tuple[Row, ...]
@@ -63,7 +63,7 @@ class Looked:
 @click.command()
 @click.option("--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
 @consent_options
-@click.option("--force", is_flag=True, help="Even if a server has applied it.")
+@click.option("--force", is_flag=True, help="Skip the entry even if a node has already applied it.")
 @click.argument("index", metavar="INDEX", type=click.IntRange(min=1))
 @cluster_options
 def skip(
@@ -75,10 +75,11 @@ def skip(
     cluster: Cluster,
     as_json: bool,
 ) -> int:
-    """Skip the command, switch or restore of entry INDEX, at which all nodes stop.
+    """Skip the entry INDEX, which crashes or hangs every node that applies it.
 
-    At least a majority of the nodes must run with `twistd raft --config FILE --hold`. Start them as
-    usual afterwards. This loses the command, so look first for a release that can apply it.
+    The entry may be a command, a version switch or a restore. At least a majority of the nodes must
+    be running with `twistd raft --config FILE --hold`. Afterwards, restart them without --hold. The
+    command in the entry is lost, so first look for a release that can apply it.
     """
     timeout_seconds = cluster.timeout_seconds
     if not dry_run:
@@ -88,28 +89,32 @@ def skip(
         entry = await entry_at(client, index, timeout_seconds)
         if entry.get("kind") not in CONSEQUENCES:
             raise Refused(
-                f"entry {index} is no command but of kind {entry.get('kind')}, which runs no code "
-                "of the application and cannot be skipped"
+                f"entry {index} is not a command but of kind {entry.get('kind')}, which runs no "
+                "application code and cannot be skipped"
             )
-        looked = Looked(entry, tuple(gather(cluster)))
-        for line in told(looked):
+        plan = SkipPlan(entry, tuple(gather(cluster)))
+        for line in describe_plan(plan):
             click.echo(line, err=as_json)
-        check(looked, force)
+        check(plan, force)
         if dry_run or not (yes or confirmed()):
-            tell(as_json, "Nothing is done.", entry=entry, skipped_by=None)
+            print_result(as_json, "Nothing was done.", entry=entry, skipped_by=None)
             return 0 if dry_run else FAILED
         at = await client.skip(index, timeout_seconds)
-        said = f"Entry {at} says that entry {index} is skipped. Start the nodes as usual."
-        tell(as_json, said, entry=entry, skipped_by=at)
+        message = (
+            f"Entry {index} is skipped, as recorded in entry {at}. Restart the nodes without "
+            "--hold."
+        )
+        print_result(as_json, message, entry=entry, skipped_by=at)
         return 0
 
     return run(cluster, work)
 
 
 async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> dict[str, object]:
-    """Return the entry, as soon as anybody knows that it is committed.
+    """Fetch the entry `index`, retrying until a node knows that it is committed.
 
-    Held nodes have only just been started, as a rule, and know that after an election.
+    Nodes with --hold have usually just been started, and learn the commit index only after an
+    election.
     """
     from twisted.internet import reactor
     from twisted.internet.task import deferLater
@@ -127,49 +132,52 @@ async def entry_at(client: RaftClient, index: int, timeout_seconds: float) -> di
 
 
 def confirmed() -> bool:
-    """Ask the operator.
+    """Ask the operator to confirm the skip.
 
     Raises:
-        BadConfiguration: nobody does.
+        BadConfiguration: standard input is not a terminal.
     """
     if not sys.stdin.isatty():
-        raise BadConfiguration("nobody can be asked here: look at --dry-run, then give --yes")
+        raise BadConfiguration(
+            "cannot prompt, because stdin is not a terminal; check --dry-run, then pass --yes"
+        )
     try:
         return click.confirm("Skip it?", err=True)
     except click.Abort:
-        # Ctrl-C, or the end of the input: the reactor would take it for an unforeseen error.
+        # This is Ctrl-C or the end of the input, which the reactor would log as an unexpected
+        # error.
         return False
 
 
-def told(looked: Looked) -> list[str]:
-    """Say what is skipped, and what that means."""
-    entry = looked.entry
+def describe_plan(plan: SkipPlan) -> list[str]:
+    """Return the lines that describe the entry and the consequences of skipping it."""
+    entry = plan.entry
     shown = to_json(entry.get("command"))
     shown = shown if len(shown) <= SHOWN else f"{shown[:SHOWN]}..."
     what = f"{_words(entry.get('kind'))} of {entry.get('size_bytes', '?')} bytes"
     lines = [
-        f"Entry {looked.index} of term {entry.get('term')} is a {what}: {shown}",
+        f"Entry {plan.index} of term {entry.get('term')} is a {what}: {shown}",
         CONSEQUENCES[str(entry.get("kind"))],
     ]
-    if silent := looked.silent():
+    if silent := plan.silent():
         lines.append(
-            f"No answer came from {', '.join(silent)}: who has applied it will stop, and must join "
-            "again with empty directories."
+            f"No answer came from {', '.join(silent)}: any node that has already applied the "
+            "entry will stop, and must join again with an empty data directory."
         )
     return lines
 
 
-def check(looked: Looked, force: bool) -> None:
-    """Refuse what would stop servers that are well, unless it is forced.
+def check(plan: SkipPlan, force: bool) -> None:
+    """Refuse a skip that would stop healthy nodes, unless it is forced.
 
     Raises:
-        Refused: a server has the entry in its state.
+        Refused: a node has already applied the entry.
     """
-    if (past := looked.past()) and not force:
+    if (past := plan.past()) and not force:
         raise Refused(
-            f"entry {looked.index} could be applied by {', '.join(past)}: run that release on the "
-            "others, or let them join again with empty directories; with --force it is skipped, "
-            "and who has applied it will stop"
+            f"entry {plan.index} was applied successfully by {', '.join(past)}: run the same "
+            "release on the other nodes, or let them join again with empty data directories; "
+            "--force skips it anyway, and any node that has applied it will stop"
         )
 
 

@@ -1,4 +1,4 @@
-"""raft status: the leader, and how far each node has come."""
+"""raft status: show the cluster's health, each node's progress, and any problems."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raft.transport.endpoints import readable
 
 FAILING = 1
 REMARKED = ("diverged", "disputed")
-"""Problems that `_remark` tells with their remedy, also of nodes of older releases."""
+"""Kinds of problems that `_print_remarks` prints itself, because it also covers older nodes."""
 IN_THE_VERDICT = ("outage", "no-writes")
 """Problems whose title is the first line of the output."""
 NO_ANSWER = (
@@ -27,10 +27,11 @@ NO_ANSWER = (
 @click.command()
 @cluster_options
 def status(cluster: Cluster, as_json: bool) -> int:
-    """Show whether writes and reads work, how far each node has come, and what is wrong.
+    """Show whether writes and reads work, each node's progress, and any problems.
 
-    It asks the given nodes and every member that they know. The exit code is 0 if the leader
-    answered and writes work, or it runs with --hold; else 1.
+    The command queries the given nodes and every member that they list. The exit code is 0 if the
+    leader answered and either writes work or all nodes that answered run with --hold. Otherwise it
+    is 1.
     """
     rows = gather(cluster)
     leader = _leader(rows)
@@ -40,11 +41,11 @@ def status(cluster: Cluster, as_json: bool) -> int:
         say(_verdict(rows), "green" if _writes_work(leader) else "red", bold=True)
         heads = "node role term leader commit applied last members address".split()
         print_table(heads, [_cells(row) for row in rows], [_colour(row) for row in rows])
-        _remark(rows)
-        _advise(rows)
-        _name_strays(rows, cluster.context)
+        _print_remarks(rows)
+        _print_problems(rows)
+        _print_stale_endpoints(rows, cluster.context)
         if held := [row.id for row in rows if (row.status or {}).get("machine_held")]:
-            say(f"Nothing is applied on {', '.join(held)}: started with --hold.")
+            say(f"No entries are applied on {', '.join(held)}: started with --hold.")
     is_held = bool(leader) and all(row.status.get("machine_held") for row in rows if row.status)
     return 0 if _writes_work(leader) or is_held else FAILING
 
@@ -79,9 +80,9 @@ def _verdict(rows: Sequence[Row]) -> str:
     return verdict({"writes_work": _writes_work(leader), "reads_work": _reads_work(leader)})
 
 
-def _remark(rows: Sequence[Row]) -> None:
-    """Print what the table has no column for."""
-    # Only an upgraded node knows what is to come, and the leader may be upgraded last.
+def _print_remarks(rows: Sequence[Row]) -> None:
+    """Print pending upgrades, divergence, full disks, and why nodes have no leader."""
+    # Only an upgraded node knows of a pending version switch, and the leader may be upgraded last.
     for row in sorted(rows, key=lambda row: not row.leads):
         # A node without a leader may have an empty or an old log.
         if not (found := row.status or {}).get("leaderless_reason") and (
@@ -94,14 +95,14 @@ def _remark(rows: Sequence[Row]) -> None:
     for row in rows:
         if (found := row.status or {}).get("storage_full") and "problems" not in found:
             where = found.get("data_directory", "its data directory")
-            say(f"{row.id} has no room in {where}.", "red", bold=True)
+            say(f"{row.id} has no free disk space in {where}.", "red", bold=True)
     for row in rows:
         if reason_given := (row.status or {}).get("leaderless_reason"):
             say(f"{row.id} knows no leader: {reason_given}.")
 
 
-def _name_strays(rows: Sequence[Row], context: str) -> None:
-    """Explain the row of a node that was replaced after the context was saved."""
+def _print_stale_endpoints(rows: Sequence[Row], context: str) -> None:
+    """Point out endpoints of the context that belong to no member, as after a replacement."""
     members = next((members_of(row) for row in rows if row.leads), None)
     strays = [readable(row.address) for row in rows if not row.id]
     if context and members and strays:
@@ -112,13 +113,13 @@ def _name_strays(rows: Sequence[Row], context: str) -> None:
 
 
 def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
-    """Return the problems that the leader sees, or another member, and each node's own."""
-    told = [row for row in rows if "problems" in (row.status or {})]
-    told.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
+    """Merge the problems that the leader, or else another member, reports with each node's own."""
+    reporting = [row for row in rows if "problems" in (row.status or {})]
+    reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
     found: dict[tuple[str, str], dict[str, Any]] = {}
-    for row in told:
+    for row in reporting:
         for each in (row.status or {})["problems"]:
-            if row is told[0] or each["node"] == row.id:
+            if row is reporting[0] or each["node"] == row.id:
                 found.setdefault((each["kind"], each["node"]), each)
     answered = {row.id for row in rows if row.status}
     errors = {row.id: row.error for row in rows if row.id and not row.status}
@@ -128,14 +129,14 @@ def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
     )
 
 
-def _advise(rows: Sequence[Row]) -> None:
-    """Print what the page would say."""
+def _print_problems(rows: Sequence[Row]) -> None:
+    """Print each problem with its remedy, as the status page does."""
     if not any(row.status for row in rows):
         say(NO_ANSWER)
     for row in rows:
         said = row.status or {}
         if reason := said.get("handover_reason"):
-            say(f"{row.id} last gave up the lead because {reason}.")
+            say(f"{row.id} last gave up the leadership because {reason}.")
         if (tls := said.get("tls")) and tls["allow_plaintext"]:
             say(f"{row.id} allows plaintext; clients that use it: {tls['plaintext_connections']}.")
     for each in problems_in(rows):
@@ -150,7 +151,7 @@ def _advise(rows: Sequence[Row]) -> None:
 
 
 def as_json_text(rows: Sequence[Row]) -> str:
-    """Return what the nodes say as JSON: the verdict, the leader, the nodes and the problems."""
+    """Return the JSON output: the verdict, the leader, each node's status, and the problems."""
     nodes = [
         {"address": row.address, **({"error": row.error} if row.error else {}), **row.status}
         if row.status
@@ -178,14 +179,15 @@ def _colour(row: Row) -> str | None:
 
 
 def _switch_text(status: dict[str, Any]) -> str:
-    """Return what stands in the way of the machine's next version; nothing if none is to come.
+    """Describe what the state machine's next version is waiting for; "" if none is pending.
 
-    What an older node does not tell, or tells in another form, is left out.
+    Fields that an older node omits, or reports in another form, are ignored.
     """
     if (status.get("upgrade"), status.get("upgrades")) == ("ready", "manual"):
         return (
-            "An upgrade is waiting: all members run new code, and behave as the former version. "
-            "`raft upgrade finalize` makes the switch; until then you can go back."
+            "An upgrade is waiting: all members run the new code, but still behave as the "
+            "previous version. `raft upgrade finalize` makes the switch; until then you can roll "
+            "back."
         )
     spans, waited = status.get("machine_versions"), status.get("switch_waits_for")
     active = status.get("machine_version")
@@ -193,12 +195,17 @@ def _switch_text(status: dict[str, Any]) -> str:
         return ""
     members = ", ".join(map(str, waited))
     if spans[-1:] == [active]:
-        return f"The class behaves by its stored schema; the new one waits for {members}."
-    return f"The machine behaves as version {active}; version {spans[-1]} waits for {members}."
+        return (
+            "The replicated class still uses its stored schema; the new one is waiting for "
+            f"{members}."
+        )
+    return (
+        f"The state machine runs as version {active}; version {spans[-1]} is waiting for {members}."
+    )
 
 
 def _divergence_texts(rows: Sequence[Row]) -> list[str]:
-    """Return the diverged nodes, as any node names them, and the undecided disputes."""
+    """Return a message for each node that any node reports as diverged, and each open dispute."""
     first: dict[str, int] = {}
     disputes: set[str] = set()
     engines: set[str] = set()
@@ -215,8 +222,8 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
         if isinstance(sides, list) and sides and all(isinstance(side, list) for side in sides):
             disputes.add(" | ".join(", ".join(map(str, side)) for side in sides))
     texts = [
-        f"The state of {id} has diverged at entry {index}: keep its data directory to find out "
-        "why, remove it and let it join again with empty directories."
+        f"The state of {id} has diverged at entry {index}: keep a copy of its data directory to "
+        "find the cause, then remove the node and let it join again with an empty data directory."
         for id, index in sorted(first.items())
     ]
     advice = (
@@ -226,7 +233,7 @@ def _divergence_texts(rows: Sequence[Row]) -> list[str]:
         else "and no side is a majority: compare their data, and remove those that are wrong"
     )
     return texts + [
-        f"The states of the servers differ ({sides}), {advice}." for sides in sorted(disputes)
+        f"The states of the nodes differ ({sides}), {advice}." for sides in sorted(disputes)
     ]
 
 

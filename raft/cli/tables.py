@@ -1,4 +1,4 @@
-"""Tables and colour for people. Importing a library for it would take a quarter of a command."""
+"""Tables and coloured output. A library for this would add a quarter to a command's run time."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from collections.abc import Sequence
 import click
 
 
-def harmless(text: object) -> str:
-    """Return text of a node or a file so that it cannot command a terminal."""
+def printable(text: object) -> str:
+    """Replace unprintable characters, so that untrusted text cannot control the terminal."""
     return "".join(each if each.isprintable() else "?" for each in str(text))
 
 
 def say(text: str, colour: str | None = None, bold: bool | None = None) -> None:
     """Print a line; in colour on a terminal, unless NO_COLOR is set."""
-    plain = harmless(text)
+    plain = printable(text)
     click.echo(plain if os.environ.get("NO_COLOR") else click.style(plain, fg=colour, bold=bold))
 
 
 def print_table(
     heads: Sequence[str], rows: Sequence[Sequence[object]], colours: Sequence[str | None] = ()
 ) -> None:
-    """Print columns, with numbers to the right; `colours` has one for each row, or none."""
+    """Print a table, with numbers right-aligned; `colours` is empty or has one item per row."""
     columns = list(zip(heads, *rows, strict=True))
     forms = [
         (">" if any(isinstance(cell, int) for cell in column) else "<")

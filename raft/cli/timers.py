@@ -10,7 +10,7 @@ import click
 
 from raft.blocking import BlockingClient
 from raft.cli.cluster_options import Cluster, cluster_options
-from raft.cli.json_output import tell, to_json
+from raft.cli.json_output import print_result, to_json
 from raft.cli.tables import print_table
 from raft.errors import CommandError, CommandFailed
 
@@ -22,7 +22,7 @@ HEADS: Final = ("name", "seconds", "command", "failures", "error")
 def timers() -> None:
     """List, cancel and resume the timers of a Coordinated class.
 
-    For cron timers and others of `schedule`, see `raft coordination timers`.
+    For cron timers and others created with `schedule`, see `raft coordination timers`.
     """
 
 
@@ -39,9 +39,13 @@ def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
 
 
 @timers.command("list")
-@click.option("--failing", is_flag=True, help="List only those that have failed or are paused.")
+@click.option("--failing", is_flag=True, help="List only timers that are failing or paused.")
 @click.option(
-    "--limit", type=click.IntRange(min=1), default=PAGE, show_default=True, help="List this many."
+    "--limit",
+    type=click.IntRange(min=1),
+    default=PAGE,
+    show_default=True,
+    help="List at most this many.",
 )
 @click.option("--after", metavar="NAME", help="Begin after this timer.")
 @cluster_options
@@ -74,19 +78,25 @@ def list_(cluster: Cluster, as_json: bool, failing: bool, limit: int, after: str
 @click.argument("name")
 @cluster_options
 def cancel(cluster: Cluster, as_json: bool, name: str) -> None:
-    """Remove the timer NAME. With TLS only an admin may."""
+    """Cancel the timer NAME.
+
+    With TLS, this requires the admin role.
+    """
     with _connect(cluster) as client:
         if not client.write(["$cancel-timer", name]):
             raise click.ClickException(f"there is no timer {name}")
-    tell(as_json, f"The timer {name} is cancelled.", timer=name)
+    print_result(as_json, f"The timer {name} is cancelled.", timer=name)
 
 
 @timers.command()
 @click.argument("name")
 @cluster_options
 def resume(cluster: Cluster, as_json: bool, name: str) -> None:
-    """Let the failing or paused timer NAME run at once. With TLS only an admin may."""
+    """Run the failing or paused timer NAME immediately.
+
+    With TLS, this requires the admin role.
+    """
     with _connect(cluster) as client:
         if not client.write(["$resume-timer", name]):
             raise click.ClickException(f"there is no failing or paused timer {name}")
-    tell(as_json, f"The timer {name} is due.", timer=name)
+    print_result(as_json, f"The timer {name} is due.", timer=name)

@@ -6,7 +6,7 @@ import click
 
 from raft.cli import consent
 from raft.cli.cluster_options import Cluster, cluster_options, wait_option
-from raft.cli.json_output import tell
+from raft.cli.json_output import print_result
 
 WAIT_SECONDS = 60.0
 
@@ -18,17 +18,19 @@ def upgrade() -> None:
 
 @upgrade.command()
 @consent.consent_options
-@wait_option(WAIT_SECONDS, "How many seconds the switch may take.")
+@wait_option(WAIT_SECONDS, "Seconds to wait for the switch.")
 @cluster_options
 def finalize(
     cluster: Cluster, as_json: bool, yes: bool, name: str | None, wait_seconds: float
 ) -> None:
-    """Switch to the new version or schema that all members run.
+    """Switch to the new state machine version or schema that all members support.
 
-    After this, the former release cannot start. Take a backup first.
+    Afterwards the previous release can no longer start, so take a backup first.
     """
-    consent.ask(cluster, yes, name, "finalize the upgrade? The former release cannot start then.")
+    consent.ask(
+        cluster, yes, name, "finalize the upgrade? The previous release will no longer start."
+    )
     with cluster.connect() as client:
         switched = client.finalize_upgrade(wait_seconds)
     text = "The upgrade is final." if switched else "No upgrade is waiting; nothing was done."
-    tell(as_json, text, switched=switched)
+    print_result(as_json, text, switched=switched)

@@ -1,4 +1,4 @@
-"""raft write and raft read: any machine's commands and queries from the command line, as JSON."""
+"""raft write and raft read: send JSON commands and queries to any state machine."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from raft.cli.kv import Context
 from raft.interfaces import CONSISTENCIES
 
 LIMIT_BYTES = 64 << 20
-"""How much of standard input is read: more than any node takes."""
+"""The maximum size of standard input, which is more than any node accepts."""
 
 
 @click.command()
 @click.argument("command")
 @cluster_options
 def write(cluster: Cluster, command: str, **_: bool) -> int:
-    """Let the state machine apply COMMAND, any JSON, and print its result as JSON.
+    """Send COMMAND, a JSON value, to the state machine, and print its result as JSON.
 
-    A COMMAND of - is read from standard input. Commands depend on the state machine: ["set", "a",
-    1] is for the key-value store, ["execute", "DELETE FROM t"] for the SQLite database. A refusal
-    is one line on standard error, and the exit code 1.
+    If COMMAND is -, it is read from standard input. Commands depend on the state machine: ["set",
+    "a", 1] is for the key-value store, and ["execute", "DELETE FROM t"] for the SQLite database. If
+    the command is refused, the reason is printed to standard error and the exit code is 1.
     """
     context = Context(cluster, as_json=True)
     value = context.value(text_of(command), "COMMAND")
@@ -36,18 +36,21 @@ def write(cluster: Cluster, command: str, **_: bool) -> int:
 @click.option(
     "--consistency",
     type=click.Choice(CONSISTENCIES),
-    help="How current the state must be; linearizable by default.",
+    help="The read consistency level; linearizable by default.",
 )
 @click.option(
-    "--max-age", type=float, metavar="SECONDS", help="The largest age in seconds, for bounded."
+    "--max-age",
+    type=float,
+    metavar="SECONDS",
+    help="The maximum staleness in seconds, for --consistency bounded.",
 )
 @cluster_options
 def read(
     cluster: Cluster, query: str, consistency: str | None, max_age: float | None, **_: bool
 ) -> int:
-    """Ask the state machine QUERY, any JSON, and print its answer as JSON.
+    """Send QUERY, a JSON value, to the state machine, and print its result as JSON.
 
-    A QUERY of - is read from standard input. It changes nothing.
+    If QUERY is -, it is read from standard input. A query never changes the state.
     """
     context = Context(cluster, as_json=True)
     value = context.value(text_of(query), "QUERY")
@@ -58,7 +61,7 @@ def read(
 
 
 def text_of(argument: str) -> str:
-    """Return the argument, or what standard input holds in its place."""
+    """Return `argument`, or the text of standard input if `argument` is `-`."""
     if argument != "-":
         return argument
     from raft.config.text_files import decode_text

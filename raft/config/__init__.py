@@ -1,7 +1,7 @@
-"""node.toml, read into frozen values.
+"""Parsing and validation of node.toml into frozen values.
 
-The file is read once, whole, before anything is started. What is wrong with it is said in
-one line that names the file, the key, the value and the remedy:
+The whole file is read once, before anything is started. An error is reported in one line that
+names the file, the key, the value and the remedy:
 
     node.toml: timings.election_timeout: expected a number of seconds from 0.002 to 600, got
     "300ms"; write it without a unit, such as 0.3

@@ -1,9 +1,8 @@
-"""Addresses as a configuration holds them: checked, and brought to the one way to write them.
+"""Validation and normalization of the addresses in a configuration file.
 
-What an address means is the transport's to say (`raft.transport.endpoints`). Here stands what
-a configuration asks beyond that: equal addresses must be equal strings, since the cluster's id
-is derived from them; a port to dial cannot be 0; and whether an address to dial follows from
-an endpoint to listen on.
+`raft.transport.endpoints` parses addresses. This module adds the rules of a configuration: equal
+addresses must be equal strings, because the cluster id is derived from them, and a port to connect
+to cannot be 0. It also derives the address to connect to from a listening endpoint.
 """
 
 from __future__ import annotations
@@ -19,10 +18,10 @@ _HOST = re.compile(r"[A-Za-z0-9.:%_-]+")
 
 
 def dialled(text: str) -> str:
-    """Return `text`, an address to dial, as `tcp:host:port` or `unix:/path`.
+    """Normalize `text`, an address to connect to, as `tcp:host:port` or `unix:/path`.
 
     Raises:
-        ValueError: It is neither of these, nor a `host:port` that stands for the first.
+        ValueError: `text` has neither of these forms, and is not `host:port`.
     """
     try:
         address = parse_dial(text)
@@ -33,28 +32,28 @@ def dialled(text: str) -> str:
     if address.kind in ("tcp", "tcp6"):
         refuse_everywhere(address)
         return _tcp(address.host, address.port)
-    raise ValueError(f"{address.kind!r} is no kind of address to dial; write host:port")
+    raise ValueError(f"{address.kind!r} addresses cannot be connected to; write host:port")
 
 
 def refuse_everywhere(address: Address) -> None:
-    """Refuse to give others an address that stands for all those of a machine.
+    """Reject a wildcard address, such as 0.0.0.0, as an address for others to connect to.
 
     Raises:
-        ValueError: nobody can dial it; the text says what to write.
+        ValueError: `address` is a wildcard.
     """
     if address.host in EVERYWHERE:
         raise ValueError(
-            f"{address.host} means all addresses of a machine, and nobody can dial that; write the "
-            "one at which others reach this node"
+            f"{address.host} means all addresses of a host, so others cannot connect to it; write "
+            "the address at which they reach this node"
         )
 
 
 def listening(text: str) -> str:
-    """Return the endpoint string that `text` is or, as `host:port`, stands for.
+    """Validate an endpoint to listen on, and expand `host:port` to an endpoint string.
 
     Raises:
-        ValueError: Twisted does not understand it, its port is not in [0, 65536), or its path
-            is relative: the directory that a daemon runs in is not the one it was started in.
+        ValueError: Twisted cannot parse it, its port is not in [0, 65536), or its path is relative.
+            A relative path is unsafe because a daemon changes its working directory.
     """
     try:
         address = parse_listen(text)
@@ -64,25 +63,25 @@ def listening(text: str) -> str:
         _unix(address.path)
     if _USUAL.fullmatch(address.text):
         return address.text
-    # Importing it takes longer than all else that a command such as `raft status` does.
+    # This import takes longer than everything else in a command such as `raft status`.
     from twisted.internet.endpoints import serverFromString
 
     try:
-        # Only `listen` would touch a reactor: making the endpoint just keeps it.
+        # The endpoint only stores the reactor until `listen` is called, so a dummy object suffices.
         serverFromString(object(), address.text)
     except (ValueError, TypeError, LookupError, OSError) as error:
         reason = str(error) if isinstance(error, ValueError | OSError) else "wrong arguments"
         raise ValueError(
-            f"it is no endpoint to listen on ({reason}); write for example 127.0.0.1:7001"
+            f"not a valid endpoint to listen on ({reason}); write for example 127.0.0.1:7001"
         ) from error
     return address.text
 
 
 def derived(listen: str) -> str | None:
-    """Return the address to dial for what listens on `listen`, if it is concrete.
+    """Return the address at which others can connect to the endpoint `listen`, or None.
 
-    A port of 0, all interfaces (none given, `0.0.0.0`, `::`) and kinds other than TCP and
-    UNIX sockets say too little: None.
+    No address can be derived from port 0, from all interfaces (none given, `0.0.0.0` or `::`), or
+    from endpoint types other than TCP and UNIX sockets.
     """
     address = parse_listen(listen)
     if address.kind == "unix":

@@ -1,4 +1,4 @@
-"""Rules between the keys of node.toml: errors, and warnings about what is allowed."""
+"""Validation across the keys of node.toml: errors, and warnings about doubtful settings."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raft.interfaces import IOnDiskStateMachine
 from raft.transport.endpoints import UNCHECKED_TLS, parse_dial, parse_listen
 
 HEARTBEATS_IN_TIMEOUT = 2
-"""The least number of heartbeats in an election timeout: one may be late or lost."""
+"""The minimum number of heartbeats per election timeout, so that one may be late or lost."""
 
 
 def check_together(config: NodeConfig) -> None:
@@ -19,13 +19,13 @@ def check_together(config: NodeConfig) -> None:
     if timings.election_timeout < HEARTBEATS_IN_TIMEOUT * timings.heartbeat:
         raise ValueError(
             f"timings.election_timeout: {timings.election_timeout:g} s is less than "
-            f"{HEARTBEATS_IN_TIMEOUT} heartbeats of {timings.heartbeat:g} s, so every late one "
-            f"would start an election; set it to {5 * timings.heartbeat:g} or more"
+            f"{HEARTBEATS_IN_TIMEOUT} heartbeats of {timings.heartbeat:g} s, so every late "
+            f"heartbeat would start an election; set it to {5 * timings.heartbeat:g} or more"
         )
     if limits.uncommitted_bytes < limits.command_bytes:
         raise ValueError(
             f"limits.uncommitted_bytes: {limits.uncommitted_bytes} is less than one command of "
-            f"limits.command_bytes = {limits.command_bytes}; raise it to that at least"
+            f"limits.command_bytes = {limits.command_bytes}; raise it to at least that size"
         )
     ids = [member.id for member in config.members]
     if ids and config.node.id not in ids:
@@ -37,7 +37,9 @@ def check_together(config: NodeConfig) -> None:
     if listen.peers == listen.clients and (
         parse_listen(listen.peers).port or "unix" in listen.peers
     ):
-        raise ValueError(f"listen.clients: the same as listen.peers, {listen.peers!r}")
+        raise ValueError(
+            f"listen.clients: the same as listen.peers, {listen.peers!r}; use different endpoints"
+        )
     if listen.http_api and not listen.http:
         raise ValueError('listen.http_api: it needs a port; add http = "tcp:PORT" to [listen]')
     if not listen.allow_plaintext and config.credentials is None:
@@ -57,8 +59,8 @@ def _refuse_plaintext(config: NodeConfig) -> None:
             raise ValueError(f"{key}: {endpoint!r} {UNCHECKED_TLS}")
         if not address.is_encrypted and not address.is_private:
             raise ValueError(
-                f"{key}: {endpoint!r} would carry plaintext beyond this machine, readable and "
-                "writable by anyone on the way; use 127.0.0.1 (for [listen], "
+                f"{key}: {endpoint!r} would carry plaintext beyond this host, which anyone on the "
+                "network can read and change; use 127.0.0.1 (for [listen], "
                 ":interface=127.0.0.1), add [tls], or set listen.allow_plaintext = true on a "
                 "network that you trust"
             )
@@ -89,14 +91,14 @@ def warnings_of(config: NodeConfig) -> Iterator[str]:
 
 
 def listens_on_ipv4(listen: str) -> bool:
-    """Tell whether an endpoint takes no connection to an IPv6 address."""
+    """Return whether an endpoint listens only on IPv4."""
     opened = parse_listen(listen)
     return opened.kind == "tcp" and ":" not in opened.host
 
 
 def ipv4_warning(key: str, listen: str, dialled: str) -> str:
-    """Say that `listen.key` cannot be reached at the IPv6 address `dialled`."""
+    """Return the warning that `listen.key` cannot be reached at the IPv6 address `dialled`."""
     return (
-        f"listen.{key} = {shown(listen)} listens on IPv4 alone, and others dial {dialled} on IPv6; "
+        f"listen.{key} = {shown(listen)} listens only on IPv4, but others reach {dialled} on IPv6; "
         f'write {key} = "tcp6:{parse_listen(listen).port}"'
     )

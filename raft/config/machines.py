@@ -1,4 +1,4 @@
-"""The state machine that `node.machine` names: finding, importing and checking its class."""
+"""Finding, importing and validating the state machine class that `node.machine` names."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _CLASS = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*", re.ASCII)
 
 
 def as_machine(value: object) -> str:
-    """Read the name of a built-in machine, or of a class."""
+    """Read the name of a built-in state machine, or a `module:Class` reference."""
     text = as_text(value)
     if text in MACHINES or _CLASS.fullmatch(text):
         return text
@@ -38,7 +38,10 @@ def as_machine(value: object) -> str:
 
 
 def directory_with(name: str, directories: Iterable[Path]) -> Path | None:
-    """Return the first directory that has the module of a machine; None if Python has it anyway."""
+    """Return the first directory with a state machine's module, or None if none is needed or found.
+
+    No directory is needed if the module can already be imported.
+    """
     top = re.split("[.:]", MACHINES.get(name, name))[0]
     if top in sys.modules:
         return None
@@ -54,7 +57,7 @@ def directory_with(name: str, directories: Iterable[Path]) -> Path | None:
 def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., object]:
     """Return the class that `node.machine` names; its instances provide `IStateMachine`.
 
-    If Python's path lacks its module, the first of `directories` that has it is appended.
+    If its module is not on `sys.path`, the first of `directories` that contains it is appended.
 
     Raises:
         ValueError: It cannot be imported, or it does not implement `IStateMachine`.
@@ -79,7 +82,10 @@ def load_machine(name: str, directories: Iterable[Path] = ()) -> Callable[..., o
     found = getattr(module, class_name, None)
     if found is None:
         classes = [each for each in vars(module) if not each.startswith("_")]
-        hint = nearest(class_name, classes) or f"; it is {getattr(module, '__file__', module)}"
+        hint = (
+            nearest(class_name, classes)
+            or f"; it was loaded from {getattr(module, '__file__', module)}"
+        )
         raise ValueError(f"the module {module_name} has no {class_name}{hint}")
     is_machine = isinstance(found, type) and (
         IStateMachine.implementedBy(found) or hasattr(found, "__conform__")

@@ -1,4 +1,4 @@
-"""The checked content of one node.toml, and the state machine that it names."""
+"""The validated contents of a node.toml, and the creation of its state machine."""
 
 from __future__ import annotations
 
@@ -31,29 +31,29 @@ from raft.security.credentials import NodeCredentials
 from raft.security.keys import NO_KEYS, Keyring
 
 MACHINE_DIRECTORY = "machine"
-"""Where in the data directory a machine lives that keeps its own state on the disk."""
+"""The subdirectory of the data directory in which an on-disk state machine keeps its files."""
 
 
 @frozen
 class NodeConfig:
-    """All that one node.toml says, checked."""
+    """The validated contents of one node.toml."""
 
     path: Path
     node: NodeTable
     listen: ListenTable
     advertise: AdvertiseTable
     members: tuple[MemberTable, ...] = ()
-    """The first configuration; empty for a node that waits to be added to a cluster."""
+    """The first members of the cluster; empty for a node that waits to be added to one."""
     timings: TimingsTable = TimingsTable()
     limits: LimitsTable = LimitsTable()
     warnings: tuple[str, ...] = ()
-    """What is allowed and yet deserves a second look; one sentence each."""
+    """One sentence for each setting that is allowed, but probably a mistake."""
     credentials: NodeCredentials | None = None
-    """What `[tls]` says; None without it."""
+    """The credentials from `[tls]`, or None if the file has no such table."""
     encryption: EncryptionTable | None = None
 
     def read_keys(self) -> Keyring:
-        """Fetch the keys that `[encryption]` names, if any; raise BadConfiguration. Blocks."""
+        """Load the keys that `[encryption]` names. This blocks, and may raise BadConfiguration."""
         try:
             return self.encryption.read_keys(self.path.parent) if self.encryption else NO_KEYS
         except BadConfiguration as error:
@@ -63,9 +63,10 @@ class NodeConfig:
     def cluster_id(self) -> str | None:
         """The id that bootstrapping from this file gives the cluster [RULES M8].
 
-        32 hexadecimal digits, derived from the cluster's name and its sorted first members
-        (ids and peer addresses): nodes that start from the same members agree on it without
-        a word. None without members: the node takes the id of the leader that adds it.
+        It has 32 hexadecimal digits, derived from the cluster's name and the sorted ids and peer
+        addresses of its first members. Nodes with the same members therefore agree on it without
+        communicating. It is None without members: such a node adopts the id of the cluster that
+        adds it.
         """
         if not self.members:
             return None
@@ -84,11 +85,15 @@ class NodeConfig:
 
     @property
     def machine_directory(self) -> Path:
-        """Where a machine that is durable by itself lives; nothing else uses it."""
+        """The directory that is reserved for the files of an on-disk state machine."""
         return self.node.data_directory / MACHINE_DIRECTORY
 
     def limited(self, codec: Codec) -> Codec:
-        """Return a copy of `codec` with the smaller limit that it or the file has set."""
+        """Return a copy of `codec` with the smaller of its own and the file's command limit.
+
+        A limit that is left at its default is ignored. The result never exceeds
+        `limits.uncommitted_bytes`.
+        """
         chosen = {codec.limit_bytes, self.limits.command_bytes} - {COMMAND_LIMIT_BYTES}
         limited = copy.copy(codec)
         limited.limit_bytes = min(*(chosen or {COMMAND_LIMIT_BYTES}), self.limits.uncommitted_bytes)
@@ -98,7 +103,7 @@ class NodeConfig:
         """Import the class that `node.machine` names; raise ValueError, which names the key."""
         added, beside = self.node.machine_path, Path(os.path.abspath(self.path.parent))
         if added != beside and not os.path.isdir(added):
-            raise ValueError(f"node.machine_path: {added} is no directory; correct or remove it")
+            raise ValueError(f"node.machine_path: {added} is not a directory; correct or remove it")
         try:
             return load_machine(self.node.machine, [added, beside])
         except ValueError as error:
@@ -106,7 +111,7 @@ class NodeConfig:
 
     @property
     def first_configuration(self) -> Configuration:
-        """The configuration of the first entry, the same on every first member."""
+        """The membership in the first log entry, which is the same on all first members."""
         return Configuration(
             members=tuple(
                 Member(id=member.id, peer_address=member.peers, client_address=member.clients)
@@ -116,14 +121,14 @@ class NodeConfig:
 
 
 def make_machine(config: NodeConfig) -> object:
-    """Return a new machine of the class that the file names.
+    """Create an instance of the state machine class that the file names.
 
-    One that is durable by itself (`IOnDiskStateMachine`) is made with a single argument, the path
-    of its directory, a str: it belongs to this machine, and may not be there yet. Others are made
-    with none.
+    A class that implements `IOnDiskStateMachine` is called with the path of its directory, as a
+    string. That directory belongs to the state machine, and may not exist yet. Any other class is
+    called with no arguments.
 
     Raises:
-        BadConfiguration: it cannot be made so.
+        BadConfiguration: the class cannot be imported or instantiated.
     """
     name = config.node.machine
     try:
@@ -134,6 +139,7 @@ def make_machine(config: NodeConfig) -> object:
     except Exception as error:
         reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
         raise BadConfiguration(
-            f"{config.path}: node.machine: {name} cannot be made ({reason}); a class that "
-            "implements IOnDiskStateMachine gets its directory, any other no argument"
+            f"{config.path}: node.machine: {name} cannot be created ({reason}); a class that "
+            "implements IOnDiskStateMachine is called with its directory, and any other with no "
+            "arguments"
         ) from error

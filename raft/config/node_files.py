@@ -1,4 +1,4 @@
-"""The configuration files of new nodes, each line explained."""
+"""Generation of commented configuration files for new nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HEAD = string.Template("""\
 #     $start
 #
 # Lines such as "# forward = false" are defaults: remove the "# " to change one.
-# docs/reference/configuration.md of the project explains each key.
+# txraft's docs/reference/configuration.md explains each key.
 
 [node]
 $node
@@ -53,18 +53,18 @@ TLS = string.Template("""
 [tls]
 # This node's key and certificate, with authorities.pem beside them. See `raft certs --help`.
 certificate = "tls/$id.pem"
-# Tokens, and names that are shut out.
+# The file with tokens and denied names.
 $access
 """)
 
-FOUNDERS = """\
-# The first members of the cluster, the same lines in every node's file. They found the cluster and
-# have no effect afterwards: `raft member` changes the members. Remove these lines once the cluster
-# runs. Without them, nodes that lose their data cannot found it again.
+FIRST_MEMBERS = """\
+# The first members of the cluster, which must be the same in every node's file. They are used only
+# to bootstrap the cluster; afterwards `raft member` changes the members. Remove these lines once
+# the cluster is running, so that nodes which lose their data cannot bootstrap it again.
 """
 
 JOINS = """\
-# No [[members]]: this node waits until a running cluster takes it in. See `raft join --help`.
+# No [[members]]: this node waits to be added to a running cluster. See `raft join --help`.
 """
 
 MEMBER = string.Template("""\
@@ -78,7 +78,7 @@ clients = "$clients"
 
 @frozen
 class NodePlace:
-    """Where one node of the new cluster is to be."""
+    """The id, host and peer port of one new node."""
 
     id: str
     host: str
@@ -86,16 +86,16 @@ class NodePlace:
 
     @property
     def peers(self) -> str:
-        """The address that the other nodes dial."""
+        """The address to which other nodes connect."""
         return self._address(self.port)
 
     @property
     def clients(self) -> str:
-        """The address that clients dial."""
+        """The address to which clients connect."""
         return self._address(self.port + CLIENTS_ABOVE_PEERS)
 
     def listen(self, above: int) -> str:
-        """Return the endpoint to open, `above` the port for peers."""
+        """Return the endpoint to listen on for the peer port plus the offset `above`."""
         if is_loopback(self.host):
             host = "127.0.0.1" if self.host == "localhost" else self.host
             return f"tcp:{self.port + above}:interface={_quoted(host)}"
@@ -107,7 +107,7 @@ class NodePlace:
 
 
 def is_loopback(host: str) -> bool:
-    """Tell whether `host` is this machine and nothing else."""
+    """Return whether `host` is `localhost` or a loopback address."""
     try:
         return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -115,11 +115,11 @@ def is_loopback(host: str) -> bool:
 
 
 def places(nodes: int, base_port: int, hosts: Sequence[str]) -> list[NodePlace]:
-    """Spread nodes 1 to `nodes` over `hosts`: all on the one host, or one on each.
+    """Assign hosts and ports to nodes 1 to `nodes`: all on a single host, or one per host.
 
     Raises:
-        BadConfiguration: The hosts are neither one nor as many as the nodes, or a port would
-            not be in [1, 65536).
+        BadConfiguration: the number of hosts is neither 1 nor `nodes`, or a port would be outside
+            [1, 65536).
     """
     if len(hosts) not in (1, nodes):
         raise BadConfiguration(
@@ -151,7 +151,7 @@ def content(
     machine_path: str = "",
     settings: Mapping[str, Mapping[str, object]] | None = None,
 ) -> str:
-    """Return the text of one node's file; `everyone` are the first members, or none of them.
+    """Return one node's file; `everyone` lists the first members, and is empty for a joining node.
 
     `settings` has further values for the tables `node`, `timings` and `limits`, and `tls.access`.
     """
@@ -167,7 +167,8 @@ def content(
     listen: dict[str, object] = {
         "peers": place.listen(0),
         "clients": place.listen(CLIENTS_ABOVE_PEERS),
-        # The web page shows the cluster to every visitor, so it stays on the machine.
+        # The status page shows the cluster to every visitor, so it listens only on the loopback
+        # interface.
         "http": f"tcp:{place.port + HTTP_ABOVE_PEERS}:interface=127.0.0.1",
         "allow_plaintext": beyond or None,
     }
@@ -184,7 +185,8 @@ def content(
         limits=_keys(LimitsTable, settings.get("limits", {})),
         peers=_toml(place.peers),
         clients=_toml(place.clients),
-        # Once no member is listed, only an endpoint on the loopback tells where this node is.
+        # After [[members]] is removed, the node's address can be derived only from a loopback
+        # endpoint. Other nodes need an explicit [advertise].
         advertised="# " if everyone and is_loopback(place.host) else "",
         tls=TLS.substitute(id=place.id, access=access) if tls else "",
     )
@@ -192,11 +194,11 @@ def content(
         MEMBER.substitute(id=each.id, peers=_toml(each.peers), clients=_toml(each.clients))
         for each in everyone
     ]
-    return "".join([head, FOUNDERS if members else JOINS, *members])
+    return "".join([head, FIRST_MEMBERS if members else JOINS, *members])
 
 
 def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, object]) -> str:
-    """Return each key of `table` below its help: with its value, or its default as a comment."""
+    """Render each key of `table` below its help, with its value or its commented-out default."""
     lines = []
     for key in attrs.fields(table):
         help = key.metadata["help"].replace("`", "")
@@ -215,7 +217,7 @@ def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, object]) -> str
 
 
 def write_file(path: Path, text: str) -> None:
-    """Write a new file that others may read and none but its owner may change."""
+    """Create a file that everyone may read and only its owner may write."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
     with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         os.fchmod(descriptor, 0o644)
@@ -228,5 +230,5 @@ def _quoted(host: str) -> str:
 
 
 def _toml(text: str) -> str:
-    """Return what stands between the quotes of a TOML string."""
+    """Escape `text` for use between the quotes of a TOML string."""
     return text.replace("\\", "\\\\").replace('"', '\\"')

@@ -1,8 +1,8 @@
-"""Whether a node listens where its own name leads.
+"""Startup check that a node's advertised host names resolve to addresses on which it listens.
 
-A name may stand for IPv6 addresses alone, and `tcp:PORT` listens on IPv4: then nobody ever reaches
-the node, and the others only hear that a connection is refused. An address tells its kind at once,
-and is judged with the file (`raft.config`); a name has to be looked up.
+A name may resolve only to IPv6 addresses, while `tcp:PORT` listens only on IPv4. The node is then
+unreachable, and its peers see nothing but refused connections. Literal addresses are checked when
+the file is parsed (`raft.config.checks`), but a name needs a DNS lookup.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _log = Logger()
 
 
 def check_own_names(config: NodeConfig, reactor: Any) -> None:
-    """Look up the names at which others dial the node of `config`, and warn if that is vain."""
+    """Resolve the node's advertised names, and warn of an IPv6-only name on an IPv4 endpoint."""
     for key in ("peers", "clients"):
         listen, dialled = getattr(config.listen, key), getattr(config.advertise, key)
         host = parse_dial(dialled).host
@@ -36,7 +36,7 @@ def check_own_names(config: NodeConfig, reactor: Any) -> None:
 @implementer(IResolutionReceiver)
 @define(eq=False)
 class _Found:
-    """The addresses of one name; warns where all of them are of IPv6."""
+    """Collects the addresses of one host name, and warns if all of them are IPv6."""
 
     path: str
     warning: str
@@ -46,10 +46,10 @@ class _Found:
         """Wait for the addresses."""
 
     def addressResolved(self, address: IAddress) -> None:
-        """Keep one."""
+        """Record one resolved address."""
         self.addresses.append(address)
 
     def resolutionComplete(self) -> None:
-        """Judge them."""
+        """Log the warning if the name has only IPv6 addresses."""
         if self.addresses and all(isinstance(each, IPv6Address) for each in self.addresses):
             _log.warn("{path}: {warning}", path=self.path, warning=self.warning)

@@ -33,7 +33,7 @@ FILE_BYTES = 1 << 20
 
 
 def read_config(path: str | os.PathLike[str]) -> NodeConfig:
-    """Read and check the file at `path`; touch nothing else but the machine's module.
+    """Read and validate the file at `path`; the only side effect is importing the state machine.
 
     Raises:
         BadConfiguration: One line that names the file, the key, the value and the remedy.
@@ -42,9 +42,10 @@ def read_config(path: str | os.PathLike[str]) -> NodeConfig:
 
 
 def read_tables(path: Path) -> NodeConfig:
-    """Do as `read_config` does, without the machine's code and without warnings.
+    """Read a file like `read_config`, without importing the state machine or collecting warnings.
 
-    A command needs only addresses and files, and may run where that code is not installed.
+    Most commands need only addresses and paths, and may run where the state machine's code is not
+    installed.
     """
     text = _content(path)
     try:
@@ -54,7 +55,7 @@ def read_tables(path: Path) -> NodeConfig:
 
 
 def parse_config(text: str, path: str | os.PathLike[str]) -> NodeConfig:
-    """Check `text` as the content of the file `path`, which need not exist.
+    """Parse and validate `text` as the contents of the file `path`, which need not exist.
 
     Raises:
         BadConfiguration: As `read_config`.
@@ -75,7 +76,7 @@ def _content(path: Path) -> str:
             content = file.read(FILE_BYTES + 1)
     except OSError as error:
         raise BadConfiguration(
-            f"{path}: cannot be read: {error.strerror}; `raft init` writes such files"
+            f"{path}: cannot be read: {error.strerror}; `raft init` creates configuration files"
         ) from error
     if status.st_mode & stat.S_IWOTH:
         raise BadConfiguration(f"{path}: anyone may write to it; run: chmod o-w {path}")
@@ -145,8 +146,8 @@ def _members(value: object) -> Iterator[MemberTable]:
             where = f"members[{place}].{key}"
             if unique in seen:
                 raise ValueError(
-                    f"{where}: {getattr(member, key)!r} stands at {seen[unique]} too; "
-                    "every id and every address must be its member's own"
+                    f"{where}: {getattr(member, key)!r} is also used by {seen[unique]}; ids and "
+                    "addresses must be unique"
                 )
             seen[unique] = where
         yield member
@@ -158,7 +159,7 @@ def _advertised(
     listen: ListenTable,
     members: Sequence[MemberTable],
 ) -> AdvertiseTable:
-    """Fill what [advertise] leaves out: from this node's own member, else from [listen]."""
+    """Fill in missing [advertise] keys from this node's [[members]] entry, or from [listen]."""
     own = next((member for member in members if member.id == node.id), None)
     found: dict[str, str] = {}
     for key in ("peers", "clients"):
@@ -168,7 +169,7 @@ def _advertised(
         if not address:
             raise ValueError(
                 f"advertise.{key}: missing, and listen.{key} = {shown(getattr(listen, key))} "
-                f"names no address that others could dial; add [advertise] with {key} = "
+                f"names no address that others can connect to; add [advertise] with {key} = "
                 '"host:port"'
             )
         found[key] = address

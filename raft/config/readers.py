@@ -1,8 +1,8 @@
-"""Readers that turn TOML tables into frozen attrs values, with errors that help.
+"""Readers that validate TOML tables and convert them to frozen attrs values.
 
-Each field of such a class is a `config_key`, and names the reader of its TOML value. A reader
-raises a ValueError that says what was expected, what was found and what to write; the key is put
-before it here.
+Each field of a table's class is a `config_key`, which names the reader of its TOML value. A reader
+raises a ValueError that says what was expected, what was found and what to write. `read_table`
+prefixes the message with the key.
 """
 
 from __future__ import annotations
@@ -56,12 +56,12 @@ def default_as_toml(key: attrs.Attribute[Any]) -> str:
 
 
 def as_text(value: object) -> str:
-    """Read a text that is not empty."""
+    """Read a non-empty string."""
     if not isinstance(value, str) or not value:
-        raise ValueError(f"expected a text, got {shown(value)}; put it in quotes")
+        raise ValueError(f"expected a string, got {shown(value)}; put it in quotes")
     if any(ord(each) < 32 or ord(each) == 127 for each in value):
         # "C:\\raft" holds a carriage return.
-        raise ValueError(f"{shown(value)} holds a control character; write \\\\ for a \\")
+        raise ValueError(f"{shown(value)} contains a control character; write \\\\ for a \\")
     return value
 
 
@@ -87,7 +87,7 @@ def as_flag(value: object) -> bool:
 
 
 def as_one_of(*choices: str) -> Reader:
-    """Return the reader of one of some words."""
+    """Return a reader that accepts only one of `choices`."""
 
     def read(value: object) -> object:
         if value not in choices:
@@ -113,14 +113,14 @@ def as_seconds(low: float, high: float) -> Reader:
 
 
 def as_whole(low: int, high: int) -> Reader:
-    """Return the reader of a whole number from `low` to `high`, both included."""
+    """Return the reader of an integer from `low` to `high`, inclusive."""
 
     def read(value: object) -> int:
         if isinstance(value, int) and not isinstance(value, bool) and low <= value <= high:
             return value
         raise ValueError(
-            f"expected a whole number from {low} to {high}, got {shown(value)}; "
-            "write it without quotes or a unit, such as 4_194_304"
+            f"expected an integer from {low} to {high}, got {shown(value)}; write it without "
+            "quotes or a unit, such as 4_194_304"
         )
 
     return read
@@ -132,7 +132,7 @@ def as_listening(value: object) -> str:
 
 
 def as_dialled(value: object) -> str:
-    """Read an address that others dial, in its one form."""
+    """Read an address to which others connect, and normalize it."""
     return _endpoint(dialled, value)
 
 
@@ -155,7 +155,7 @@ def read_section(
 
 
 def read_table(kind: type[Table], value: object, where: str) -> Table:
-    """Read the table `value`, which stands at `where`, into an instance of `kind`."""
+    """Convert the TOML table `value` to an instance of `kind`; errors call the table `where`."""
     if not isinstance(value, dict):
         raise ValueError(f"{where}: expected a table, got {shown(value)}; write [{where}]")
     fields = attrs.fields_dict(kind)
@@ -171,7 +171,7 @@ def read_table(kind: type[Table], value: object, where: str) -> Table:
 
 
 def keyed(key: str, read: Callable[[Value], object], value: Value) -> object:
-    """Let `read` read `value`; name the key if it cannot."""
+    """Return `read(value)`, and prefix the message of its ValueError with `key`."""
     try:
         return read(value)
     except ValueError as error:
@@ -179,21 +179,21 @@ def keyed(key: str, read: Callable[[Value], object], value: Value) -> object:
 
 
 def refuse_unknown(table: Mapping[str, object], allowed: Iterable[str], where: str) -> None:
-    """Refuse a key that is not among `allowed`, and name the nearest that is."""
+    """Reject any key that is not in `allowed`, and suggest the most similar allowed key."""
     for key in table:
         if key not in allowed:
             name = f"{where}.{key}" if where else key
-            near = nearest(key, allowed) or f"; known are {', '.join(allowed)}"
+            near = nearest(key, allowed) or f"; the valid keys are {', '.join(allowed)}"
             raise ValueError(f"{name}: there is no such key{near}")
 
 
 def nearest(name: str, names: Iterable[str]) -> str:
-    """Return a question after the one of `names` that was perhaps meant, or nothing."""
+    """Return a "did you mean" hint with the most similar of `names`, or "" if none is close."""
     near = difflib.get_close_matches(name, list(names), n=1)
     return f"; did you mean {near[0]}?" if near else ""
 
 
 def shown(value: object) -> str:
-    """Return `value` on one line, much as it stands in the file, and not too long."""
+    """Format `value` for an error message: on one line, roughly as in the file, and truncated."""
     text = json.dumps(value, default=str)
     return text if len(text) <= 80 else f"{text[:77]}..."

@@ -39,10 +39,10 @@ from raft.security.keys import Keyring
 from raft.transport.host_names import host_patterns
 
 LARGEST_DRIFT = 10.0
-"""A larger factor leaves no lease worth having."""
+"""The largest `clock_drift`; a larger factor would make leader leases too short to be useful."""
 
 LARGEST_FACTOR = 1000.0
-"""Past this the size of the last snapshot would mean nothing."""
+"""The largest `snapshot_factor`; above it, snapshots would practically never be taken."""
 
 SLOWEST_RATE = 65_536
 
@@ -54,8 +54,8 @@ def _drift(value: object) -> float:
     if is_number and (value == 0 or 1 <= value <= LARGEST_DRIFT):  # type: ignore[operator]
         return float(value)  # type: ignore[arg-type]
     raise ValueError(
-        f"expected 0 (no leases) or a factor from 1 to {LARGEST_DRIFT:g}, got {shown(value)}; "
-        "1.1 is generous for ordinary machines"
+        f"expected 0 (no leases) or a factor from 1 to {LARGEST_DRIFT:g}, got {shown(value)}; 1.1 "
+        "is generous for ordinary hardware"
     )
 
 
@@ -64,8 +64,8 @@ def _factor(value: object) -> float:
     if is_number and 0 <= value <= LARGEST_FACTOR:  # type: ignore[operator]
         return float(value)  # type: ignore[arg-type]
     raise ValueError(
-        f"expected 0 (never) or a number up to {LARGEST_FACTOR:g}, got {shown(value)}; "
-        "4 writes a snapshot for every four times its size of log"
+        f"expected 0 (never) or a number up to {LARGEST_FACTOR:g}, got {shown(value)}; 4 takes a "
+        "snapshot when the new log is four times as large as the last snapshot"
     )
 
 
@@ -73,8 +73,8 @@ def _rate(value: object) -> int:
     read = as_whole(0, 1 << 40)(value)
     if 0 < read < SLOWEST_RATE:  # type: ignore[operator]
         raise ValueError(
-            f"expected 0 (no limit) or at least {SLOWEST_RATE} bytes a second, got {shown(value)}; "
-            "a snapshot that is sent more slowly would never be over"
+            f"expected 0 (no limit) or at least {SLOWEST_RATE} bytes per second, got "
+            f"{shown(value)}; a slower snapshot transfer would practically never finish"
         )
     return read  # type: ignore[return-value]
 
@@ -89,14 +89,15 @@ def _file(value: object) -> str:
     if re.search(r"-----BEGIN|^[0-9a-fA-F]{64}$", str(value)):
         # The usual error would show the key.
         raise ValueError(
-            "expected a path, got a key or certificate; put it into a file, and name that"
+            "expected a path, got a key or certificate; put it into a file, and give that file's "
+            "path"
         )
     return as_text(value)
 
 
 def _command(value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or not value:
-        raise ValueError('expected a list of words, such as ["pass", "show", "raft"]')
+        raise ValueError('expected a list of strings, such as ["pass", "show", "raft"]')
     return tuple(map(as_text, value))
 
 
@@ -113,12 +114,14 @@ class NodeTable:
         "This node's name, unique in the cluster: at most 64 letters, digits, `.`, `_`, `-`.",
     )
     cluster: str = config_key(
-        as_name, "The cluster's name, by the same rule; the same on all nodes."
+        as_name,
+        "The cluster's name, which is the same on all nodes. The same characters are allowed as "
+        "in `id`.",
     )
     data_directory: Path = config_key(
         as_path,
-        "Holds the log and the snapshots, and is never shared by two nodes. A relative path "
-        "starts at the file's directory.",
+        "The directory for the log and the snapshots. Two nodes must never share it. A relative "
+        "path starts at this file's directory.",
     )
     machine: str = config_key(
         as_machine,
@@ -129,23 +132,26 @@ class NodeTable:
     )
     forward: bool = config_key(
         as_flag,
-        "Pass writes on to the leader; `false` names the leader to the client.",
+        "Forward writes to the leader; `false` redirects the client to the leader.",
         default=False,
     )
     repair: bool = config_key(
         as_flag,
-        "Fetch from the other nodes what a damaged log lacks; `false` refuses to start.",
+        "Repair a damaged log with entries from the other nodes; with `false`, a node with a "
+        "damaged log refuses to start.",
         default=False,
     )
     machine_path: Path = config_key(
         as_path,
-        "A directory with the module of `machine`; a relative path starts at the file's directory.",
+        "A directory that contains the module of `machine`. A relative path starts at this file's "
+        "directory.",
         default=Path(),
     )
     upgrades: Literal["automatic", "manual"] = config_key(
         as_one_of("automatic", "manual"),
-        'When a new version or schema comes into force: `"automatic"` once all members support it, '
-        'or `"manual"` by `raft upgrade finalize`. Until then the former release can start again.',
+        'When a new state machine version or schema takes effect: `"automatic"` once all members '
+        'support it, or `"manual"` on `raft upgrade finalize`. Until then you can roll back to '
+        "the previous release.",
         default="automatic",
     )
 
@@ -158,27 +164,27 @@ class ListenTable:
     clients: str = config_key(as_listening, "The endpoint for clients.")
     http: str | None = config_key(
         as_listening,
-        "The endpoint for the web page, `/health`, `/status` and `/metrics`; without it there "
-        "is none.",
+        "The endpoint for the status page, `/health`, `/status` and `/metrics`. Without it, the "
+        "node serves no HTTP.",
         default=None,
     )
     allow_plaintext: bool = config_key(
         as_flag,
         "Allow plaintext beyond this host, where anyone on the network can read and change it. "
-        "With `[tls]`: accept plaintext beside TLS, and let everybody who speaks it do "
-        "everything.",
+        "With `[tls]`, also accept plaintext connections, and give them full access.",
         default=False,
     )
     http_hosts: tuple[str, ...] = config_key(
         host_patterns,
-        "More names and addresses under which `http` answers, for probes and proxies, such as "
-        '`["raft.example.com"]`; other hosts get 421. `*.example.com` stands for any first '
-        "label. `*` allows every host, and so gives up the defence against DNS rebinding.",
+        "Additional host names and addresses that `http` accepts, for probes and proxies, such as "
+        '`["raft.example.com"]`; other hosts get 421. `*.example.com` matches any first label. '
+        "`*` allows every host, which disables the protection against DNS rebinding.",
         default=(),
     )
     http_api: bool = config_key(
         as_flag,
-        "Take writes and reads as JSON under `/v1/` of `http`, from those who may use `clients`.",
+        "Serve the JSON API for writes and reads under `/v1/` of `http`, with the same "
+        "authentication as the client port.",
         default=False,
     )
 
@@ -187,86 +193,88 @@ class ListenTable:
 class AdvertiseTable:
     """`[advertise]`: the addresses at which others reach this node."""
 
-    peers: str = config_key(as_dialled, "The address that the other nodes dial.", default="")
-    clients: str = config_key(as_dialled, "The address to which clients are sent.", default="")
+    peers: str = config_key(as_dialled, "The address to which other nodes connect.", default="")
+    clients: str = config_key(as_dialled, "The address to which clients connect.", default="")
 
 
 @frozen
 class MemberTable:
-    """`[[members]]`: one server of the first configuration."""
+    """`[[members]]`: one of the first members, which bootstrap the cluster."""
 
     id: str = config_key(as_name, "The member's name.")
-    peers: str = config_key(as_dialled, "The address that the other nodes dial.")
-    clients: str = config_key(as_dialled, "The address to which clients are sent.")
+    peers: str = config_key(as_dialled, "The address to which other nodes connect.")
+    clients: str = config_key(as_dialled, "The address to which clients connect.")
 
 
 @frozen
 class TimingsTable:
-    """`[timings]`: in seconds, but for `clock_drift`."""
+    """`[timings]`: all values are in seconds, except `clock_drift`."""
 
     heartbeat: float = config_key(
         as_seconds(0.001, 60),
-        "How often the leader reports to the others. While the cluster is idle, the pause is up "
-        "to 5/3 of this, and at most a third of `election_timeout`.",
+        "The interval between the leader's heartbeats. While the cluster is idle, the interval "
+        "grows to at most 5/3 of this, and at most a third of `election_timeout`.",
         sets=(Options, "heartbeat_seconds"),
     )
     election_timeout: float = config_key(
         as_seconds(0.002, 600),
-        "After this time without a leader, or up to twice as long, a node stands for election. "
-        "The time grows to at most four times this after failed elections. At least two "
-        "heartbeats.",
+        "A node starts an election if it has not heard from a leader for a random time between "
+        "this and twice this. After failed elections, the timeout grows to at most four times "
+        "this. It must be at least two heartbeats.",
         sets=(Options, "election_timeout_seconds"),
     )
     request_timeout: float = config_key(
         as_seconds(0.001, 3600),
-        "A request without an answer by then fails.",
+        "A request fails if it has not been answered within this time.",
         default=REQUEST_TIMEOUT_SECONDS,
     )
     clock_drift: float = config_key(
         _drift,
-        "How many times as fast one node's clock may run as another's, from 1 to 10. Turns on "
-        "`lease` reads; 0 turns them off. Use the same value on every node.",
+        "The maximum ratio between the speeds of two nodes' clocks, from 1 to 10. It enables "
+        "`lease` reads; 0 disables them. Use the same value on every node.",
         sets=(Options, "clock_drift_bound"),
     )
     slow_disk: float | None = config_key(
         as_seconds(0, 600),
-        "A leader hands over to a voter that is well if its syncs took longer than this in five "
-        "of the last ten seconds. Half of `election_timeout` by default; 0 means never.",
+        "The leader transfers leadership to a healthy voter if its own fsyncs took longer than "
+        "this in five of the last ten seconds. The default is half of `election_timeout`; 0 means "
+        "never.",
         default=None,
     )
     slow_reactor: float | None = config_key(
         as_seconds(0, 600),
-        "The same as `slow_disk`, if the leader's process was paused for longer than this.",
+        "Like `slow_disk`, but for stalls of the leader's process that are longer than this.",
         default=None,
     )
     disk_timeout: float = config_key(
         as_seconds(0.01, 3600),
-        "A leader whose disk saves nothing for this long steps down at once.",
+        "A leader steps down if its disk completes no pending write for this long.",
         sets=(Options, "disk_timeout_seconds"),
     )
     busy_timeout: float = config_key(
         as_seconds(0, 3600),
         "During one call into its state machine, a node sends keepalives for at most this long, "
-        "counted from the start or from the last progress that the machine reports. "
-        "They prevent elections, so a leader that is stuck in a call is replaced only after "
-        "this time. 0 turns keepalives off.",
+        "counted from the start of the call or from the last progress that the state machine "
+        "reports. Keepalives prevent elections, so a leader that is stuck in a call is replaced "
+        "only after this time. 0 turns them off.",
         sets=(Options, "busy_timeout_seconds"),
     )
 
 
 @frozen
 class LimitsTable:
-    """`[limits]`: past these, a node refuses, pauses or cuts."""
+    """`[limits]`: limits on sizes, snapshots and sessions."""
 
     command_bytes: int = config_key(
         as_whole(1, LARGEST_COMMAND_BYTES),
-        "The largest command, encoded.",
+        "The maximum size of an encoded command.",
         default=COMMAND_LIMIT_BYTES,
     )
     uncommitted_bytes: int = config_key(
         as_whole(1024, 16 << 30),
-        "How many bytes may wait to be committed; at least one command. Further writes are "
-        "refused, and also those that would wait for more than half of their timeout.",
+        "The maximum size of the entries waiting to be committed; at least `command_bytes`. "
+        "Further writes are refused, as are writes that would wait for more than half of their "
+        "timeout.",
         sets=(Options, "max_uncommitted_bytes"),
     )
     snapshot_factor: float = config_key(
@@ -277,40 +285,40 @@ class LimitsTable:
     )
     snapshot_floor_bytes: int = config_key(
         as_whole(0, 1 << 40),
-        "`snapshot_factor` takes no snapshot for less log than this.",
+        "`snapshot_factor` triggers no snapshot until the log since the last one has this size.",
         sets=(Bounds, "snapshot_floor_bytes"),
     )
     snapshot_entries: int = config_key(
         as_whole(0, 1_000_000_000),
-        "Take a snapshot also after this many entries; 0 means never.",
+        "Also take a snapshot after this many entries; 0 means never.",
         sets=(Bounds, "snapshot_entries"),
     )
     snapshot_bytes_per_second: int = config_key(
         _rate,
-        "The most bytes a second for all snapshots that this node sends, at least 65,536; 0 "
-        "means no limit. A transfer does not time out while it moves.",
+        "The combined rate limit of all snapshots that this node sends, at least 65,536; 0 means "
+        "no limit. A transfer does not time out while it makes progress.",
         sets=(Bounds, "snapshot_bytes_per_second"),
     )
     trailing_bytes: int = config_key(
         as_whole(0, 1 << 40),
-        "The most log to keep after a snapshot, for followers that still need it and answered "
-        "in the last minute.",
+        "The maximum size of the log to keep after a snapshot, for followers that still need it "
+        "and have answered in the last minute.",
         sets=(Bounds, "trailing_bytes"),
     )
     sessions: int = config_key(
         as_whole(1, 1 << 20),
-        "How many client sessions there may be, for writes that are applied exactly once. A new "
-        "one replaces the one unused for longest.",
+        "The maximum number of client sessions, which make writes apply exactly once. At the "
+        "limit, a new session evicts the least recently used one.",
         default=_SESSIONS.sessions,
     )
     session_timeout: float = config_key(
         as_seconds(1, 31_536_000),
-        "A session ends after this time without a command or a keep-alive.",
+        "A session expires after this many seconds without a command or a keepalive.",
         default=_SESSIONS.timeout_us / 1_000_000,
     )
     session_results: int = config_key(
         as_whole(1, 1 << 20),
-        "How many results a session keeps for repeated commands.",
+        "How many results a session keeps for retried commands.",
         default=SESSION_RESULTS,
     )
     session_result_bytes: int = config_key(
@@ -320,7 +328,7 @@ class LimitsTable:
     )
     segment_bytes: int = config_key(
         as_whole(1 << 16, 1 << 30),
-        "The size of the log's files, about.",
+        "The approximate size of each log segment file.",
         default=SEGMENT_SIZE_BYTES,
     )
     long_queries: int = config_key(
@@ -330,8 +338,8 @@ class LimitsTable:
     )
     quota_bytes: int = config_key(
         as_whole(0, 1 << 50),
-        "The key-value store refuses to grow past this size. The smallest value of all members is "
-        "in force. 0 means about half of the memory that the process may have.",
+        "The key-value store refuses to grow past this size. The smallest value among all members "
+        "applies. 0 means about half of the process's memory limit.",
         sets=(Bounds, "quota_bytes"),
     )
 
@@ -342,14 +350,14 @@ class TlsTable:
 
     certificate: str = config_key(
         _file,
-        "The PEM file with this node's certificate, then its intermediates. The certificate has "
-        "the URI `raft://CLUSTER/peer/ID` or a name that `access` maps, and the purposes "
-        "`serverAuth` and `clientAuth`.",
+        "The PEM file with this node's certificate, followed by its intermediates. The "
+        "certificate must have the URI `raft://CLUSTER/peer/ID` or a name that `access` maps, and "
+        "the extended key usages `serverAuth` and `clientAuth`.",
     )
     key: str = config_key(
         _file,
-        "Its key, without a passphrase, in a file that other users cannot read; by default the "
-        "file of `certificate`.",
+        "The certificate's private key, without a passphrase, in a file that other users cannot "
+        "read; by default the file of `certificate`.",
         default="",
     )
     authorities: str = config_key(
@@ -359,17 +367,21 @@ class TlsTable:
         default="",
     )
     client_authorities: str = config_key(
-        _file, "More CAs, which the port for peers does not trust.", default=""
+        _file, "Additional CAs that are trusted for clients, but not on the peer port.", default=""
     )
     access: str = config_key(
-        _file, "The file of tokens, names from other authorities, and denied names.", default=""
+        _file,
+        "The file with tokens, mappings of names from other CAs, and denied names.",
+        default="",
     )
     minimum: str = config_key(
-        _version, 'The oldest version of TLS for clients; `"1.2"` lets old ones in.', default="1.3"
+        _version,
+        'The oldest TLS version that clients may use; `"1.2"` admits older clients.',
+        default="1.3",
     )
 
     def credentials(self, directory: Path, cluster: str) -> NodeCredentials:
-        """Return the table's value; relative paths start at `directory`."""
+        """Return the credentials that the table names; relative paths start at `directory`."""
         return NodeCredentials(
             certificate=_below(directory, self.certificate),
             key=_below(directory, self.key),
@@ -383,23 +395,26 @@ class TlsTable:
 
 @frozen
 class EncryptionTable:
-    """`[encryption]`: log and snapshots on this node's disk."""
+    """`[encryption]`: encryption of the log and snapshots on this node's disk."""
 
     key_file: str = config_key(
         _file,
-        "The file of keys, as `raft keys new` writes it: a line of 64 hexadecimal digits for "
-        "each. The first encrypts new files, the others read older ones. Nodes may have "
-        "different keys.",
+        "The key file, as `raft keys new` writes it, with one key of 64 hexadecimal digits per "
+        "line. The first key encrypts new files, and the others decrypt older ones. Nodes may "
+        "have different keys.",
         default="",
     )
     key_command: tuple[str, ...] | None = config_key(
         _command,
-        "In place of the file: a program that prints the same, with its arguments, as a list. "
-        "It runs once at the start, in the directory of node.toml, for at most 30 seconds.",
+        "An alternative to `key_file`: a program that prints the keys, as a list of the program "
+        "and its arguments. It runs once at startup, in the directory of node.toml, for at most "
+        "30 seconds.",
         default=None,
     )
     encrypt: bool = config_key(
-        as_flag, "`false` writes plain files again, and keeps the keys for reading.", default=True
+        as_flag,
+        "`false` writes unencrypted files again, and uses the keys only for reading.",
+        default=True,
     )
 
     def __attrs_post_init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Text as editors and other programs save it."""
+"""Decoding of text files in the encodings and line ends that common editors produce."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import codecs
 def decode_text(content: bytes) -> str:
     """Return a file's text: UTF-8 with or without a byte order mark, or UTF-16 with one.
 
-    If a carriage return alone ends the lines, they end with a newline in the text.
+    If the file's lines end with a bare carriage return, these are converted to newlines.
 
     Raises:
-        UnicodeDecodeError: it is none of these; `start` is the first byte that is wrong.
+        UnicodeDecodeError: the file has none of these encodings; `start` is the first invalid byte.
     """
     is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = content.decode("utf-16" if is_wide else "utf-8-sig")

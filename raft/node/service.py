@@ -805,7 +805,7 @@ class RaftService(Service):
             from raft.ops.http import HttpServer
 
             self.ops = HttpServer(self, self.reactor, self._api() if settings.http_api else None)
-            self.components.self_check.has_news = self.ops.look_soon
+            self.components.self_check.has_news = self.ops.sample_soon
             at_once(self.ops.listen(settings.http_endpoint, self.tls), "listen.http")
         self._log_ports()
 

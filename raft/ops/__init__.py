@@ -1,1 +1,1 @@
-"""What operators and their tools ask of a running node, over HTTP; it can change nothing."""
+"""Operating a node: its HTTP server, status page, metrics, problem reports and process log."""

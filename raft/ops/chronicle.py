@@ -1,6 +1,6 @@
-"""What the page shows: the present state, and what this node has seen in the last hour.
+"""The data of the status page: the current state, and the events of the last hour.
 
-Each status is compared with the one before it. Nothing is kept over a restart.
+Events are derived by comparing each status with the previous one. They do not survive a restart.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ TEXTS: Final = {
     "leads": ("note", "{id} elected leader, term {term}"),
     "leaderless": ("critical", "No leader"),
     "unreachable": ("warning", "{id} unreachable"),
-    "set-aside": ("critical", "{id} set aside: its state has diverged"),
+    "set-aside": ("critical", "{id} excluded: its state has diverged"),
     "slow-disk": ("warning", "{id} disk slow"),
     "slow-reactor": ("warning", "{id} process slow"),
     "slow-call": ("note", "{id} state machine slow"),
     "joined": ("note", "{id} joined the cluster"),
     "removed": ("note", "{id} removed from the cluster"),
 }
-"""The level and the words of each kind of event."""
+"""The level and the message template of each kind of event."""
 
-Matter = tuple[str, str, int]
-"""Something that lasts: its kind, its node, and the term of a leader."""
+Condition = tuple[str, str, int]
+"""An ongoing condition: its kind, its node, and the term if the condition is a leadership."""
 LEADERLESS: Final = ("leaderless", "", 0)
-Told = dict[str, Any]
+Message = dict[str, Any]
 
 
 @define(eq=False)
@@ -45,60 +45,61 @@ class Chronicle:
     """Turns one node's statuses into the messages of `/events`; times are Unix seconds.
 
     Attributes:
-        since: when the record begins.
-        state: the newest one.
+        since: when recording began.
+        state: the latest `state` message.
     """
 
     since: float
-    state: Told = Factory(dict)
-    _events: list[Told] = Factory(list)
-    _samples: deque[Told] = Factory(lambda: deque(maxlen=SAMPLES))
-    _lasting: dict[Matter, Told] = Factory(dict)
+    state: Message = Factory(dict)
+    _events: list[Message] = Factory(list)
+    _samples: deque[Message] = Factory(lambda: deque(maxlen=SAMPLES))
+    _lasting: dict[Condition, Message] = Factory(dict)
     _numbers: Iterator[int] = Factory(count)
-    _members: list[Told] = Factory(list)
+    _members: list[Message] = Factory(list)
     _ids: set[str] = Factory(set)
-    _slow_calls: dict[str, Told | None] = Factory(dict)
+    _slow_calls: dict[str, Message | None] = Factory(dict)
     _has_begun: bool = False
 
-    def history(self) -> Told:
-        """Return what a page is told when it connects."""
+    def history(self) -> Message:
+        """Return the `history` message, which a page receives when it connects."""
         return {"since": self.since, "samples": list(self._samples), "events": self._events}
 
-    def take(self, status: Facts, now: float) -> list[Told]:
-        """Make `status` the present state; return the events that begin or end with it."""
+    def take(self, status: Facts, now: float) -> list[Message]:
+        """Update the state from `status`, and return the events that have begun or ended."""
         role = _role(status)
-        is_told = role not in ("removed", "set-aside", "stopped", "waiting")
+        is_member = role not in ("removed", "set-aside", "stopped", "waiting")
         self._members = status.get("members", self._members)
-        if not is_told:
+        if not is_member:
             own = {status["id"]: "set-aside"} if role == "set-aside" else {}
             self._members = [_unknown(each, own.get(each["id"])) for each in self._members]
-        leader = status["leader"] if is_told else ""
-        matters = list(_matters(self._members))
-        # A node that has just started has not heard the leader yet; that is no time without one.
+        leader = status["leader"] if is_member else ""
+        conditions = list(_conditions(self._members))
+        # A node that has just started has not heard from the leader yet, which does not count as a
+        # period without a leader.
         knows = all(each["state"] != "unknown" for each in self._members)
-        self._has_begun |= bool(leader) or (is_told and knows and now > self.since + 2)
+        self._has_begun |= bool(leader) or (is_member and knows and now > self.since + 2)
         lead = ("leads", leader, status["term"]) if leader else LEADERLESS
-        if is_told and self._has_begun:
-            matters.append(lead)
+        if is_member and self._has_begun:
+            conditions.append(lead)
         changed = (
-            self._lose_leader(lead, now - status.get("leaderless_seconds", 0)) if is_told else []
+            self._lose_leader(lead, now - status.get("leaderless_seconds", 0)) if is_member else []
         )
-        changed += self._follow(matters, now)
-        changed += self._follow_slow_calls(now)
+        changed += self._update_conditions(conditions, now)
+        changed += self._update_slow_calls(now)
         if not status.get("unready") or role == "removed":
-            changed += self._follow_members(now)
+            changed += self._update_members(now)
         self.state = self._state(status, now) | {"role": role, "leader": leader}
         self.state["leader_since"] = self._began(lead)
         if self._samples and now - self._samples[-1]["at"] > 2:
-            # An idle node is not looked at: nothing has changed until a moment ago.
+            # An idle node is not sampled, so its previous values held until a moment ago.
             self._samples.append({**self._samples[-1], "at": now - 1})
         if not self._samples or now - self._samples[-1]["at"] > 0.9:
             self._samples.append(self.state["load"])
         self._forget(now)
         return changed
 
-    def _lose_leader(self, lead: Matter, at: float) -> list[Told]:
-        """If the lead has changed, begin a time without a leader, seen or not, in the past."""
+    def _lose_leader(self, lead: Condition, at: float) -> list[Message]:
+        """If the leader has changed, record a leaderless period from `at`, observed or not."""
         old = next((each for each in self._lasting if each[0] == "leads" and each != lead), None)
         if old is None:
             return []
@@ -107,33 +108,35 @@ class Chronicle:
         self._lasting[LEADERLESS] = self._add(LEADERLESS, ended["until"])
         return [ended, self._lasting[LEADERLESS]]
 
-    def _follow(self, matters: list[Matter], now: float) -> list[Told]:
+    def _update_conditions(self, conditions: list[Condition], now: float) -> list[Message]:
         is_first = not any(each["kind"] in ("leads", "leaderless") for each in self._events)
-        changed = [self._lasting.pop(each) for each in list(self._lasting) if each not in matters]
+        changed = [
+            self._lasting.pop(each) for each in list(self._lasting) if each not in conditions
+        ]
         for event in changed:
             event["until"] = now
         gaps = [now - each["at"] for each in changed if each["kind"] == "leaderless"]
-        for matter in matters:
-            if matter in self._lasting:
+        for condition in conditions:
+            if condition in self._lasting:
                 continue
-            event = self._lasting[matter] = self._add(matter, now)
+            event = self._lasting[condition] = self._add(condition, now)
             changed.append(event)
-            if matter[0] == "leads" and is_first:
-                # It may have led long before this node began to look.
-                event.update(at=self.since, text=f"{matter[1]} leads, term {matter[2]}")
-            elif matter[0] == "leads" and gaps:
+            if condition[0] == "leads" and is_first:
+                # It may have been the leader long before this node began recording.
+                event.update(at=self.since, text=f"{condition[1]} leads, term {condition[2]}")
+            elif condition[0] == "leads" and gaps:
                 lasted = f"{gaps[0] * 1000:.0f} ms" if gaps[0] < 1 else f"{gaps[0]:,.0f} s"
                 event["text"] += f", after {lasted} without one"
         return changed
 
-    def _follow_members(self, now: float) -> list[Told]:
+    def _update_members(self, now: float) -> list[Message]:
         before, self._ids = self._ids, {each["id"] for each in self._members}
         changed = sorted(before ^ self._ids) if before else []
         return [
             self._add(("removed" if id in before else "joined", id, 0), now, now) for id in changed
         ]
 
-    def _follow_slow_calls(self, now: float) -> list[Told]:
+    def _update_slow_calls(self, now: float) -> list[Message]:
         before, events = self._slow_calls, []
         self._slow_calls = {each["id"]: each.get("slow_call") for each in self._members}
         for id, call in self._slow_calls.items():
@@ -142,8 +145,8 @@ class Chronicle:
                 events[-1]["text"] += f": {describe_call(call)}"
         return events
 
-    def _add(self, matter: Matter, at: float, until: float | None = None) -> Told:
-        kind, id, term = matter
+    def _add(self, condition: Condition, at: float, until: float | None = None) -> Message:
+        kind, id, term = condition
         level, text = TEXTS[kind]
         event = {"number": next(self._numbers), "at": at, "until": until, "kind": kind, "node": id}
         event |= {"level": level, "text": text.format(id=id, term=term), "term": term}
@@ -158,10 +161,10 @@ class Chronicle:
             if event["until"] is None or (at >= surplus and event["until"] > now - EVENT_SECONDS)
         ]
 
-    def _began(self, matter: Matter) -> float | None:
-        return self._lasting[matter]["at"] if matter in self._lasting else None
+    def _began(self, condition: Condition) -> float | None:
+        return self._lasting[condition]["at"] if condition in self._lasting else None
 
-    def _state(self, status: Facts, now: float) -> Told:
+    def _state(self, status: Facts, now: float) -> Message:
         members = [
             {**each, "state_since": self._began((each["state"], each["id"], 0))}
             for each in sorted(self._members, key=lambda each: (len(each["id"]), each["id"]))
@@ -198,13 +201,13 @@ def _role(status: Facts) -> str:
     return "set-aside" if status["role"] == "diverged" else str(status["role"])
 
 
-def _unknown(member: Facts, state: str | None) -> Told:
-    """Return a member as a node sees it to which nobody tells anything."""
+def _unknown(member: Facts, state: str | None) -> Message:
+    """Return a member's row for a node that no longer receives reports about the others."""
     kept = {key: member[key] for key in ("id", "role", "peer_address", "client_address")}
     return {**dict.fromkeys(member), **kept, "state": state or "unknown"}
 
 
-def _matters(members: list[Told]) -> Iterator[Matter]:
+def _conditions(members: list[Message]) -> Iterator[Condition]:
     for each in members:
         if each["state"] in ("unreachable", "set-aside"):
             yield each["state"], each["id"], 0

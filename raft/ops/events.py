@@ -16,15 +16,18 @@ from raft.ops.shown import ShownNode
 
 MOST_STREAMS: Final = 16
 MOST_UNREAD: Final = 10
-"""How many states may wait behind a full buffer."""
+"""How many messages may be queued for a client whose send buffer is full, before it is dropped."""
 STATE_SECONDS: Final = 1.0
 SOON_SECONDS: Final = 0.02
-"""Changes within this time share one state."""
+"""Changes within this time are combined into one `state` message."""
 
 
 @implementer(IPushProducer)
 class EventStream:
-    """One reader. If it falls behind it is cut off: its browser comes back and gets the history."""
+    """One client's event stream.
+
+    A client that falls behind is disconnected. Its browser then reconnects and gets the history.
+    """
 
     def __init__(self, request: Request) -> None:
         """Write to `request` from now on."""
@@ -35,7 +38,7 @@ class EventStream:
         request.registerProducer(self, True)
 
     def send(self, content: bytes) -> None:
-        """Write messages."""
+        """Write encoded messages, or abort the connection if the client is too far behind."""
         self._missed = self._missed + 1 if self._is_paused else 0
         if self._missed > MOST_UNREAD:
             self.transport.abortConnection()
@@ -43,11 +46,11 @@ class EventStream:
             self._request.write(content)
 
     def pauseProducing(self) -> None:
-        """Note that the reader does not keep up."""
+        """Record that the client is not keeping up."""
         self._is_paused = True
 
     def resumeProducing(self) -> None:
-        """Note that it has read everything."""
+        """Record that the client has caught up."""
         self._is_paused = False
 
     def stopProducing(self) -> None:
@@ -55,36 +58,36 @@ class EventStream:
 
 
 class EventStreams:
-    """Looks at a node after each change, and each second while there are readers to tell."""
+    """Samples a node's status after each change, and every second while a stream is open."""
 
     def __init__(self, node: ShownNode, reactor: Any) -> None:
-        """Look at nothing yet."""
+        """Prepare to sample `node`; nothing happens until `start`."""
         self.streams: list[EventStream] = []
         self._node = node
         self._reactor = reactor
         self._call: Any = None
         self._forget: Callable[[], None] | None = None
-        self._is_hurried = False
+        self._is_sample_scheduled = False
         # A step of the wall clock must not put the end of an event before its beginning.
         self._offset = time.time() - reactor.seconds()
         self._chronicle = Chronicle(self._now())
 
     def start(self) -> None:
-        """Begin the record."""
-        self._forget = self._node.observe(lambda _: self.look_soon())
+        """Start recording the node's changes."""
+        self._forget = self._node.observe(lambda _: self.sample_soon())
 
     def stop(self) -> None:
-        """End the record."""
-        self._look_in(None)
+        """Stop recording."""
+        self._sample_in(None)
         if self._forget is not None:
             self._forget()
             self._forget = None
 
     def add(self, request: Request) -> None:
-        """Let `request` be a stream until its connection ends."""
+        """Send events in response to `request` until its connection closes."""
         if not self.streams:
             self._chronicle.take(self._node.status(), self._now())
-            self.look_soon()
+            self.sample_soon()
         stream = EventStream(request)
         self.streams.append(stream)
         request.notifyFinish().addBoth(lambda _: self.streams.remove(stream))
@@ -94,21 +97,21 @@ class EventStreams:
     def _now(self) -> float:
         return float(round(self._offset + self._reactor.seconds(), 3))
 
-    def look_soon(self) -> None:
-        """Look at the node after its present turn."""
-        if not self._is_hurried and self._forget is not None:
-            self._is_hurried = True
-            self._look_in(SOON_SECONDS)
+    def sample_soon(self) -> None:
+        """Schedule a sample of the node's status shortly after the current reactor turn."""
+        if not self._is_sample_scheduled and self._forget is not None:
+            self._is_sample_scheduled = True
+            self._sample_in(SOON_SECONDS)
 
-    def _look_in(self, seconds: float | None) -> None:
+    def _sample_in(self, seconds: float | None) -> None:
         if self._call is not None:
             self._call.cancel()
-        self._call = None if seconds is None else self._reactor.callLater(seconds, self._look)
+        self._call = None if seconds is None else self._reactor.callLater(seconds, self._sample)
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         self._call = None
-        self._look_in(STATE_SECONDS if self.streams else None)
-        self._is_hurried = False
+        self._sample_in(STATE_SECONDS if self.streams else None)
+        self._is_sample_scheduled = False
         events = self._chronicle.take(self._node.status(), self._now())
         if self.streams:
             content = b"".join(_message("event", event) for event in events)

@@ -1,4 +1,4 @@
-"""Counts of values by size. The way of a write only appends to a queue; it is sorted in later."""
+"""Histograms for metrics. The write path only appends to a queue, which is counted later."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ENTRIES: Final = tuple(2**power for power in range(14))
 
 @define(eq=False)
 class Histogram:
-    """All values since the start; `counts` has for each bound how many were at most as large."""
+    """A cumulative histogram: `counts[i]` is the number of values up to `bounds[i]`, inclusive."""
 
     bounds: Sequence[float] = SECONDS
     counts: list[int] = Factory(lambda self: [0] * len(self.bounds), takes_self=True)
@@ -26,7 +26,7 @@ class Histogram:
     total: float = 0.0
 
     def drain(self, queue: deque[float]) -> list[float]:
-        """Count what waits in `queue`, to which another thread may append; return it, sorted."""
+        """Count the values in `queue`, to which another thread may append; return them sorted."""
         values = sorted([queue.popleft() for _ in range(len(queue))])
         if values:
             for at, bound in enumerate(self.bounds):
@@ -37,5 +37,5 @@ class Histogram:
 
 
 def quantile(values: Sequence[float], share: float) -> float | None:
-    """Return the value that `share` of the sorted `values` do not exceed; None if there is none."""
+    """Return the `share` quantile, from 0 to 1, of the sorted `values`; None if they are empty."""
     return round(values[int(share * len(values))], 6) if values else None

@@ -1,9 +1,9 @@
-"""The HTTP door: a page, health, status and metrics, for people, load balancers and Prometheus.
+"""A node's HTTP server: the status page, health checks, status as JSON, and metrics.
 
 It is safe to leave open on a host where browsers run. Unless the JSON API (`raft.ops.api`) is on,
-only GET and HEAD are answered. It answers only under this node's own names, against DNS rebinding.
-No answer holds a traceback, and no page a command.
-Requests, connections and silence are bounded.
+it answers only GET and HEAD. To prevent DNS rebinding, it answers only under this node's own host
+names. No response contains a traceback, and no page can send a command. The size of requests, the
+number of connections and their idle time are limited.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from twisted.web.server import NOT_DONE_YET, Request, Site
 from raft.errors import Diverged
 from raft.ops.events import MOST_STREAMS, EventStreams
 from raft.ops.http_connections import HttpConnections, in_turns, most_api_connections
-from raft.ops.https import SecuredVisit, needs_https
+from raft.ops.https import HttpsConnection, needs_https
 from raft.ops.metrics import CONTENT_TYPE, Metrics
 from raft.ops.shown import ShownNode
 from raft.security.names import Principal
@@ -37,19 +37,19 @@ if TYPE_CHECKING:
     from raft.ops.api.server import Api
 
 MOST_CONNECTIONS = 64
-"""Without the JSON API. Streams of events count apart."""
+"""The connection limit without the JSON API. Event streams are counted separately."""
 GRACE_SECONDS = 1.0
-"""With the JSON API, a new connection has this time for its request before it must make room."""
+"""With the JSON API, the time a new connection has to send its request before it can be evicted."""
 IDLE_SECONDS = 10
 MOST_BODY_BYTES = 4096
-"""What a request may send after its headers, all of it unread; more ends the connection."""
+"""The largest request body, which is discarded; a larger one aborts the connection."""
 MOST_API_BODY_BYTES = 128 << 20
-"""The same with the JSON API. A body that is too large is discarded, so that it can be answered."""
+"""The same limit with the JSON API. Below it, an oversized body is discarded and gets 413."""
 
 LOOPBACK_NAMES = frozenset({"localhost", "127.0.0.1", "::1"})
 MISDIRECTED = (
-    b"This node is not known under that name. "
-    b"To allow it, add it to listen.http_hosts in the node's configuration.\n"
+    b"This node does not serve that host name. To allow it, add it to listen.http_hosts in the "
+    b"node's configuration.\n"
 )
 
 _HOST = re.compile(r"(?:\[(?P<v6>[0-9A-Fa-f:.]+)\]|(?P<name>[^:\[\]/@\s]+))(?::\d{1,5})?", re.ASCII)
@@ -73,13 +73,13 @@ TEXT = "text/plain; charset=utf-8"
 JSON = "application/json"
 
 ROUTES = {
-    "/": "the cluster's page for a browser, else this list",
-    "/health": "200 while it serves and knows a leader, else 503",
-    "/health/live": "200 unless it has failed and needs a restart, else 503",
-    "/health/ready": "200 while writes and reads work and it has caught up, else 503",
-    "/status": "what it knows of itself and its cluster, as JSON",
-    "/metrics": "the same in numbers, for Prometheus",
-    "/events": "what the page shows, as server-sent events: history, then state and event",
+    "/": "the status page for a browser, otherwise this list",
+    "/health": "200 while the node is serving and knows a leader, otherwise 503",
+    "/health/live": "200 unless the node has failed and needs a restart, otherwise 503",
+    "/health/ready": "200 while writes and reads work and the node has caught up, otherwise 503",
+    "/status": "the status of the node and its cluster, as JSON",
+    "/metrics": "metrics in the Prometheus format",
+    "/events": "the status page's data, as server-sent events: history, then state and event",
 }
 INDEX = "".join(
     ["A node of a Raft cluster.\n", *(f"{path:15}{text}\n" for path, text in ROUTES.items())]
@@ -87,15 +87,15 @@ INDEX = "".join(
 
 
 class HttpServer:
-    """Answers HTTP for one node, from `listen` until `stop`.
+    """Serves HTTP for one node, from `listen` until `stop`.
 
     Attributes:
-        port: what it listens on, or None.
+        port: the listening port, or None.
         scheme: "HTTP" or "HTTPS".
     """
 
     def __init__(self, node: ShownNode, reactor: Any, api: Api | None = None) -> None:
-        """Serve `node`; open nothing."""
+        """Prepare to serve `node`; no port is opened until `listen`."""
         self._api = api
         self.port: IListeningPort | None = None
         self.scheme = "HTTP"
@@ -111,26 +111,28 @@ class HttpServer:
         return most + len(self._events.streams)
 
     def listen(self, endpoint: str, tls: NodeTls | None = None) -> Deferred[IListeningPort]:
-        """Listen on an endpoint string; fails where the port is taken.
+        """Listen on an endpoint string; the Deferred fails if the port is in use.
 
-        With `tls` it speaks HTTPS, unless only this host reaches it. The JSON API needs HTTPS even
-        then, as the port for clients does.
+        With `tls` the server uses HTTPS, unless the endpoint is reachable only from this host. The
+        JSON API needs HTTPS even then, as the client port does.
 
         Raises:
-            BadConfiguration: `endpoint` is none.
+            BadConfiguration: `endpoint` is not a valid endpoint string.
         """
         if tls is not None and (needs_https(endpoint) or self._api is not None):
-            self._server.protocol = partial(SecuredVisit, tls, not needs_https(endpoint))
-            tls.reviews.append(lambda: [visit.review() for visit in list(self._server.protocols)])
+            self._server.protocol = partial(HttpsConnection, tls, not needs_https(endpoint))
+            tls.reviews.append(
+                lambda: [connection.review() for connection in list(self._server.protocols)]
+            )
             self.scheme = "HTTPS"
         self._metrics.start()
         self._events.start()
         listening = server_endpoint(self._reactor, endpoint).listen(self._server)
         return listening.addCallback(self._listening)
 
-    def look_soon(self) -> None:
-        """Let the page's record take the node's status: something has changed."""
-        self._events.look_soon()
+    def sample_soon(self) -> None:
+        """Schedule a sample of the node's status for the page, because something has changed."""
+        self._events.sample_soon()
 
     def _listening(self, port: IListeningPort) -> IListeningPort:
         pace_accepts(port)
@@ -147,7 +149,7 @@ class HttpServer:
 
 
 class _Pages(Resource):
-    """Every path there is; whatever is refused is refused here, before a page is made."""
+    """The root resource, which checks each request and then routes it to its page."""
 
     isLeaf = True
 
@@ -173,7 +175,7 @@ class _Pages(Resource):
 
     def render(self, request: Request) -> bytes | int:
         """Answer one request."""
-        # First, so that Twisted's own page for an unforeseen error carries them too.
+        # These are set first, so that Twisted's own page for an unexpected error carries them too.
         for name, value in HEADERS.items():
             request.setHeader(name, value)
         if self._api is not None and request.path.startswith(b"/v1/") and self._is_named(request):
@@ -189,7 +191,7 @@ class _Pages(Resource):
             request.setHeader("Content-Length", str(len(body)))
             return b""
         if kind == STREAM:
-            # Without this nginx holds the messages back.
+            # Without this header, nginx buffers the events.
             request.setHeader("X-Accel-Buffering", "no")
             self._events.add(request)
             return NOT_DONE_YET
@@ -198,28 +200,29 @@ class _Pages(Resource):
     def _answer(self, request: Request) -> tuple[int, str, bytes]:
         if not self._is_named(request):
             return 421, TEXT, MISDIRECTED
-        visit: object = request.transport
-        if isinstance(visit, SecuredVisit) and (refusal := visit.refusal(request)):
+        connection: object = request.transport
+        if isinstance(connection, HttpsConnection) and (refusal := connection.refusal(request)):
             return refusal[0], TEXT, refusal[1].encode()
         if request.path.startswith(b"/v1/"):
             return 404, TEXT, b"The JSON API is off; see listen.http_api.\n"
         if request.method not in (b"GET", b"HEAD"):
-            return 405, TEXT, b"Only GET and HEAD are answered here.\n"
+            return 405, TEXT, b"Only GET and HEAD are allowed here.\n"
         if request.path == b"/" and b"text/html" in (request.getHeader(b"Accept") or b""):
             return _file("index.html", HTML)
         page = self._pages.get(request.path)
-        return page() if page else (404, TEXT, b"There is no such page; / names them all.\n")
+        return page() if page else (404, TEXT, b"There is no such page; / lists all pages.\n")
 
     def _is_named(self, request: Request) -> bool:
-        """Whether the request's Host is this node's, or one that its configuration allows.
+        """Return whether the Host header names this node, or a host that its settings allow.
 
-        The address at which the connection arrived is fine too: a page elsewhere can make its
-        own name point here, but then the browser sends that name.
+        The IP address at which the connection arrived is accepted too. That is safe, because in a
+        DNS rebinding attack the browser sends the attacker's name, not the address.
         """
-        # As bytes: Twisted's own decoding raises at what is not UTF-8.
+        # The header is read as bytes, because Twisted's own decoding raises on invalid UTF-8.
         given = request.requestHeaders.getRawHeaders(b"Host") or []
         if not given and request.clientproto == b"HTTP/1.0":
-            # It has no such header. Monitors speak it; a browser always sends one.
+            # HTTP/1.0 does not require a Host header. Some monitors omit it, but a browser always
+            # sends one.
             return True
         host = host_of(given[0].decode("latin-1")) if len(given) == 1 else None
         if host is None:
@@ -228,18 +231,18 @@ class _Pages(Resource):
         known = [*LOOPBACK_NAMES, *self._node.settings.http_hosts]
         if hasattr(arrived, "host"):
             known.append(arrived.host)
-        visit: object = request.transport
-        if isinstance(visit, SecuredVisit):
-            known += visit.certified_hosts
+        connection: object = request.transport
+        if isinstance(connection, HttpsConnection):
+            known += connection.certified_hosts
         return is_among(host, known) or is_among(host, own_names(self._node))
 
     def _stream(self) -> tuple[int, str, bytes]:
         if len(self._events.streams) >= MOST_STREAMS:
-            return 503, TEXT, b"Too many pages are open on this node.\n"
+            return 503, TEXT, b"Too many status pages are open on this node.\n"
         return 200, STREAM, b""
 
     def _live(self) -> tuple[int, str, bytes]:
-        # A restart does not mend a state that has diverged.
+        # A restart does not repair a state that has diverged.
         failure = None if isinstance(self._node.failure, Diverged) else self._node.failure
         return self._verdict("live", f"it has failed: {failure}" if failure else "")
 
@@ -261,11 +264,11 @@ class _Pages(Resource):
         if node.failure is not None:
             reason = f"it has failed: {node.failure}"
         elif not node.running:
-            reason = "it does not run"
+            reason = "it is not running"
         elif node.settings.hold:
-            reason = "it holds its machine"
+            reason = "it runs with --hold, and applies no entries"
         elif status.get("storage_full"):
-            reason = f"there is no room in {status['data_directory']}"
+            reason = f"there is no free disk space in {status['data_directory']}"
         elif status.get("removed"):
             reason = "it was removed from the cluster"
         else:
@@ -274,8 +277,8 @@ class _Pages(Resource):
 
 
 def _caller(request: Request, logs: bool) -> Principal | None:
-    visit: object = request.transport
-    return visit.caller(request, logs) if isinstance(visit, SecuredVisit) else None
+    connection: object = request.transport
+    return connection.caller(request, logs) if isinstance(connection, HttpsConnection) else None
 
 
 def _render_later(request: Request, api: Api) -> int:
@@ -313,13 +316,13 @@ def own_names(node: ShownNode) -> set[str]:
 
 
 def host_of(header: str) -> str | None:
-    """Return the host that a Host header names, in lower case, without its port; or None."""
+    """Return the lower-case host of a Host header without its port, or None if it is malformed."""
     found = _HOST.fullmatch(header.strip())
     return (found["v6"] or found["name"]).lower() if found else None
 
 
 def as_json(value: object) -> bytes:
-    """Write plain values as JSON, a line."""
+    """Encode plain values as one line of JSON."""
     return msgspec.json.encode(value) + b"\n"
 
 
@@ -333,24 +336,24 @@ class _Request(Request):
         self._api = api
 
     def process(self) -> None:
-        """Answer when the connection allows it."""
+        """Process the request once the connection is ready to serve it."""
         connection: Any = self.transport
         connection.serve(super().process)
 
     def finish(self) -> None:
-        """End the answer. Twisted may go on to the connection's next request within this call."""
+        """Finish the response. Twisted may start the connection's next request within this call."""
         connection: Any = self.transport
         connection.is_serving = False
         super().finish()  # type: ignore[no-untyped-call]
 
     def gotLength(self, length: int | None) -> None:
-        """Keep nothing: Twisted would make a file of a large body."""
+        """Start the body without storing it; Twisted would write a large body to a file."""
         self.content = BytesIO()
         if self._api is not None:
             self._api.begin(self, partial(_caller, self, logs=False))
 
     def handleContentChunk(self, chunk: bytes) -> None:
-        """Pass on or drop what arrives, and drop a client that sends much of it."""
+        """Pass a body chunk to the JSON API or discard it; disconnect if the body is too large."""
         self._body_bytes += len(chunk)
         if self._api is not None:
             self._api.receive(self, chunk)
@@ -360,7 +363,7 @@ class _Request(Request):
 
 
 class _QuietSite(Site):
-    """Twisted's, without a log line for each request of each monitor."""
+    """A `Site` without an access log, which would get a line for every request of a monitor."""
 
     displayTracebacks = False
     noisy = False
@@ -371,10 +374,10 @@ class _QuietSite(Site):
         )
 
     def startFactory(self) -> None:
-        """Begin nothing: Twisted would begin a clock for its log lines, a call each second."""
+        """Do nothing: Twisted would start a once-per-second timer for its access log."""
 
     def stopFactory(self) -> None:
-        """End nothing."""
+        """Do nothing, because `startFactory` started nothing."""
 
     def log(self, request: object) -> None:
         """Log nothing."""

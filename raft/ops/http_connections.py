@@ -1,7 +1,7 @@
-"""The connections of the HTTP server, with the bounds that the port for clients has.
+"""The HTTP server's connections, which have the same limits as those of the client port.
 
-Reading and answering share a time budget in each turn of the reactor. A request has a deadline
-for its arrival, and it is not served while earlier answers on its connection are unread.
+Parsing and responding share a time budget in each turn of the reactor. A request must arrive before
+a deadline, and it is not served while earlier responses on its connection are unread.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ SLICE_BYTES: Final = 16 << 10
 """The bytes that are parsed between two checks of the time budget."""
 
 LEAST_API_CONNECTIONS: Final = 320
-"""This number fits into `OTHER_FILES`, and exceeds that of the API's requests in flight."""
+"""The lowest connection limit. It fits into `OTHER_FILES`, and exceeds the API's request limit."""
 
 RETRY_SECONDS: Final = 0.05
-"""The pause in accepting, while all connections are in use."""
+"""How long to stop accepting while all connections are in use."""
 
 
 def most_api_connections(reactor: Any) -> int:
-    """Return the limit of the port for clients, or less if the process cannot open that many."""
+    """Return the client port's connection limit, or less if the process lacks file descriptors."""
     wanted = LIMITS.connections
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     spare = most_connections(reactor, 2 * wanted)
@@ -58,7 +58,7 @@ class _Waiter:
 
 
 async def in_turns(turns: ReadingTurns, steps: Steps[T]) -> T:
-    """Take each of `steps` when `turns` has time, and return their result."""
+    """Run each of `steps` when the time budget `turns` allows it, and return their result."""
     while True:
         if not turns.has_time():
             turns.wait(waiter := _Waiter(Deferred()))
@@ -91,11 +91,11 @@ class _Backpressure:
 
 
 class HttpConnection(ProtocolWrapper):
-    """Stands between a socket and Twisted's HTTP channel, which serves one request at a time.
+    """A wrapper between a socket and Twisted's HTTP channel, which serves one request at a time.
 
     Attributes:
         is_serving: whether a request is being answered.
-        opened_at: when it was accepted, by the reactor's clock.
+        opened_at: when the connection was accepted, by the reactor's clock.
     """
 
     transport: Any
@@ -111,15 +111,15 @@ class HttpConnection(ProtocolWrapper):
         self._is_reading = True
         self._is_paused = self._has_unread_answers = self._is_lost = False
         self._is_scheduled = False
-        """Whether `catch_up` runs, or waits for its turn."""
+        """Whether `catch_up` is running, or is waiting for its turn."""
 
     def dataReceived(self, data: bytes) -> None:
-        """Parse while this turn has time; keep the rest for a later one."""
+        """Parse while this turn's time budget lasts, and buffer the rest for a later turn."""
         self._unparsed += data
         self._proceed()
 
     def serve(self, process: Callable[[], object]) -> None:
-        """Call `process` for a whole request, when there is time and earlier answers are read."""
+        """Call `process` for a complete request, once there is time and no response is unread."""
         self._process = process
         self._proceed()
 
@@ -128,13 +128,14 @@ class HttpConnection(ProtocolWrapper):
             self.catch_up()
 
     def catch_up(self) -> None:
-        """Serve and parse for as long as this turn has time."""
+        """Serve requests and parse buffered bytes until this turn's time budget is used up."""
         self._is_scheduled, turns = True, self.factory.turns
         try:
             while (step := self._next_step()) is not None and turns.has_time():
                 step()
         except Exception:
-            # In a later turn the reactor would not close the connection.
+            # The reactor closes a connection after an exception in `dataReceived`, but not after
+            # one in a later turn.
             _log.failure("An HTTP connection has failed")
             self.abort()
             return
@@ -177,12 +178,12 @@ class HttpConnection(ProtocolWrapper):
             (self.transport.resumeProducing if reads else self.transport.pauseProducing)()
 
     def pauseProducing(self) -> None:
-        """Give the channel no more bytes."""
+        """Stop passing bytes to the HTTP channel."""
         self._is_paused = True
         self._regulate()
 
     def resumeProducing(self) -> None:
-        """Give the channel bytes again, in a later turn: it calls this before it is ready."""
+        """Resume passing bytes in a later turn, as the channel calls this before it is ready."""
         self._is_paused = False
         if self._unparsed and not self._is_scheduled:
             self._is_scheduled = True
@@ -190,7 +191,7 @@ class HttpConnection(ProtocolWrapper):
         self._regulate()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Let the channel, and this connection, know when the client does not read."""
+        """Register the channel, so that both it and this connection see the backpressure."""
         self.transport.registerProducer(_Backpressure(producer, self._set_unread), streaming)
 
     def _set_unread(self, has_unread_answers: bool) -> None:
@@ -213,7 +214,7 @@ class HttpConnection(ProtocolWrapper):
         self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forget what is not served yet."""
+        """Discard the requests that have not been served."""
         self._forget()
         super().connectionLost(reason)  # type: ignore[no-untyped-call]
 
@@ -237,7 +238,7 @@ class HttpConnections(WrappingFactory):
     """Accepts connections, and limits their number.
 
     Attributes:
-        turns: the time budget of all connections. The port for clients has its own.
+        turns: the time budget of all connections. The client port has its own.
         port: the listening port, once there is one.
     """
 
@@ -247,14 +248,14 @@ class HttpConnections(WrappingFactory):
     def __init__(
         self, site: Any, reactor: Any, most: Callable[[], int], grace_seconds: float
     ) -> None:
-        """Keep at most `most()` connections; close none that is younger than `grace_seconds`."""
+        """Allow `most()` connections, and evict none that is younger than `grace_seconds`."""
         super().__init__(site)  # type: ignore[no-untyped-call]
         self.reactor = reactor
         self.turns = ReadingTurns(reactor, READ_SECONDS / 2)
         self.port: Any = None
         self._most, self._grace_seconds = most, grace_seconds
         self._open: dict[HttpConnection, None] = {}
-        """In the order of their last use."""
+        """The open connections, least recently used first."""
         self._retry: Any = None
 
     def logPrefix(self) -> str:
@@ -262,16 +263,16 @@ class HttpConnections(WrappingFactory):
         return "HTTP server"
 
     def buildProtocol(self, addr: IAddress | None) -> HttpConnection:
-        """Take one more connection. If none can make room, further ones wait in the kernel."""
-        if not self._make_room(1) and self._retry is None and self.port is not None:
+        """Accept a connection. If no idle one can be evicted, further ones wait in the backlog."""
+        if not self._evict_idle(1) and self._retry is None and self.port is not None:
             self.port.stopReading()
             self._retry = self.reactor.callLater(RETRY_SECONDS, self._accept_again)
         connection: HttpConnection = self.protocol(self, self.wrappedFactory.buildProtocol(addr))
         self._open[connection] = None
         return connection
 
-    def _make_room(self, count: int) -> bool:
-        """Close the connections that were unused for longest, until `count` more fit."""
+    def _evict_idle(self, count: int) -> bool:
+        """Close the least recently used idle connections; return whether `count` more now fit."""
         born_by = self.reactor.seconds() - self._grace_seconds
         unused = (each for each in self._open if not each.is_serving and each.opened_at <= born_by)
         surplus = max(0, len(self._open) + count - self._most())
@@ -281,22 +282,22 @@ class HttpConnections(WrappingFactory):
         return len(closed) == surplus
 
     def _accept_again(self) -> None:
-        if self._make_room(1):
+        if self._evict_idle(1):
             self._retry = None
             self.port.startReading()
         else:
             self._retry = self.reactor.callLater(RETRY_SECONDS, self._accept_again)
 
     def used(self, connection: HttpConnection) -> None:
-        """Make `connection` the last one to be closed for another."""
+        """Mark `connection` as the most recently used, so that it is evicted last."""
         self._open[connection] = self._open.pop(connection)
 
     def forget(self, connection: HttpConnection) -> None:
-        """Count `connection` no longer."""
+        """Stop counting `connection` towards the limit."""
         self._open.pop(connection, None)
 
     def abort(self) -> None:
-        """Close all connections, and call none of them again."""
+        """Abort all connections, and cancel all scheduled work."""
         if self._retry is not None:
             self._retry.cancel()
         self.port = self._retry = None

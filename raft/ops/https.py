@@ -1,4 +1,8 @@
-"""HTTP beyond loopback on a node with TLS: HTTPS, and a name for all but the health pages."""
+"""HTTPS and authentication for the HTTP server of a node with TLS.
+
+If other hosts can reach the port, every page except the health checks requires a certificate or a
+token.
+"""
 
 from __future__ import annotations
 
@@ -20,20 +24,20 @@ from raft.transport.tls.session import FIRST_BYTE, TlsSession
 
 
 def needs_https(endpoint: str) -> bool:
-    """Tell whether other computers may reach `endpoint`."""
+    """Return whether other hosts may be able to reach `endpoint`."""
     return not parse_listen(endpoint).is_private
 
 
 def _token_hash(request: Request) -> str:
     scheme, _, given = (request.getHeader(b"Authorization") or b"").partition(b" ")
-    # A browser asks for a password, and the token is that.
+    # A browser prompts for Basic authentication, in which the token is the password.
     token = given.strip() if scheme.lower() == b"bearer" else request.getPassword()
     return hashed(token) if token else ""
 
 
 @implementer(IHandshakeListener)
-class SecuredVisit(HttpConnection):
-    """One connection to the door. Its handshake shares the time of all others of the node."""
+class HttpsConnection(HttpConnection):
+    """An HTTP connection that may use TLS. Its handshake counts against the node's budget."""
 
     def __init__(self, tls: NodeTls, has_open_pages: bool, factory: Any, wrapped: Any) -> None:
         super().__init__(factory, wrapped)
@@ -42,15 +46,15 @@ class SecuredVisit(HttpConnection):
         self._session: TlsSession | None = None
         self._is_new = True
         self._proved_by: str | None = None
-        """The hash of the token that was accepted last; empty for the certificate."""
+        """The hash of the last accepted token; empty if the client used a certificate."""
 
     @property
     def certified_hosts(self) -> list[str]:
-        """The hosts for which this connection's handshake vouches; none for plaintext."""
+        """The host names in the node's certificate; empty on a plaintext connection."""
         return self._tls.hosts if self._session is not None else []
 
     def dataReceived(self, data: bytes) -> None:
-        """Begin TLS if the first byte asks for it."""
+        """Start TLS if the first byte begins a TLS handshake."""
         is_first, self._is_new = self._is_new, False
         if is_first and data.startswith(FIRST_BYTE):
             self._session = self._tls.client_session(for_anybody=True)
@@ -64,11 +68,11 @@ class SecuredVisit(HttpConnection):
             self._session.completed()
 
     def refusal(self, request: Request) -> tuple[int, str] | None:
-        """Return the status and the text that refuse `request`, or None."""
+        """Return the HTTP status and the message with which to refuse `request`, or None."""
         if self._has_open_pages:
             return None
         if self._session is None:
-            return None if self._tls.allow_plaintext else (400, "This port takes HTTPS alone.\n")
+            return None if self._tls.allow_plaintext else (400, "This port accepts only HTTPS.\n")
         if request.path == b"/health" or request.path.startswith(b"/health/"):
             return None
         token_hash = _token_hash(request)
@@ -84,10 +88,11 @@ class SecuredVisit(HttpConnection):
         return None
 
     def caller(self, request: Request, logs: bool) -> Principal | None:
-        """Return who calls the JSON API, by the rules of the port for clients; None is an admin.
+        """Authenticate a caller of the JSON API as the client port does; None has admin rights.
 
         Raises:
-            Unauthorized: it has no name that counts. With `logs`, that is logged and counted.
+            Unauthorized: the caller has no valid certificate or token. With `logs`, the refusal is
+                logged and counted.
         """
         token_hash = _token_hash(request)
         may_be_plain = self._tls.allow_plaintext or IUNIXTransport.providedBy(self.transport)
@@ -102,7 +107,7 @@ class SecuredVisit(HttpConnection):
             raise
 
     def review(self) -> None:
-        """End a stream of events whose reader counts no longer."""
+        """Abort the connection, such as an event stream, if its credentials are no longer valid."""
         if self._proved_by is not None:
             try:
                 self._tls.identify(self._session, self._proved_by)
@@ -110,7 +115,7 @@ class SecuredVisit(HttpConnection):
                 self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Give up the place among the handshakes."""
+        """Release this connection's slot among the pending TLS handshakes."""
         if self._session is not None:
             self._session.lost(reason)
         super().connectionLost(reason)

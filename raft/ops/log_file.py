@@ -1,7 +1,7 @@
-"""The log of a process that runs for years: it may be moved, emptied, or left alone.
+"""A self-rotating log file that may also be moved or truncated from outside.
 
-twistd's own file writes on after a move, leaves a hole after `copytruncate`, never deletes, and
-does not say when it cannot rotate.
+twistd's own log file keeps writing to a moved file, leaves a hole after `copytruncate`, never
+deletes old files, and does not report that it cannot rotate.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ OLD_FILES: Final = 5
 
 
 class LogFile:
-    """Appends to the file that is at `path` at that moment, and rotates it when it is large."""
+    """Appends to whichever file is currently at `path`, and rotates it when it grows large."""
 
     encoding = "utf-8"
 
@@ -32,7 +32,7 @@ class LogFile:
 
     @property
     def can_rotate(self) -> bool:
-        """Whether this process, as the user that it is now, may rename and make files there."""
+        """Whether the process's current user may rename and create files in the log's directory."""
         return not self._is_plain or os.access(
             os.path.dirname(self.path), os.W_OK, effective_ids=True
         )
@@ -41,7 +41,7 @@ class LogFile:
         """Append a line. It never waits: a signal handler or a finalizer may log during a call."""
         if self._lock.acquire(blocking=False):
             try:
-                self._follow(ROTATE_BYTES)
+                self._reopen_or_rotate(ROTATE_BYTES)
             finally:
                 self._lock.release()
         self._append(text)
@@ -50,20 +50,20 @@ class LogFile:
         """Do nothing: every line is written at once."""
 
     def rotate(self) -> None:
-        """Begin a new file."""
+        """Rotate the file now, whatever its size."""
         with self._lock:
-            self._follow(0)
+            self._reopen_or_rotate(0)
 
     def _open(self, mode: int) -> int:
         return os.open(self.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, mode)
 
     def _append(self, text: str | bytes) -> None:
         content = text if isinstance(text, bytes) else text.encode("utf-8", "backslashreplace")
-        # A full disk costs the line and no more.
+        # On a full disk the line is lost, but the process continues.
         with contextlib.suppress(OSError):
             os.write(self._fd, content)
 
-    def _follow(self, most_bytes: int) -> None:
+    def _reopen_or_rotate(self, most_bytes: int) -> None:
         if not self._is_plain:
             return
         try:
@@ -79,8 +79,8 @@ class LogFile:
             self._problem = ""
         except OSError as error:
             problem = (
-                f"Cannot begin a new {self.path}: {error.strerror}. The log goes on in this file; "
-                f"let user {os.geteuid()} write the file and its directory."
+                f"Cannot rotate or reopen {self.path}: {error.strerror}. Logging continues in "
+                f"this file; give user {os.geteuid()} write access to the file and its directory."
             )
             if problem != self._problem:
                 self._problem = problem
@@ -88,7 +88,7 @@ class LogFile:
                 self._append(f"{now:%Y-%m-%dT%H:%M:%S%z} [{__name__}#warn] {problem}\n")
 
     def _shift(self) -> None:
-        # The file itself goes first: if it cannot be renamed, no old one is lost.
+        # The current file is renamed first, so that no old file is lost if that fails.
         moved = f"{self.path}.rotating"
         os.replace(self.path, moved)
         for number in reversed(range(1, OLD_FILES)):

@@ -1,8 +1,8 @@
-"""A node's status in numbers, as Prometheus reads it.
+"""Prometheus metrics of a node.
 
-Nothing is counted twice: what the node counts anyway is read when somebody asks, in the
-reactor, from one `status()`. The registry is the door's own, because several nodes may live
-in one process.
+The metrics keep almost no counters of their own. Each scrape reads them from one `status()` call,
+in the reactor thread. Each HTTP server has its own registry, because several nodes may run in one
+process.
 """
 
 from __future__ import annotations
@@ -38,69 +38,135 @@ GAUGES = (
     ("last_index", "last_index", "The index of the log's last entry."),
     ("first_index", "first_index", "The index of the log's first entry."),
     ("saved_index", "saved_index", "The index of the last entry on this node's disk."),
-    ("snapshot_index", "snapshot_index", "The index that the newest snapshot reaches."),
-    ("snapshot_bytes", "snapshot_bytes", "The size of the newest snapshot, about."),
+    (
+        "snapshot_index",
+        "snapshot_index",
+        "The index of the last entry that the newest snapshot covers.",
+    ),
+    ("snapshot_bytes", "snapshot_bytes", "The approximate size of the newest snapshot."),
     ("snapshot_running", "snapshot_running", "1 while a snapshot is being taken."),
     ("snapshots_sending", "snapshots_sending", "How many peers are being sent a snapshot."),
-    ("log_bytes", "log_bytes", "The size of the log behind the newest compaction."),
+    ("log_bytes", "log_bytes", "The size of the log since its last compaction."),
     ("oldest_log_age_seconds", "oldest_log_age_seconds", "The age of the log's oldest entry."),
-    ("configuration_index", "configuration_index", "The index of the configuration in force."),
-    ("machine_version", "machine_version", "The version of the machine in force."),
-    ("uptime_seconds", "uptime_seconds", "How long the node has run."),
+    (
+        "configuration_index",
+        "configuration_index",
+        "The index of the current membership configuration.",
+    ),
+    ("machine_version", "machine_version", "The active version of the state machine."),
+    ("uptime_seconds", "uptime_seconds", "The time since the node started."),
     ("uncommitted_bytes", "uncommitted_bytes", "The size of entries not yet committed."),
-    ("cache_bytes", "cache_bytes", "The size of records kept in memory."),
+    ("cache_bytes", "cache_bytes", "The size of the log entries cached in memory."),
     ("state_bytes", "state_bytes", "The size of the state, as its quota counts it."),
     ("quota_bytes", "quota_bytes", "The quota of the state."),
-    ("memory_limit_bytes", "memory_limit_bytes", "The memory that the process may have."),
-    ("timers", "timer_count", "How many timers a Coordinated class has."),
-    ("failing_timers", "failing_timer_count", "How many of them have failed or are paused."),
-    ("sessions", "session_count", "How many sessions of clients there are."),
-    ("client_connections", "client_count", "How many clients are connected."),
-    ("stall_longest_seconds", "stall_longest_seconds", "The longest time it stood still."),
-    ("slow_call_longest_seconds", "slow_call_longest_seconds", "The longest slow call."),
-    ("slow_save_longest_seconds", "slow_save_longest_seconds", "The longest slow save, at least."),
-    ("silence_longest_seconds", "silence_longest_seconds", "The longest silence of a member."),
-    ("slow_answer_longest_seconds", "slow_answer_longest_seconds", "The longest way to a member."),
-    ("compared_index", "compared_index", "Up to here a majority has the same digest."),
-    ("disputed_index", "disputed_index", "Where digests differ without a majority; else 0."),
-    ("storage_full", "storage_full", "1 while the disk has no room for new entries."),
-    ("queued_write_bytes", "queued_write_bytes", "Commands that wait to be appended."),
-    ("queued_read_bytes", "queued_read_bytes", "Queries that wait for their answers."),
-    ("voters", "voters", "How many members vote."),
-    ("voters_up", "voters_up", "How many of them are up."),
-    ("voters_needed", "voters_needed", "How many of them are a majority."),
+    ("memory_limit_bytes", "memory_limit_bytes", "The memory limit of the process."),
+    ("timers", "timer_count", "The number of timers of a Coordinated class."),
+    ("failing_timers", "failing_timer_count", "The number of timers that are failing or paused."),
+    ("sessions", "session_count", "The number of open client sessions."),
+    ("client_connections", "client_count", "The number of connected clients."),
+    ("stall_longest_seconds", "stall_longest_seconds", "The longest stall of the process."),
+    (
+        "slow_call_longest_seconds",
+        "slow_call_longest_seconds",
+        "The duration of the longest slow call into the state machine.",
+    ),
+    (
+        "slow_save_longest_seconds",
+        "slow_save_longest_seconds",
+        "The longest time that a log write was found pending.",
+    ),
+    (
+        "silence_longest_seconds",
+        "silence_longest_seconds",
+        "The longest time that a connected member did not answer the leader.",
+    ),
+    (
+        "slow_answer_longest_seconds",
+        "slow_answer_longest_seconds",
+        "The longest round trip to a member that answered slowly.",
+    ),
+    (
+        "compared_index",
+        "compared_index",
+        "The last index at which a majority was found to have the same digest.",
+    ),
+    (
+        "disputed_index",
+        "disputed_index",
+        "The index at which digests differ and no majority agrees; otherwise 0.",
+    ),
+    ("storage_full", "storage_full", "1 while the disk has no space for new entries."),
+    (
+        "queued_write_bytes",
+        "queued_write_bytes",
+        "The size of the commands waiting to be appended to the log.",
+    ),
+    ("queued_read_bytes", "queued_read_bytes", "The size of the queries waiting to be answered."),
+    ("voters", "voters", "The number of voters."),
+    ("voters_up", "voters_up", "The number of voters that are up."),
+    ("voters_needed", "voters_needed", "The number of voters that form a quorum."),
 )
 COUNTERS = (
-    ("elections", "election_count", "Times that this node stood for election."),
-    ("entries", "entry_count", "Entries that were given to the log."),
-    ("saves", "save_count", "Saves that were given to the log; each holds many entries."),
-    ("syncs", "sync_count", "Syncs of the log's files to the disk."),
-    ("snapshots", "snapshot_count", "Snapshots that were taken here."),
+    ("elections", "election_count", "Elections that this node started."),
+    ("entries", "entry_count", "Entries written to the log."),
+    ("saves", "save_count", "Writes to the log, each of which may hold many entries."),
+    ("syncs", "sync_count", "Fsyncs of the log's files."),
+    ("snapshots", "snapshot_count", "Snapshots that this node took."),
     ("snapshot_sent_bytes", "snapshot_sent_bytes", "Bytes of snapshots sent to other nodes."),
     ("snapshots_failed", "snapshot_failed_count", "Snapshots that could not be taken."),
-    ("sessions_evicted", "session_evicted_count", "Sessions that made room for others."),
-    ("sessions_expired", "session_expired_count", "Sessions that were not used for too long."),
+    (
+        "sessions_evicted",
+        "session_evicted_count",
+        "Sessions evicted because the session limit was reached.",
+    ),
+    ("sessions_expired", "session_expired_count", "Sessions that expired because they were idle."),
     ("sessions_refused", "session_refused_count", "Sessions that could not be opened."),
-    ("copies_joined", "copies_joined_count", "Boxes of a session that joined an earlier copy."),
-    ("stalls", "stall_count", "Times that the process stood still for half a timeout."),
-    ("slow_calls", "slow_call_count", "Calls into the state machine that took half a timeout."),
-    ("slow_saves", "slow_save_count", "Looks at a save that took half an election timeout."),
-    ("silences", "silence_count", "Looks at a connected member that did not answer its leader."),
-    ("slow_answers", "slow_answer_count", "Answers of members after half an election timeout."),
+    (
+        "copies_joined",
+        "copies_joined_count",
+        "Resent session requests that were answered together with the original.",
+    ),
+    (
+        "stalls",
+        "stall_count",
+        "Times that the process stalled for half an election timeout or more.",
+    ),
+    (
+        "slow_calls",
+        "slow_call_count",
+        "Calls into the state machine that took more than half an election timeout.",
+    ),
+    (
+        "slow_saves",
+        "slow_save_count",
+        "Times that a log write was found pending for half an election timeout.",
+    ),
+    ("silences", "silence_count", "Times that the leader found a connected member not answering."),
+    (
+        "slow_answers",
+        "slow_answer_count",
+        "Responses of members that took half an election timeout or more.",
+    ),
     ("proposals_refused", "refused_count", "Commands refused before they reached the log."),
-    ("bad_records", "bad_record_count", "Messages of peers whose records were damaged."),
-    ("malformed", "malformed_count", "Connections closed for bytes that were no message."),
-    ("stalled", "stalled_count", "Connections closed because nothing moved for too long."),
-    ("connections_refused", "connection_refused_count", "Connections that were not let in."),
-    ("log_lines_left_out", "log_left_out_count", "Log lines that others caused too often."),
+    ("bad_records", "bad_record_count", "Messages from peers that contained damaged entries."),
+    ("malformed", "malformed_count", "Connections closed because they sent a malformed message."),
+    ("stalled", "stalled_count", "Connections closed because they made no progress for too long."),
+    ("connections_refused", "connection_refused_count", "Incoming connections that were refused."),
+    (
+        "log_lines_left_out",
+        "log_left_out_count",
+        "Log lines suppressed because peers or clients triggered them too often.",
+    ),
 )
-"""What is told of each: its name here, its name in `status()`, its line of help."""
+"""For each metric: its name, its key in `status()`, and its help text."""
 
 HISTOGRAMS = {
-    "commit_seconds": "On a leader, from appending a batch of writes to its results.",
-    "disk_sync_seconds": "Writing and syncing what waits for the disk.",
-    "batch_entries": "The entries in one save.",
-    "reactor_delay_seconds": "For each second, how late the node's timers came.",
+    "commit_seconds": (
+        "On a leader, the time from appending a batch of writes to having its results."
+    ),
+    "disk_sync_seconds": "The time to write and fsync pending log entries.",
+    "batch_entries": "The number of entries in one write to the log.",
+    "reactor_delay_seconds": "How late the reactor ran the node's timers, sampled once per second.",
 }
 
 Reading = Callable[[Mapping[str, Any]], Any]
@@ -136,7 +202,12 @@ DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
         lambda status: status.get("unready") == "",
     ),
     ("build_info", "version", "1 for the node's release.", lambda _: {VERSION: 1}),
-    ("leader_changes_total", "", "How often another leader became known.", itemgetter("changes")),
+    (
+        "leader_changes_total",
+        "",
+        "Times that this node learned of a new leader.",
+        itemgetter("changes"),
+    ),
     (
         "role",
         "role",
@@ -152,7 +223,7 @@ DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
     (
         "leader",
         "id",
-        "1 for the member that leads.",
+        "1 for the member that is the leader.",
         lambda status: {each["id"]: each["id"] == status["leader"] for each in status["members"]},
     ),
     (
@@ -161,10 +232,30 @@ DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
         "1 for each other member that is connected.",
         _by_member("connected", own_too=False),
     ),
-    ("match_index", "id", "On a leader, how far each log matches.", _by_member("match_index")),
-    ("behind_entries", "id", "Committed entries that it lacks.", _by_member("behind_entries")),
-    ("behind_seconds", "id", "The age of the oldest of these.", _by_member("behind_seconds")),
-    ("diverged_index", "id", "The first entry known to differ.", itemgetter("diverged")),
+    (
+        "match_index",
+        "id",
+        "On a leader, the highest index known to be replicated on each member.",
+        _by_member("match_index"),
+    ),
+    (
+        "behind_entries",
+        "id",
+        "The number of committed entries that each member lacks.",
+        _by_member("behind_entries"),
+    ),
+    (
+        "behind_seconds",
+        "id",
+        "The age of the oldest committed entry that each member lacks.",
+        _by_member("behind_seconds"),
+    ),
+    (
+        "diverged_index",
+        "id",
+        "The first index at which a member's state is known to have diverged.",
+        itemgetter("diverged"),
+    ),
     (
         "problems",
         "kind",
@@ -176,46 +267,69 @@ DERIVED: tuple[tuple[str, str, str, Reading], ...] = (
     (
         "refusals_total",
         "reason",
-        "Questions of clients that were answered with an error, by its code.",
+        "Client requests that were answered with an error, by error code.",
         lambda status: (
             dict.fromkeys(("NOT_LEADER", "OVERLOADED", "TIMEOUT"), 0) | status["refusals"]
         ),
     ),
-    ("handovers_total", "reason", "Times that it was too slow to lead.", itemgetter("handovers")),
+    (
+        "handovers_total",
+        "reason",
+        "Times that this node gave up the leadership because it was slow or faulty.",
+        itemgetter("handovers"),
+    ),
     (
         "last_slow_call_seconds",
         "method",
         "The duration of the last slow call into the state machine.",
         _of_slow_call("seconds"),
     ),
-    ("last_slow_call_index", "method", "The log index of that call.", _of_slow_call("index")),
+    (
+        "last_slow_call_index",
+        "method",
+        "The log index of the last slow call into the state machine.",
+        _of_slow_call("index"),
+    ),
     (
         "tls_expires_seconds",
         "",
-        "Until its certificate or authority ends.",
+        "The time until the node's certificate or its CA expires.",
         _of_tls("expires_seconds"),
     ),
     (
         "tls_reload_failed",
         "",
-        "1 while it cannot use its new files.",
+        "1 while the node's changed TLS files cannot be loaded.",
         lambda status: bool(_of_tls("reload_error")(status)),
     ),
-    ("tls_plaintext_connections", "", "Clients without TLS.", _of_tls("plaintext_connections")),
-    ("unauthorized_total", "command", "Questions without the role.", _of_tls("unauthorized")),
+    (
+        "tls_plaintext_connections",
+        "",
+        "The number of clients connected without TLS.",
+        _of_tls("plaintext_connections"),
+    ),
+    (
+        "unauthorized_total",
+        "command",
+        "Requests refused because the caller lacked the required role.",
+        _of_tls("unauthorized"),
+    ),
 )
-"""Of each: its name, its label, its help, and its value in a status, by label if it has one."""
+"""For each metric: its name, its label, its help text, and the function that reads its value.
+
+The function takes a status. For a metric with a label, it returns the values by label.
+"""
 
 
 class Metrics(Collector):
-    """The metrics of one node; a process's own (CPU, memory, files) stand beside them.
+    """The Prometheus collector of one node, exported together with the process's own metrics.
 
     Attributes:
-        leader_changes: how often another leader than before became known, since `start`.
+        leader_changes: how often the node has learned of a different leader since `start`.
     """
 
     def __init__(self, node: ShownNode) -> None:
-        """Tell of `node` whenever asked."""
+        """Collect the metrics of `node` on each scrape."""
         self.leader_changes = 0
         self._node = node
         self._leader: str | None = None
@@ -225,12 +339,12 @@ class Metrics(Collector):
         ProcessCollector(registry=self._registry)
 
     def start(self) -> None:
-        """Begin to count what only happens and leaves no trace in `status()`."""
+        """Start counting leader changes, which `status()` does not record."""
         if self._forget is None:
             self._forget = self._node.observe(self._changed)
 
     def stop(self) -> None:
-        """Count no more."""
+        """Stop counting leader changes."""
         if self._forget is not None:
             self._forget()
             self._forget = None
@@ -245,11 +359,11 @@ class Metrics(Collector):
             self.leader_changes += 1
 
     def describe(self) -> Iterator[Metric]:
-        """Name nothing in advance: a node that does not run yet has no status to read."""
+        """Describe no metrics in advance, because a node that has not started has no status."""
         return iter(())
 
     def collect(self) -> Iterator[Metric]:
-        """Read the node's status, once."""
+        """Yield all metrics from a single reading of the node's status."""
         status: dict[str, Any] = {**self._node.status(), "changes": self.leader_changes}
         for kind, table in ((GaugeMetricFamily, GAUGES), (CounterMetricFamily, COUNTERS)):
             for name, key, text in table:

@@ -1,7 +1,8 @@
-"""What is wrong with a cluster, on which node, and what to do.
+"""Diagnosis of a cluster's problems, each with its node, its effect and its remedy.
 
-A node judges from its status; the page and `raft status` only show the result. Commands are there
-to be copied into a shell, so names and addresses in them are quoted.
+A node derives the problems from its status. The status page and `raft status` only display them.
+The suggested commands are meant to be copied into a shell, so names and addresses in them are
+quoted.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ Problem = dict[str, Any]
 
 BEHIND_SECONDS: Final = 2.0
 SLOW_CALL_SECONDS: Final = 1.0
-"""A shorter slow call is an event on the page, and no problem."""
+"""A slow call below this duration is shown as an event on the page, but not as a problem."""
 QUOTA_WARNING_SHARE: Final = 0.75
 QUOTA_FULL_SHARE: Final = 0.95
-NEW_NODE: Final = "a new node (raft init --join) to take its place:"
+NEW_NODE: Final = "a new node (raft init --join) to replace it:"
 CLIENT_PORT_REMEDY: Final = (
     "Open the leader's client port in the firewall, or correct its address (raft member move)."
 )
@@ -44,39 +45,39 @@ GONE: Final = ("unreachable", "set-aside")
 
 KINDS: Final = {
     "no-majority": ("critical", "Writes and reads have stopped"),
-    "founding": ("critical", "The new cluster waits for its first members"),
-    "split": ("critical", "{id} serves as a second cluster"),
+    "founding": ("critical", "The new cluster is waiting for its first members"),
+    "split": ("critical", "{id} is serving as a second cluster"),
     "refused": ("critical", "{id} is refused by the cluster"),
     "outage": ("critical", "Writes and reads fail"),
     "no-writes": ("critical", "Writes fail; reads work"),
     "failed": ("critical", "{id} has stopped serving"),
     "diverged": ("critical", "{id} has wrong data"),
-    "disputed": ("critical", "The nodes' data differ, and no majority is right"),
-    "changed-replay": ("critical", "The state of {id} changed when it was started"),
+    "disputed": ("critical", "The nodes' data differ, and no majority agrees"),
+    "changed-replay": ("critical", "The state of {id} changed when it was restarted"),
     "disk-full": ("critical", "The disk of {id} is full"),
     "quota-full": ("critical", "The state has reached its quota"),
-    "held": ("critical", "{id} applies nothing: it runs with --hold"),
+    "held": ("critical", "{id} applies no entries: it runs with --hold"),
     "expired": ("critical", "The certificate of {id} has expired"),
     "removed": ("warning", "{id} was removed from the cluster"),
     "no-cluster": ("warning", "{id} belongs to no cluster yet"),
-    "election": ("warning", "No leader: the nodes elect one"),
+    "election": ("warning", "No leader: an election is in progress"),
     "unreachable": ("warning", "{id} is unreachable"),
-    "cut-off": ("warning", "{id} runs, and the other nodes do not reach it"),
+    "cut-off": ("warning", "{id} is running, but the other nodes cannot reach it"),
     "ticks-paused": ("warning", "Ticks are paused, because one was skipped"),
-    "switch-paused": ("warning", "The switch is paused, because it was skipped"),
+    "switch-paused": ("warning", "The version switch is paused, because it was skipped"),
     "migration": ("warning", "A migration has failed, so the switch did not happen"),
     "timers": ("warning", "Timers are failing"),
     "engines": ("warning", "The nodes run different versions of SQLite"),
-    "quota": ("warning", "The state nears its quota"),
+    "quota": ("warning", "The state is nearing its quota"),
     "low-memory": ("warning", "{id} is short of memory"),
     "slow-disk": ("warning", "The disk of {id} is slow"),
     "slow-call": ("warning", "The state machine of {id} is slow"),
     "slow-reactor": ("warning", "The process of {id} is slow"),
     "behind": ("warning", "{id} is behind"),
     "snapshot": ("warning", "{id} cannot take a snapshot"),
-    "expires": ("warning", "The certificate of {id} ends soon"),
-    "reload": ("warning", "{id} cannot use its new certificates"),
-    "no-spare": ("warning", "No node may fail"),
+    "expires": ("warning", "The certificate of {id} expires soon"),
+    "reload": ("warning", "{id} cannot load its new certificates"),
+    "no-spare": ("warning", "The cluster tolerates no node failure"),
 }
 """The level and the title of each kind of problem, the worst first."""
 
@@ -103,13 +104,13 @@ def seen_from_outside(
     errors: Mapping[str, str],
     leaders: Collection[str] = (),
 ) -> list[Problem]:
-    """Correct the nodes' problems by what a client that has asked all of them knows.
+    """Refine the nodes' problems with what a client has learned by querying every node.
 
     Args:
-        found: the problems that the nodes have named.
-        answered: the nodes that have answered the client, and so are running.
-        errors: for each other member, why it has not.
-        leaders: the nodes that their followers take for the leader, if no leader has answered.
+        found: the problems that the nodes reported.
+        answered: the nodes that answered the client, and are therefore running.
+        errors: for each member that did not answer, the reason.
+        leaders: the nodes that followers report as their leader, if no leader answered.
     """
     refused = {each["node"] for each in found if each["kind"] == "refused"}
     corrected = []
@@ -127,8 +128,11 @@ def seen_from_outside(
     explained = {id for each in found for id in (each["node"], *each.get("missing", ()))}
     for id, error in errors.items():
         if id in leaders:
-            effect = f"{id} leads, and this command cannot reach it: {error}."
-            again = "If it is stopped or busy, the others elect a new leader; ask again.", ""
+            effect = f"{id} is the leader, but this command cannot reach it: {error}."
+            again = (
+                "If it is stopped or busy, the others elect a new leader; run this command again.",
+                "",
+            )
             remedy = RENEWAL if _has_expired(error) else (CLIENT_PORT_REMEDY, "")
             corrected.insert(0, _problem("outage", id, effect, remedy, again))
         elif _has_expired(error) and id not in explained:
@@ -137,12 +141,12 @@ def seen_from_outside(
 
 
 def _has_expired(error: str) -> bool:
-    """Tell whether a client has refused a node because of the node's expired certificate."""
+    """Return whether a client's connection error is due to the node's expired certificate."""
     return "certificate has expired" in error
 
 
 def verdict(status: Facts) -> str:
-    """Say whether writes and reads work; a node outside the cluster speaks for itself alone."""
+    """State whether writes and reads work. A node outside the cluster reports only on itself."""
     if (
         status.get("role") in ("stopped", "diverged")
         or status.get("removed")
@@ -162,11 +166,11 @@ def _writes_work(status: Facts) -> bool:
 
 
 def summary(status: Facts) -> str:
-    """Say what a healthy cluster can bear."""
+    """State how many node failures a healthy cluster tolerates."""
     spare = _spare(status)
     if spare < 1:
         return "There is only one voter: if it stops, writes and reads stop."
-    return f"Any {'one node' if spare == 1 else f'{spare} nodes'} may fail."
+    return f"The cluster tolerates the failure of {'one node' if spare == 1 else f'{spare} nodes'}."
 
 
 def describe_call(call: Facts) -> str:
@@ -184,8 +188,8 @@ def quota_problem(status: Facts) -> Problem | None:
     return _problem(
         "quota-full" if used >= QUOTA_FULL_SHARE * quota else "quota",
         "",
-        f"It has {used / (1 << 20):,.1f} of {quota / (1 << 20):,.1f} MiB. Writes that would take "
-        "it past the quota are refused; reads and deletions go on.",
+        f"The state uses {used / (1 << 20):,.1f} of {quota / (1 << 20):,.1f} MiB. Writes that "
+        "would take it past the quota are refused; reads and deletions still work.",
         ("Delete what you do not need.", ""),
         ("Or give every node more memory or a higher limits.quota_bytes, and restart each.", ""),
     )
@@ -195,7 +199,7 @@ def _low_memory(id: str) -> Problem:
     return _problem(
         "low-memory",
         id,
-        "It has nearly all the memory that it may have. Past that, the system ends the process.",
+        "It is close to its memory limit, at which the operating system kills the process.",
         ("Give it more memory and restart it, or make the state smaller.", ""),
     )
 
@@ -203,23 +207,23 @@ def _low_memory(id: str) -> Problem:
 def _problem(kind: str, id: str, effect: str, *remedy: tuple[str, str]) -> Problem:
     level, title = KINDS[kind]
     steps = [{"say": say, "run": run} for say, run in remedy]
-    told = {"kind": kind, "node": id, "level": level, "title": title.format(id=id)}
-    return {**told, "effect": effect, "remedy": steps}
+    fields = {"kind": kind, "node": id, "level": level, "title": title.format(id=id)}
+    return {**fields, "effect": effect, "remedy": steps}
 
 
 def _outside(status: Facts) -> Problem | None:
-    """Return the problem of a node that knows nothing current of the others."""
+    """Return the problem of a node that is not taking part in a cluster, or None."""
     id = status["id"]
     if status["role"] == "diverged":
         return _diverged(status, id, status["diverged"][id], "")
     if status["role"] == "stopped":
-        again = "Remove the cause that its log names, and start it again:", _started(id)
+        again = "Fix the cause that its log reports, and start it again:", _started(id)
         return _problem("failed", id, status["failure"] or "It was told to stop.", again)
     if status["removed"]:
         return _problem(
             "removed",
             id,
-            "It gets no new entries. The other nodes go on without it.",
+            "It receives no new entries. The other nodes continue without it.",
             ("Stop its process, and take its address out of your clients' lists.", ""),
             (
                 "To bring it back, empty its data directory, start it, and let it join:",
@@ -228,7 +232,9 @@ def _outside(status: Facts) -> Problem | None:
         )
     if not status["members"]:
         join = "Let it join through any member:", _joined(status, id, id)
-        return _problem("no-cluster", id, "It waits to be added, and answers no client.", join)
+        return _problem(
+            "no-cluster", id, "It is waiting to be added to a cluster, and serves no clients.", join
+        )
     others = [each for each in status["members"] if each["id"] != id]
     if knowing := [each for each in others if _must_join_again(status, each) == id]:
         if status["leader"] and "was recovered as" in knowing[0]["refusal"]:
@@ -242,9 +248,16 @@ def _outside(status: Facts) -> Problem | None:
         return _problem(
             "founding",
             "",
-            f"All must answer once; {id} has not heard of {_names(awaited)}.",
+            f"All first members must answer once before the cluster bootstraps; {id} has not "
+            f"heard from {_names(awaited)}.",
             (f"Start {_names(awaited)}:", _started(awaited[0])),
-            ("If all run, check the network, and that all files have the same [[members]].", ""),
+            (
+                (
+                    "If all are running, check the network, and that all configuration files have "
+                    "the same [[members]]."
+                ),
+                "",
+            ),
         )
     return None
 
@@ -257,8 +270,9 @@ def _of_cluster(status: Facts) -> Iterator[Problem]:
         yield _problem(
             "election",
             "",
-            f"Writes and reads wait. {status['id']} says: {status['leaderless_reason']}.",
-            ("Wait. If it lasts longer than 10 s, see what all nodes say:", ask),
+            f"Writes and reads are waiting for a leader. {status['id']} reports: "
+            f"{status['leaderless_reason']}.",
+            ("Wait. If it lasts longer than 10 s, check the status of all nodes:", ask),
         )
     elif outage := status.get("outage"):
         kind = "no-writes" if status["reads_work"] else "outage"
@@ -288,8 +302,8 @@ def _dispute(status: Facts) -> Problem:
     return _problem(
         "disputed",
         "",
-        f"{since} All go on, some wrongly.",
-        ("Start the nodes that are down: their data may decide it.", ""),
+        f"{since} All nodes keep serving, so some return wrong results.",
+        ("Start the nodes that are down: their data may produce a majority.", ""),
         ("Otherwise compare the data, and remove the wrong node:", "raft member remove ID"),
     )
 
@@ -300,19 +314,20 @@ def _engines(status: Facts) -> dict[str, str]:
 
 def _members_remedy(status: Facts) -> str:
     if any(each["state"] in GONE or each.get("storage_full") for each in status["members"]):
-        return "Follow the steps for each node below. Writes then resume by themselves."
+        return "Follow the steps for each node below. Writes then resume automatically."
     return "Run the same release of the state machine on all members."
 
 
 def _must_join_again(status: Facts, member: Facts) -> str:
-    """Return which of this node and `member` has an outdated data directory, if a refusal says so.
+    """Return the id of the node that a refusal says has a stale data directory, or "".
 
-    The wrong answer would tell the operator to delete good data. A refusal travels as text, which
-    is about the node that was refused unless it begins with the refusing node's own cluster.
+    That is either this node or `member`. A wrong answer would tell the operator to delete good
+    data. A refusal arrives as text, which is about the refused node unless it begins with the
+    refusing node's own cluster.
     """
     reason = member.get("refusal") or ""
     if "join again" not in reason or " and as " in reason:
-        # Of two recoveries of one cluster, only the operator knows which one counts.
+        # If one cluster was recovered twice, only the operator knows which recovery to keep.
         return ""
     was_refused = reason.startswith("refused by the other side")
     is_own = was_refused != ("this server's cluster" in reason)
@@ -320,7 +335,7 @@ def _must_join_again(status: Facts, member: Facts) -> str:
 
 
 def _must_join(status: Facts, id: str, member: Facts, others: str) -> Problem:
-    """Return the problem of the node `id`, which the refusal in the row `member` has named."""
+    """Return the problem of node `id`, which must join again according to `member`'s refusal."""
     reason = member["refusal"]
     joined = _joined(status, id, id)
     if id == status["id"]:
@@ -338,8 +353,8 @@ def _split(id: str, recovered: str) -> Problem:
     return _problem(
         "split",
         recovered,
-        f"It was recovered while {id} and a majority went on. Each side may have taken writes that "
-        "the other one lacks.",
+        f"It was force-recovered while {id} and a majority kept running. Each side may have "
+        "accepted writes that the other lacks.",
         ("Stop the clients, and take a backup of each side:", "raft backup FILE -e ADDRESS"),
         ("Keep one side, and let the others join it again: docs/howto/lost-majority.md.", ""),
     )
@@ -352,13 +367,13 @@ def _refused(id: str, reason: str, others: str) -> Problem:
         )
         remedy = say, "raft certs show FILE"
     else:
-        remedy = "Correct what the message names: docs/howto/troubleshooting.md.", ""
+        remedy = "Look up the message, and correct its cause: docs/howto/troubleshooting.md.", ""
     return _problem("refused", id, _refusal_text(reason, others), remedy)
 
 
 def _refusal_text(reason: str, others: str) -> str:
     cause = re.sub("^refused( by the other side)?: ", "", reason)
-    return f"It runs, and its connections are refused: {cause}. {others}".strip()
+    return f"It is running, but its connections are refused: {cause}. {others}".strip()
 
 
 def _of_code(status: Facts) -> Iterator[Problem]:
@@ -366,8 +381,9 @@ def _of_code(status: Facts) -> Iterator[Problem]:
         yield _problem(
             "changed-replay",
             status["id"],
-            f"Its code replayed entries {entries[0]:,} to {entries[1]:,} to other results.",
-            ("If the state machine was changed by mistake, run the former code again.", ""),
+            f"Replaying entries {entries[0]:,} to {entries[1]:,} gave different results than "
+            "before the restart.",
+            ("If the state machine was changed by mistake, run the previous code again.", ""),
             ("Otherwise find out what is not deterministic: docs/howto/replay.md.", ""),
         )
     again = "Correct the state machine or the data, and then restart each node.", ""
@@ -377,20 +393,26 @@ def _of_code(status: Facts) -> Iterator[Problem]:
         yield _problem(
             "timers",
             "",
-            f"The commands of {count:,} of them have raised, or were skipped. The others run.",
-            ("See which, and why; the nodes' logs name the line:", "raft timers list --failing"),
-            ("Correct the code, and run a timer at once or cancel it:", "raft timers resume NAME"),
+            f"The commands of {count:,} timer(s) raised an exception or were skipped. The other "
+            "timers still run.",
+            (
+                "List them with their errors; the nodes' logs give the source line:",
+                "raft timers list --failing",
+            ),
+            ("Correct the code, and then resume or cancel each timer:", "raft timers resume NAME"),
         )
     if error := status.get("migration_error"):
         yield _problem(
             "migration",
             "",
-            f"The nodes behave as the former version, and the data is unchanged: {error}.",
+            f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
             ("Install a corrected migration on all nodes; try it first:", "raft replay --migrate"),
             ("Or correct the data, and try the switch again:", "raft upgrade finalize"),
         )
     elif "switch" in status.get("paused", ()):
-        yield _problem("switch-paused", "", "The nodes behave as the former version.", again)
+        yield _problem(
+            "switch-paused", "", "The nodes still behave as the previous version.", again
+        )
     engines = _engines(status)
     if len(set(engines.values())) > 1:
         named = ", ".join(f"{id} has {engine}" for id, engine in engines.items())
@@ -398,7 +420,7 @@ def _of_code(status: Facts) -> Iterator[Problem]:
             "engines",
             "",
             f"{named}. The same statement may store different values.",
-            ("Finish the upgrade as docs/howto/sqlite.md describes it.", ""),
+            ("Finish the upgrade as described in docs/howto/sqlite.md.", ""),
         )
 
 
@@ -412,7 +434,7 @@ def _no_majority(status: Facts) -> Problem:
         if each["state"] == "set-aside" or _must_join_again(status, each)
     ]
     missing = [each for each in gone if each not in lost]
-    recovery = f"read docs/howto/lost-majority.md, stop {id}, and see what would be left:"
+    recovery = f"read docs/howto/lost-majority.md, stop {id}, and preview a recovery:"
     dry_run = f"raft recover --dry-run {quote(status['data_directory'])}"
     if lost and len(missing) < needed:
         missing = []
@@ -423,52 +445,59 @@ def _no_majority(status: Facts) -> Problem:
         start = _started(missing[0]) if away else ""
         remedy = [
             (f"Start {which} again, with the data directory as it is:", start),
-            (f"If they run, check the network: they may go on without {id}.", ""),
-            (f"Only if their disks are lost for good: {recovery}", dry_run),
+            (f"If they are running, check the network: they may be serving without {id}.", ""),
+            (f"Only if their disks are permanently lost: {recovery}", dry_run),
         ]
     effect = (
-        f"{id} reaches no majority: {_names(gone)} {'is' if len(gone) == 1 else 'are'} missing."
+        f"No quorum: {id} cannot reach a majority, because {_names(gone)} "
+        f"{'is' if len(gone) == 1 else 'are'} missing."
     )
     return {**_problem("no-majority", "", effect, *remedy), "missing": missing}
 
 
 def _expired(id: str) -> Problem:
-    return _problem("expired", id, "It can make and accept no new connection.", RENEWAL)
+    return _problem("expired", id, "It can neither open nor accept new connections.", RENEWAL)
 
 
 def _of_certificates(id: str, tls: Facts) -> Iterator[Problem]:
     if tls and tls["expires_seconds"] <= 0:
         yield _expired(id)
     elif tls.get("expires_soon"):
-        left = f"In {tls['expires_seconds'] / 86_400:.1f} days it can make no new connection."
+        left = (
+            f"In {tls['expires_seconds'] / 86_400:.1f} days it will be unable to open or accept "
+            "new connections."
+        )
         yield _problem("expires", id, left, RENEWAL)
     if tls.get("reload_error"):
-        mend = "Correct the file; until then the node keeps the former ones.", ""
-        yield _problem("reload", id, tls["reload_error"], mend)
+        remedy = "Correct the file; until then the node keeps its previous certificates.", ""
+        yield _problem("reload", id, tls["reload_error"], remedy)
 
 
 def _of_gone(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     if member["state"] == "set-aside":
-        yield _diverged(status, id, member["diverged_index"], _going_on(status))
+        yield _diverged(status, id, member["diverged_index"], _remaining_tolerance(status))
     elif _must_join_again(status, member):
-        yield _must_join(status, id, member, _going_on(status))
+        yield _must_join(status, id, member, _remaining_tolerance(status))
     elif member.get("refusal"):
-        yield _refused(id, member["refusal"], _going_on(status))
+        yield _refused(id, member["refusal"], _remaining_tolerance(status))
     elif _spare(status) >= 0:
         yield _unreachable(status, member)
 
 
 def _unreachable(status: Facts, member: Facts) -> Problem:
     id = member["id"]
-    start = "If its process has ended, start it with its supervisor, or by hand:", _started(id)
-    reach = f"If it runs, check that the others can connect to {readable(member['peer_address'])}."
+    start = "If its process has exited, start it with its supervisor, or by hand:", _started(id)
+    reach = (
+        "If it is running, check that the other nodes can connect to "
+        f"{readable(member['peer_address'])}."
+    )
     if member["role"] == "voter":
-        effect = _going_on(status)
+        effect = _remaining_tolerance(status)
         last = f"If its host or its disk is lost, start {NEW_NODE}", _replaced(status, id)
     elif member["role"] == "joining":
-        effect = "It is being added, and other changes of the members have to wait."
-        last = "If it stays silent, the leader cancels the change by itself.", ""
+        effect = "It is being added, and other membership changes have to wait."
+        last = "If it stays unreachable, the leader cancels the change automatically.", ""
     else:
         effect = "It is a learner, so writes do not depend on it."
         last = "If it is permanently gone, remove it:", f"raft member remove {quote(id)}"
@@ -477,17 +506,22 @@ def _unreachable(status: Facts, member: Facts) -> Problem:
 
 def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
-    # A node's own status is newer than its report.
+    # A node's own status is more recent than its row in the member list.
     own = status if id == status["id"] else member
     if own["storage_full"]:
         say = "Enlarge the disk, or delete files outside the data directory; no restart is needed."
         free = say, ""
         yield _problem(
-            "disk-full", id, "It stores no new entries, and so counts towards no majority.", free
+            "disk-full",
+            id,
+            "It cannot store new entries, so it does not count towards a majority.",
+            free,
         )
     if own["machine_held"]:
-        start = "When `raft skip` is done, start it as usual:", _started(id)
-        yield _problem("held", id, "It answers no client until it runs without.", start)
+        start = "When `raft skip` is done, restart it without --hold:", _started(id)
+        yield _problem(
+            "held", id, "It serves no writes or reads until it is restarted without --hold.", start
+        )
     # Nodes of earlier releases have no such key.
     if (call := member.get("slow_call")) and call["seconds"] >= SLOW_CALL_SECONDS:
         yield _problem(
@@ -497,14 +531,16 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
             ("If this recurs, divide the work into smaller commands or queries.", ""),
         )
     if own["storage_full"]:
-        # That it takes no snapshot and falls behind follows from this, and ends with it.
+        # Failed snapshots and lag are consequences of the full disk, so they are not reported
+        # separately.
         return
     if own["snapshot_error"]:
         yield _problem(
             "snapshot",
             id,
-            f"Its log grows until one succeeds. The last one failed: {own['snapshot_error']}",
-            ("Remove that cause, and try again:", f"raft snapshot {quote(id)}"),
+            "Its log grows until a snapshot succeeds. The last one failed: "
+            f"{own['snapshot_error']}",
+            ("Fix that cause, and try again:", f"raft snapshot {quote(id)}"),
         )
     yield from _of_speed(status, member)
 
@@ -512,7 +548,7 @@ def _of_running(status: Facts, member: Facts) -> Iterator[Problem]:
 def _of_speed(status: Facts, member: Facts) -> Iterator[Problem]:
     id = member["id"]
     if member["slow"] == "slow-disk":
-        took = f"One sync takes {1000 * (member['sync_seconds'] or 0):,.0f} ms."
+        took = f"One fsync takes {1000 * (member['sync_seconds'] or 0):,.0f} ms."
         yield _problem(
             "slow-disk",
             id,
@@ -521,12 +557,12 @@ def _of_speed(status: Facts, member: Facts) -> Iterator[Problem]:
             (f"If it stays slow, start {NEW_NODE}", _replaced(status, id)),
         )
     elif member["slow"] == "slow-reactor":
-        took = f"It stands still for {1000 * (member['stall_seconds'] or 0):,.0f} ms at a time."
+        took = f"It stalls for {1000 * (member['stall_seconds'] or 0):,.0f} ms at a time."
         yield _problem(
             "slow-reactor",
             id,
             f"{took} {_waiting(status, member)}",
-            ("See whether its host lacks processor or memory:", "vmstat 1"),
+            ("Check whether its host is short of CPU or memory:", "vmstat 1"),
             ("If not, look in its log for slow calls, and for code that blocks the reactor.", ""),
         )
     elif (member["behind_seconds"] or 0) > BEHIND_SECONDS:
@@ -537,8 +573,8 @@ def _of_speed(status: Facts, member: Facts) -> Iterator[Problem]:
             f"It lacks {lacks}.",
             (
                 (
-                    "If it does not catch up, see what its log and the leader's say, and whether "
-                    "processor, disk or network is the limit."
+                    "If it does not catch up, check its log and the leader's, and whether "
+                    "CPU, disk or network is the bottleneck."
                 ),
                 "",
             ),
@@ -549,7 +585,8 @@ def _diverged(status: Facts, id: str, index: int, others: str) -> Problem:
     return _problem(
         "diverged",
         id,
-        f"It differs from the majority since entry {index:,}, and was set aside. {others}".strip(),
+        f"Its state has differed from the majority's since entry {index:,}, so it no longer "
+        f"serves. {others}".strip(),
         ("Keep its data directory, and find out why: docs/howto/troubleshooting.md.", ""),
         (f"Start {NEW_NODE}", _replaced(status, id)),
     )
@@ -559,20 +596,24 @@ def _spare(status: Facts) -> int:
     return int(status["voters_up"] - status["voters_needed"])
 
 
-def _going_on(status: Facts) -> str:
+def _remaining_tolerance(status: Facts) -> str:
     if not _writes_work(status):
         return ""
     voters = (each for each in status["members"] if each["role"] == "voter")
     full = sum(each["state"] not in GONE and bool(each.get("storage_full")) for each in voters)
     spare = _spare(status) - full
-    return f"{spare} more may fail." if spare > 0 else "If one more node fails, writes stop."
+    return (
+        f"The cluster tolerates the failure of {spare} more."
+        if spare > 0
+        else "If one more node fails, writes stop."
+    )
 
 
 def _waiting(status: Facts, member: Facts) -> str:
     if member["id"] == status["leader"]:
-        return "It leads, and hands over when another voter is well."
+        return "It is the leader, and will transfer the leadership when another voter is healthy."
     if member["role"] == "voter" and _spare(status) < 1:
-        return "No voter can be spared, so every write waits for it."
+        return "It is needed for a majority, so every write waits for it."
     return "Writes do not wait for it while a majority is faster."
 
 
@@ -585,7 +626,7 @@ def _started(id: str) -> str:
 
 
 def _address(status: Facts, other_than: str = "") -> str:
-    """Return the address of a member, of one that runs if there is any."""
+    """Return a member's client address, quoted for a shell; running members are preferred."""
     members = sorted(status.get("members", ()), key=lambda each: each["state"] in GONE)
     found = (each["client_address"] for each in members if each["id"] != other_than)
     return quote(readable(next(filter(None, found), "ADDRESS")))

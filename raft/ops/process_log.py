@@ -1,4 +1,4 @@
-"""Where the process of a node logs to, and what it leaves out."""
+"""The log observer of a node's process, which filters out Twisted's noisy lines."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ from raft.ops.log_file import LogFile
 _log = Logger()
 
 QUIET_SECONDS: Final = 600.0
-"""The lack of files is told at most once in this time."""
+"""The minimum time between two warnings that the process has run out of file descriptors."""
 MORE_FILES: Final = "raise it with `ulimit -n` or systemd's LimitNOFILE"
 OWN_PORT: Final = re.compile(r"(Peer listener|Client listener|HTTP server) starting on \d")
-"""Twisted's line for each TCP port; the node names them all in one line, with their addresses."""
+"""Twisted's line for each TCP port. It is dropped, because the node logs all ports in one line."""
 
 
 @implementer(ILogObserver)
 class ProcessLog:
-    """Stands in for twistd's own observer.
+    """The log observer that replaces twistd's default one.
 
     Attributes:
-        file: the log's file, or None.
+        file: the log file, or None for syslog and standard output.
     """
 
     def __init__(self, path: str, syslog_prefix: str | None = None) -> None:
@@ -61,7 +61,7 @@ class ProcessLog:
         self._write = textFileLogObserver(target)
 
     def __call__(self, event: LogEvent) -> None:
-        """Write a line. Twisted has several for each connection that it has no file for."""
+        """Write an event, but reduce Twisted's lines about EMFILE to an occasional warning."""
         if OWN_PORT.match(str(event.get("log_text"))):
             return
         is_twisted = str(event.get("log_namespace")).startswith("twisted.")
@@ -77,7 +77,7 @@ class ProcessLog:
             )
 
     def check(self) -> None:
-        """Warn if the file will grow for ever; call it after twistd has changed the user."""
+        """Warn if the log file cannot be rotated. Call this after twistd has changed the user."""
         if self.file is not None and not self.file.can_rotate:
             _log.warn(
                 "{path} cannot be rotated: user {uid} may not write its directory; allow that, or "
@@ -88,7 +88,7 @@ class ProcessLog:
 
 
 def check_open_files(needed: int) -> None:
-    """Warn if the process may open fewer files than its node has use for."""
+    """Warn if the process's limit of open files is below `needed`."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit != resource.RLIM_INFINITY and limit < needed:
         _log.warn(

@@ -1,4 +1,4 @@
-"""What a process has used, as the operating system tells."""
+"""CPU and memory usage of processes, and the memory limit of this process."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 @frozen
 class Usage:
-    """What a process has used so far.
+    """The resources that a process has used so far.
 
     Attributes:
-        cpu_seconds: on all cores together, its own and the system's for it.
-        resident_bytes: memory that it holds.
-        most_resident_bytes: the most that it ever held; 0 if that is not known.
-        pid: whose this is; 0 for a process of another machine.
+        cpu_seconds: user and system CPU time, summed over all cores.
+        resident_bytes: the current resident memory.
+        most_resident_bytes: the peak resident memory; 0 if it is not known.
+        pid: the process id; 0 for a process on another host.
     """
 
     cpu_seconds: float = 0.0
@@ -34,7 +34,7 @@ class Usage:
 
 
 def usage(pid: int) -> Usage | None:
-    """Return what the process has used; None where the system does not tell (no /proc)."""
+    """Return the resource usage of the process `pid`, or None if /proc does not provide it."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
         status = Path(f"/proc/{pid}/status").read_text()
@@ -56,7 +56,7 @@ def usage(pid: int) -> Usage | None:
 
 
 def resident_bytes() -> int:
-    """Return the memory that this process holds; 0 without /proc."""
+    """Return the resident memory of this process; 0 without /proc."""
     try:
         with open("/proc/self/statm", "rb", buffering=0) as file:
             return int(file.read(200).split()[1]) * _PAGE_BYTES
@@ -76,15 +76,15 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
 
 
 def out_of_memory() -> NodeFailed:
-    """Return the failure of a node that has got a MemoryError."""
+    """Return the error with which a node stops after a MemoryError."""
     return NodeFailed(
         f"the process is out of memory (its limit is {memory_limit_bytes() >> 20:,} MiB); give it "
-        "more and start it again, and keep limits.quota_bytes well below its memory"
+        "more and start it again, and keep limits.quota_bytes well below the memory limit"
     )
 
 
 def _cgroup_limit_files(root: Path) -> Iterator[Path]:
-    """Yield the files of this process's group and of those above it, of cgroup v1 and v2."""
+    """Yield the memory limit files of this process's cgroup and its ancestors, for v1 and v2."""
     try:
         lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
     except OSError:
@@ -99,7 +99,7 @@ def _cgroup_limit_files(root: Path) -> Iterator[Path]:
 
 
 def own_usage() -> dict[str, object]:
-    """Return what this process has used, as a node's status tells it; nothing without /proc."""
+    """Return this process's resource usage as status keys; empty without /proc."""
     used = usage(os.getpid())
     if used is None:
         return {}

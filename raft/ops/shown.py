@@ -1,4 +1,4 @@
-"""What the HTTP door asks of a node."""
+"""The node interface that the HTTP server depends on."""
 
 from __future__ import annotations
 
@@ -9,54 +9,54 @@ from raft.ops.histogram import Histogram
 
 
 class ShownSettings(Protocol):
-    """What it was told (`raft.node.settings.NodeSettings` has more)."""
+    """The part of `raft.node.settings.NodeSettings` that the HTTP server reads."""
 
     @property
     def peer_address(self) -> str:
-        """Where other servers dial it, if that is said."""
+        """The address at which other nodes connect to this node, or empty if it is not set."""
 
     @property
     def http_endpoint(self) -> str:
-        """Where it answers HTTP."""
+        """The endpoint on which the node serves HTTP."""
 
     @property
     def http_hosts(self) -> tuple[str, ...]:
-        """More hosts under which it answers HTTP."""
+        """Additional host names that the HTTP server accepts in the Host header."""
 
     @property
     def hold(self) -> bool:
-        """Whether its machine applies nothing."""
+        """Whether the node runs with `--hold`, and so applies no entries."""
 
 
 class ShownNode(Protocol):
-    """A running node (`raft.RaftService` has more)."""
+    """The part of `raft.RaftService` that the HTTP server uses."""
 
     running: int
 
     @property
     def id(self) -> str:
-        """The server's id."""
+        """The node's id."""
 
     @property
     def settings(self) -> ShownSettings:
-        """What it was told."""
+        """The node's settings."""
 
     @property
     def failure(self) -> BaseException | None:
-        """What stopped it, or None."""
+        """The error that stopped the node, or None."""
 
     @property
     def histograms(self) -> Mapping[str, Histogram]:
-        """What it has measured, by the name of the metric."""
+        """The node's histograms, by metric name."""
 
     def unready(self) -> str:
-        """Return why it does not serve clients as promised, or nothing."""
+        """Return why the node is not ready to serve clients, or "" if it is ready."""
 
     def leader(self) -> str | None:
-        """Return the id of the leader that it knows, or None."""
+        """Return the id of the leader that the node knows, or None."""
 
     def status(self) -> dict[str, object]:
-        """Return what it knows of itself and its cluster."""
+        """Return the status of the node and its cluster."""
 
     def observe(self, observer: Callable[[Any], object]) -> Callable[[], None]:
-        """Call `observer` with each change; return what ends that."""
+        """Call `observer` with each change of the node; return a function that unsubscribes it."""

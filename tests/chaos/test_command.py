@@ -94,11 +94,11 @@ def config(tmp_path: Path, machine: str = "kv", election_timeout: float = 0.3) -
 
 
 FAULTY = [
-    (("--faults", "kill,burn"), "'burn' is no fault; there are kill, kill-all"),
+    (("--faults", "kill,burn"), "'burn' is not a known fault; choose from kill, kill-all"),
     (("--minutes", "0"), "0"),
     (("--config", "none.toml"), "cannot be read"),
-    (("--config", "kv0.3.toml", "--config", "kv2.0.toml"), "nodes of a cluster have the same"),
-    (("--config", "echo0.3.toml"), "--commands: the machine is echo"),
+    (("--config", "kv0.3.toml", "--config", "kv2.0.toml"), "must be the same on all nodes"),
+    (("--config", "echo0.3.toml"), "--commands: the state machine is echo"),
     (("--commands", "forgetful:nothing"), "draws nothing (KeyError"),
     (("--commands", "nowhere:draw"), "set PYTHONPATH"),
 ]

@@ -119,8 +119,8 @@ def test_a_picture_that_cannot_be_written_leaves_the_verdict(
     [
         ((), "Missing argument 'FILE'"),
         (("h", "--model", "stack"), "'stack' is not one of"),
-        (("h", "--budget", "soon"), "'soon' is no budget: write a time"),
-        (("h", "--budget", "-1"), "'-1' is no budget"),
+        (("h", "--budget", "soon"), "'soon' is not a budget; give a time"),
+        (("h", "--budget", "-1"), "'-1' is not a budget"),
         (("h", "--colour"), "No such option"),
         (("no-such-file",), "no-such-file cannot be read: No such file"),
         ((".",), ". cannot be read: Is a directory"),

@@ -118,7 +118,7 @@ def test_a_node_of_another_cluster_than_the_files_is_refused(
     name, *words = command.split()
     words = [*words, "-c", "typed.toml"] if name == "kv" else ["-c", "typed.toml", *words]
     assert main.run([name, *words]) == 1
-    assert "typed.toml is of the cluster typed, but the node" in capsys.readouterr().err
+    assert "typed.toml belongs to the cluster typed, but the node" in capsys.readouterr().err
 
 
 def test_using_a_context_warns_of_a_variable_that_goes_before_it(

@@ -68,7 +68,7 @@ def test_an_unforeseen_error_is_one_line(
 ) -> None:
     monkeypatch.setattr("raft.cli.context.read_contexts", lambda: 1 / 0)
     assert main.run(["context", "list"]) == 1
-    assert capsys.readouterr().err.startswith("raft: unexpected: ZeroDivisionError")
+    assert capsys.readouterr().err.startswith("raft: unexpected error: ZeroDivisionError")
 
 
 SCRIPTS = {

@@ -114,7 +114,7 @@ def test_a_node_that_joins_is_like_the_others_unless_told_otherwise(
     assert joined(5, "--machine", "kv", "--allow-plaintext")[:3] == ("orders", "kv", False)
     (tmp_path / "node1.toml").write_text("[")
     assert joined(6, "--allow-plaintext")[0] == "demo"
-    assert "no option is taken from" in capsys.readouterr().err
+    assert "cannot copy settings from" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ def test_nothing_is_overwritten_and_nothing_else_is_written(
 ) -> None:
     (tmp_path / "node3.toml").symlink_to("nowhere")
     assert init(tmp_path) == 1
-    assert "node3.toml is there already; choose another directory" in capsys.readouterr().err
+    assert "node3.toml already exists; choose another directory" in capsys.readouterr().err
     assert not list(tmp_path.glob("node[12].toml"))
 
 
@@ -339,6 +339,6 @@ def test_a_value_that_looks_like_an_option_is_told_of_the_dashes(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert cli.run(["kv", "set", "t", "-5"]) == 2
-    assert "goes behind --, after all options" in capsys.readouterr().err
+    assert "after all options and --" in capsys.readouterr().err
     assert cli.run(["kv", "count", "--nonsense"]) == 2
-    assert "behind --" not in capsys.readouterr().err
+    assert "after all options" not in capsys.readouterr().err

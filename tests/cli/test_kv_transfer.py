@@ -123,8 +123,8 @@ def test_an_export_is_imported_as_it_was(client: BlockingClient, kv: Any, tmp_pa
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ('{"key": "a", "value": ', "no JSON"),
-        ('["a", 1]', "no JSON object"),
+        ('{"key": "a", "value": ', "invalid JSON"),
+        ('["a", 1]', "not a JSON object"),
         ('{"key": "a", "val": 1}', "'key', 'val'"),
         ('{"key": 5, "value": 1}', "the key 5"),
         ('{"key": "a", "key": "b", "value": 1}', "twice"),
@@ -156,7 +156,7 @@ def test_a_full_store_stops_an_import_at_a_named_line(client: BlockingClient, kv
     code, text = kv("import", "-", given=lines)
     assert (code, client.read(["count"])) == (1, 9)
     assert "line 10: " in text
-    assert "The lines before 10 are written" in text
+    assert "The lines before 10 were imported" in text
 
 
 @pytest.mark.integration

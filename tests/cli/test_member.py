@@ -101,7 +101,7 @@ def test_nobody_is_told_to_dial_all_addresses_of_a_machine(
     asked: Asked, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main.run(("member", "add", "d", "0.0.0.0:7004", "127.0.0.1:8004")) == 1
-    assert "nobody can dial that" in capsys.readouterr().err
+    assert "others cannot connect to it" in capsys.readouterr().err
     assert not asked.calls
 
 
@@ -111,7 +111,7 @@ def test_move_keeps_what_a_member_is(asked: Asked, capsys: pytest.CaptureFixture
     asked.answers["leader_status"] = {"members": members, "configuration_index": 7}
     assert main.run(("member", "move", "d", *ADDRESSES)) == 0
     assert asked.calls[-1] == ("set_configuration", [{**NEWCOMER, "voter": False}], 60.0, 7)
-    assert capsys.readouterr().out.startswith("d is to be reached at")
+    assert capsys.readouterr().out.startswith("d now has the peer address")
     asked.calls.clear()
     assert main.run(("member", "move", "x", *ADDRESSES)) == 1
     assert "members are a, d" in capsys.readouterr().err
@@ -173,7 +173,7 @@ def test_the_list_is_the_leader_s(
     printed = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert printed == [
         ["member", "role", "connected", "peers", "clients"],
-        ["b", "voter,", "leads", "yes", "tcp:[::1]:1"],
+        ["b", "voter,", "leader", "yes", "tcp:[::1]:1"],
         ["c", "voter", "yes", "tcp:[::1]:2"],
         ["d", "learner", "no", "tcp:[::1]:3"],
     ]
@@ -195,7 +195,7 @@ def test_what_went_wrong_is_one_line(asked: Asked, capsys: pytest.CaptureFixture
     assert "because of d: it was not heard" in capsys.readouterr().err
     asked.error = Timeout(True)
     assert main.run(("member", "promote", "d")) == 1
-    assert "It may still go on" in capsys.readouterr().err
+    assert "The change may still be in progress" in capsys.readouterr().err
     asked.error = Timeout(False)
     assert main.run(("member", "promote", "d")) == 1
     assert "under way" not in capsys.readouterr().err

@@ -71,15 +71,15 @@ def test_it_shows_the_entry_and_skips_it(asked: Asked, capsys: pytest.CaptureFix
     assert typed("57", "--yes") == 0
     assert capsys.readouterr().out.splitlines() == [
         'Entry 57 of term 3 is a command of 21 bytes: ["set", "poison", 1]',
-        "This command is lost on every server, for good. A client that repeats it gets an error.",
-        "Entry 61 says that entry 57 is skipped. Start the nodes as usual.",
+        "This command is permanently lost on every node. A client that retries it gets an error.",
+        "Entry 57 is skipped, as recorded in entry 61. Restart the nodes without --hold.",
     ]
     assert asked.skipped == [57]
 
 
 def test_a_dry_run_does_nothing(asked: Asked, capsys: pytest.CaptureFixture[str]) -> None:
     assert typed("57", "--dry-run") == 0
-    assert capsys.readouterr().out.endswith("Nothing is done.\n")
+    assert capsys.readouterr().out.endswith("Nothing was done.\n")
     assert asked.skipped == []
 
 
@@ -87,11 +87,11 @@ def test_without_yes_it_asks_and_where_nobody_can_answer_it_refuses(
     asked: Asked, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert typed("57") == 1
-    assert "--dry-run, then give --yes" in capsys.readouterr().err
+    assert "--dry-run, then pass --yes" in capsys.readouterr().err
     monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
     monkeypatch.setattr("click.confirm", lambda request, err: False)
     assert typed("57") == 1
-    assert capsys.readouterr().out.endswith("Nothing is done.\n")
+    assert capsys.readouterr().out.endswith("Nothing was done.\n")
 
     def interrupted(request: str, err: bool) -> bool:
         raise click.Abort
@@ -110,7 +110,7 @@ def test_where_a_server_has_applied_it_only_force_helps(
     """SM2: there it is no poison, and that server would stop."""
     asked.applied[B] = 57
     assert typed("57", "--yes") == 1
-    assert "raft: Entry 57 could be applied by b:" in (capsys.readouterr().err)
+    assert "raft: Entry 57 was applied successfully by b:" in (capsys.readouterr().err)
     assert asked.skipped == []
     assert typed("57", "--yes", "--force") == 0
     assert asked.skipped == [57]

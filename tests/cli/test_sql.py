@@ -117,7 +117,7 @@ async def test_a_database_is_loaded_used_and_given_back(sql: Typed) -> None:
     assert (await sql("load", "music.sql", "--replace", "--yes"))[0] == 0
     assert json.loads((await sql("dump", "again.sql", "--json"))[1])["tables"] == 3
     assert Path("again.sql").read_text() == script
-    assert "exists already" in (await sql("dump", "again.sql"))[2]
+    assert "already exists" in (await sql("dump", "again.sql"))[2]
 
 
 BAD_SCRIPTS: dict[bytes, str] = {
@@ -126,12 +126,12 @@ BAD_SCRIPTS: dict[bytes, str] = {
     ),
     b"BEGIN; CREATE TABLE t (a); INSERT INTO t VALUES (1);": "ends before its COMMIT",
     b"BEGIN; CREATE TABLE t (a); INSERT INTO t VALUES ('cut": "line 1: unrecognized token",
-    b"BEGIN; CREATE TABLE t (a);\nROLLBACK; -- due to errors": "line 2: the script takes back",
+    b"BEGIN; CREATE TABLE t (a);\nROLLBACK; -- due to errors": "line 2: the script rolls back",
     b"CREATE TABLE t (a);\nINSERT INTO t VALUES ('\xfc');": "line 2: the text is not UTF-8",
     b"CREATE TABLE t (a);\nINSERT INTO t VALUES ('\0');": "line 2: ",
     b"ATTACH 'other.db' AS other;": "line 1: too many attached databases",
     b"VACUUM INTO 'other.db';": "line 1: too many attached databases",
-    b".mode csv\nCREATE TABLE t (a);": "a command of the program sqlite3",
+    b".mode csv\nCREATE TABLE t (a);": "a command of the sqlite3 shell",
     b"CREATE VIRTUAL TABLE w USING fts5(a);": "virtual cannot be replicated",
     b"CREATE TABLE _raft_mine (a);": "table _raft_mine: ",
     b"CREATE TABLE t (a REFERENCES t DEFERRABLE INITIALLY DEFERRED);": "--immediate-foreign-keys",
@@ -158,7 +158,7 @@ async def test_a_file_with_an_error_changes_nothing_and_the_error_is_named(sql: 
     for file, reason in files.items():
         Path("bad").write_bytes(file)
         code, _, said = await sql("load", "bad", "--replace", "--yes")
-        assert (code, said[:25]) == (1, "raft: nothing is loaded: ")
+        assert (code, said[:25]) == (1, "raft: nothing was loaded: ")
         assert reason in said
     assert (await sql("SELECT * FROM kept"))[1] == "a\n1\n"
     assert not Path("other.db").exists()

@@ -166,7 +166,7 @@ async def test_what_is_no_json_is_refused_in_one_line(raft: Any, node: Node, tex
     for verb in ("write", "read"):
         code, out, err = await raft(verb, text, "-e", node.address)
         assert (code, out) == (2, "")
-        assert "is no JSON" in err
+        assert "is not JSON" in err
         assert len(err) < 300
         assert err.count("\n") == 1
 
@@ -199,7 +199,7 @@ async def test_values_are_json_where_asked(raft: Any, node: Node) -> None:
     assert node.store.query(["get", "k"]) == {"a": [1, None, "ü"]}
     code, _, err = await raft("kv", "set", "k", "bare", *at)
     assert code == 2
-    assert "is no JSON" in err
+    assert "is not JSON" in err
     assert err.startswith("raft: ")
 
 
@@ -262,7 +262,10 @@ async def test_errors_reach_the_caller(node: Node, error: errors.RaftError, word
 def test_a_time_out_says_what_it_means(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for appended, word in ((True, "Read before you write again"), (False, "Nobody home")):
+    for appended, word in (
+        (True, "Check whether the write was applied before you retry it"),
+        (False, "Nobody home"),
+    ):
         error = errors.Timeout.because(errors.NotAppended("nobody home"), appended)
 
         def fail(*_: Any, error: errors.Timeout = error) -> int:
@@ -363,11 +366,16 @@ async def test_a_switch_that_waits_is_told_below_the_table(raft: Any, node: Node
     say(node, "leader", members(node))
     node.said |= waits | {"switch_waits_for": ["b", "[c]"]}
     _, out, _ = await raft("status", "-e", node.address)
-    assert out.splitlines()[-1] == ("The machine behaves as version 1; version 2 waits for b, [c].")
+    assert out.splitlines()[-1] == (
+        "The state machine runs as version 1; version 2 is waiting for b, [c]."
+    )
     say(node, "follower", members(node))
     node.said |= {"machine_version": 1, "machine_versions": [1, 1], "switch_waits_for": ["b"]}
     _, out, _ = await raft("status", "-e", node.address)
-    assert "The class behaves by its stored schema; the new one waits for b." in out.splitlines()
+    assert (
+        "The replicated class still uses its stored schema; the new one is waiting for b."
+        in out.splitlines()
+    )
     for nothing in ([], None, "?"):
         node.said |= waits | {"switch_waits_for": nothing}
         assert "machine" not in (await raft("status", "-e", node.address))[1]
@@ -379,7 +387,7 @@ async def test_who_has_diverged_is_told_below_the_table(raft: Any, node: Node) -
     node.said |= {"diverged": {"[c]": 40, "d": "?"}, "disputed": [["a", "b"], ["c", "[d]"]]}
     _, out, _ = await raft("status", "-e", node.address)
     told = " ".join(out.split())
-    assert "The state of [c] has diverged at entry 40: keep its data directory" in told
+    assert "The state of [c] has diverged at entry 40: keep a copy of its data directory" in told
     assert "The states of the servers differ (a, b | c, [d]), and no side is a majority" in told
     known = members(node, n2="")
     node.said["members"] = [each | {"engine": f"SQLite 3.{n}"} for n, each in enumerate(known)]
@@ -393,7 +401,7 @@ async def test_who_holds_its_machine_is_named_below_the_table(raft: Any, node: N
     say(node, "leader", members(node))
     node.said["machine_held"] = True
     _, out, _ = await raft("status", "-e", node.address)
-    assert out.splitlines()[-1] == "Nothing is applied on n1: started with --hold."
+    assert out.splitlines()[-1] == "No entries are applied on n1: started with --hold."
     node.said["machine_held"] = False
     assert "--hold" not in (await raft("status", "-e", node.address))[1]
 
@@ -480,7 +488,7 @@ async def test_no_error_of_the_command_itself_is_a_traceback(node: Node) -> None
 
 @pytest.mark.parametrize("text", ["1e400", "-1e400", "NaN", "[Infinity]", '{"a": 1, "a": 2}'])
 def test_json_that_would_be_stored_as_something_else_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"no number that can be stored|stands twice"):
+    with pytest.raises(ValueError, match=r"not a number that can be stored|appears twice"):
         from_json(text)
 
 

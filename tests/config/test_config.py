@@ -220,7 +220,7 @@ def test_an_ipv6_address_behind_an_ipv4_endpoint_is_a_warning() -> None:
 
 def test_a_member_at_all_addresses_of_a_machine_is_refused() -> None:
     for everywhere in ("0.0.0.0:7002", "[::]:7002"):
-        assert "nobody can dial that" in refusal("tcp:127.0.0.1:7002", everywhere)
+        assert "others cannot connect to it" in refusal("tcp:127.0.0.1:7002", everywhere)
 
 
 def test_an_even_number_of_voters_is_a_warning() -> None:
@@ -250,7 +250,7 @@ MISTAKES = {
         "",
         "",
         "[timings]\nzzz = 1\n",
-        "known are heartbeat, election_timeout, request_timeout, clock_drift",
+        "the valid keys are heartbeat, election_timeout, request_timeout, clock_drift",
     ),
     "wrong type": (
         "",
@@ -258,10 +258,15 @@ MISTAKES = {
         '[timings]\nelection_timeout = "300ms"\n',
         'election_timeout: expected a number of seconds from 0.002 to 600, got "300ms"; write it',
     ),
-    "a number for a text": ('"n1-data"', "7", "", "node.data_directory: expected a text, got 7"),
+    "a number for a text": ('"n1-data"', "7", "", "node.data_directory: expected a string, got 7"),
     "a flag in quotes": ('"n1-data"', '"d"\nforward = "yes"', "", "node.forward: expected true"),
     "a flag for a number": ("", "", "[timings]\nheartbeat = true\n", "got true"),
-    "a table for a value": ('"n1-data"', "{}", "", "node.data_directory: expected a text, got {}"),
+    "a table for a value": (
+        '"n1-data"',
+        "{}",
+        "",
+        "node.data_directory: expected a string, got {}",
+    ),
     "a value for a table": ("", "", "timings = 7\n", "members[3].timings: there is no such key"),
     "one bracket too few": ('[[members]]\nid = "n1"', "[[members]]\nid = 1", "", "members[1].id"),
     "not a number": ("", "", "[timings]\nheartbeat = nan\n", "timings.heartbeat: expected"),
@@ -272,7 +277,7 @@ MISTAKES = {
     "zero": ("", "", "[timings]\nheartbeat = 0\n", "timings.heartbeat: expected"),
     "huge": ("", "", "[timings]\nheartbeat = 1e300\n", "timings.heartbeat: expected"),
     "huge whole": ("", "", f"[limits]\ncommand_bytes = {10**30}\n", "limits.command_bytes"),
-    "fraction": ("", "", "[limits]\ncommand_bytes = 1.5\n", "expected a whole number"),
+    "fraction": ("", "", "[limits]\ncommand_bytes = 1.5\n", "expected an integer"),
     "huge factor": ("", "", "[limits]\nsnapshot_factor = 1001\n", "limits.snapshot_factor"),
     "factor in quotes": ("", "", "[limits]\nsnapshot_factor = '4'\n", "expected 0 (never)"),
     "slow rate": ("", "", "[limits]\nsnapshot_bytes_per_second = 9\n", "or at least 65536"),
@@ -296,18 +301,18 @@ MISTAKES = {
         "",
         "node.id: 'n11' is not among the members n1, n2, n3; did you mean n1?",
     ),
-    "id twice": ('id = "n3"', 'id = "n2"', "", "members[3].id: 'n2' stands at members[2].id too"),
+    "id twice": ('id = "n3"', 'id = "n2"', "", "members[3].id: 'n2' is also used by members[2].id"),
     "address twice": (
         "127.0.0.1:7003",
         "127.0.0.1:7002",
         "",
-        "members[3].peers: 'tcp:127.0.0.1:7002' stands at members[2].peers too",
+        "members[3].peers: 'tcp:127.0.0.1:7002' is also used by members[2].peers",
     ),
     "one address for peers and clients": (
         "127.0.0.1:8003",
         "127.0.0.1:7003",
         "",
-        "members[3].clients: 'tcp:127.0.0.1:7003' stands at members[3].peers too",
+        "members[3].clients: 'tcp:127.0.0.1:7003' is also used by members[3].peers",
     ),
     "listening twice on one port": (
         "tcp:8001:interface",
@@ -320,7 +325,7 @@ MISTAKES = {
         "tcp:7001:interface=127.0.0.1",
         "tcp:7001",
         "",
-        "listen.peers: 'tcp:7001' would carry plaintext beyond this machine",
+        "listen.peers: 'tcp:7001' would carry plaintext beyond this host",
     ),
     "plaintext on one interface": (
         "tcp:9001:interface=127.0.0.1",
@@ -349,7 +354,7 @@ MISTAKES = {
         'id = "n1"\ncluster',
         'id = "n1"\nid = "n1"\ncluster',
         "",
-        "line 4: id stands twice",
+        "line 4: id appears twice",
     ),
     "no such built-in machine": ("machines_for_tests:Good", "eco", "", "did you mean echo?"),
     "no such module": (
@@ -451,7 +456,7 @@ def test_a_file_with_a_byte_order_mark_is_read(tmp_path: Path) -> None:
 
 
 def test_a_backslash_that_made_a_control_character_is_refused() -> None:
-    assert "holds a control character; write" in refusal('"n1-data"', '"C:\\raft"')
+    assert "contains a control character; write" in refusal('"n1-data"', '"C:\\raft"')
 
 
 def test_a_directory_is_no_file(tmp_path: Path) -> None:
@@ -504,9 +509,12 @@ def test_a_machine_that_cannot_be_made_is_told_of_in_one_line(tmp_path: Path) ->
     with pytest.raises(BadConfiguration) as caught:
         make_machine(config)
     assert str(caught.value).startswith(
-        f"{tmp_path}/node.toml: node.machine: machines_for_tests:Choosy cannot be made (TypeError: "
+        f"{tmp_path}/node.toml: node.machine: machines_for_tests:Choosy cannot be created "
+        "(TypeError: "
     )
-    assert "a class that implements IOnDiskStateMachine gets its directory" in str(caught.value)
+    assert "a class that implements IOnDiskStateMachine is called with its directory" in str(
+        caught.value
+    )
     assert "\n" not in str(caught.value)
 
 

@@ -72,9 +72,9 @@ def test_a_built_in_machine_adds_nothing_to_the_path(tmp_path):
 def test_errors_name_the_key_and_the_remedy(tmp_path):
     for lines, said in [
         ([MACHINE], r"node.machine: cannot import my_machine .*node.machine_path"),
-        ([MACHINE, 'machine_path = "gone"'], r"node.machine_path: .*gone is no directory"),
+        ([MACHINE, 'machine_path = "gone"'], r"node.machine_path: .*gone is not a directory"),
         (["machine_path = 1"], "node.machine_path: expected"),
-        (['machine = "queue:Mine"'], r"has no Mine; it is .*python.*queue.py"),
+        (['machine = "queue:Mine"'], r"has no Mine; it was loaded from .*python.*queue.py"),
     ]:
         with pytest.raises(BadConfiguration, match=said):
             read_config(file_in(tmp_path, *lines))

@@ -22,14 +22,14 @@ def told(text: str) -> str:
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("cluster = “demo”", 'cluster: “ is a left double quotation mark; write " around a text'),
+        ("cluster = “demo”", 'cluster: “ is a left double quotation mark; write " around a string'),
         ("cluster = demo", 'cluster = demo: put it in quotes: "demo"'),
         ("path = /var/lib/raft", 'path = /var/lib/raft: put it in quotes: "/var/lib/raft"'),
         ('cluster = "demo', 'cluster = "demo: a " is missing at its end'),
-        ('cluster = "demo",', "leave out the , at its end"),
+        ('cluster = "demo",', "remove the , at its end"),
         ('cluster = "demo" // ours', "a comment begins with #"),
         ("; ours", "a comment begins with #"),
-        ('cluster: "demo"', "cluster: write = in place of the colon"),
+        ('cluster: "demo"', "cluster: write = instead of the colon"),
         ("cluster =", "cluster: a value is missing"),
         ('cluster =\N{NO-BREAK SPACE}"demo"', "cluster: there is a no-break space (U+00A0)"),
         ("forward = False", "forward = False: write false"),
@@ -42,8 +42,8 @@ def told(text: str) -> str:
             r"peers: write \\ for a \; an IPv6 address may be written [::1",
         ),
         ("[members]\n[members]", "write [[members]] with two brackets"),
-        ("[node]\n[timings]\n[node]", "the table [node] stands twice"),
-        ("a = 1\na = 2", "a stands twice in its table"),
+        ("[node]\n[timings]\n[node]", "the table [node] appears twice"),
+        ("a = 1\na = 2", "a appears twice in its table"),
     ],
 )
 def test_a_line_is_told_with_its_remedy(line: str, said: str) -> None:

@@ -71,9 +71,7 @@ def test_a_directory_that_is_used_is_refused(tmp_path: Path) -> None:
         timeout=20,
     )
     assert ran.returncode == 1
-    assert ran.stderr == (
-        f"raft: {tmp_path}/node1.toml is there already; choose another directory\n"
-    )
+    assert ran.stderr == (f"raft: {tmp_path}/node1.toml already exists; choose another directory\n")
 
 
 def test_a_base_port_that_is_in_use_is_refused(tmp_path: Path) -> None:

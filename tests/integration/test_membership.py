@@ -42,7 +42,7 @@ async def test_join_under_load_remove_a_dead_node_replace_a_dead_node(
     roles = {each["id"]: each["role"] for each in listed["members"]}
     assert roles == dict.fromkeys((leader, "node4", "node5"), "voter")
     table = await raft("member", "list", "-e", fifth.address)
-    assert "voter, leads" in table
+    assert "voter, leader" in table
 
     await raft("member", "remove", "node4", "-e", fifth.address)
     await raft(

@@ -79,7 +79,7 @@ def test_a_command_without_a_certificate_asks_for_one(tmp_path: Path, capsys) ->
 
 def test_a_backup_into_a_missing_directory_names_it(tmp_path: Path, capsys) -> None:
     said = refusal(capsys, "backup", tmp_path / "gone" / "x", "-e", f"unix:{tmp_path}/none")
-    assert said == f"raft: {tmp_path / 'gone'} is no directory; make it first\n"
+    assert said == f"raft: {tmp_path / 'gone'} is not a directory; create it first\n"
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give a directory to another user")

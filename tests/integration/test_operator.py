@@ -194,7 +194,7 @@ def test_a_person_gets_colour_a_bar_and_a_question(shared: ProcessCluster, tmp_p
     assert b"Saving" in on_a_terminal(shared, "backup", tmp_path / "b")
     asked = on_a_terminal(shared, "member", "remove", "node2", typed=b"n\n")
     assert b"Cluster demo: remove node2? [y/N]" in asked
-    assert b"raft: nothing is done" in asked
+    assert b"raft: cancelled; nothing was done" in asked
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd's abstract sockets are Linux's")

@@ -105,7 +105,7 @@ def test_the_page_follows_a_cluster_through_its_failures(make_cluster: Any) -> N
         assert number < 2999
         sees(page, f"#members [data-key={other}]", "ms")
         examine(page, "healthy")
-        sees(page, "#fact-load-more", "no write waits")
+        sees(page, "#fact-load-more", "no writes are pending")
         by_keyboard(page)
         lose_a_follower(page, cluster, other)
         lose_the_majority(page, cluster, own, client)
@@ -180,7 +180,7 @@ def lose_the_majority(page: Any, cluster: ProcessCluster, own: str, client: Bloc
     sees(page, "#verdict", "have stopped")
     sees(page, "#fact-leader", "None")
     sees(page, "#fact-behind", "Not known")
-    sees(page, "#fact-load-more", "only a leader can tell")
+    sees(page, "#fact-load-more", "only a leader measures this")
     examine(page, "lost-majority")
     cluster.resume(last)
 

@@ -107,7 +107,7 @@ async def test_servers_that_stop_at_one_entry_go_past_it_by_the_command_line(
     at = nodes[0].address
     told = await typed("skip", str(entry), "--yes", "-e", at)
     assert f"Entry {entry} of term " in told
-    assert f"says that entry {entry} is skipped" in told
+    assert f"Entry {entry} is skipped, as recorded in entry " in told
     await cluster.stop()
     for node in nodes:
         node.arguments.remove("--hold")

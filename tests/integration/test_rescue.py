@@ -93,7 +93,7 @@ async def test_a_lost_majority_is_survived_and_does_not_come_back(
     assert f"{kept}, {old}" in survey
     assert "majority" in await raft("recover", directories[kept], directories[old], fails=True)
     told = await raft("recover", directories[kept], "--yes")
-    assert "by itself" in told
+    assert "is now the only member of cluster" in told
     cluster.node(kept).start()
     alone = RaftClient(cluster.node(kept).address)
     assert await alone.read(["get", "k9"], 20.0) == 9

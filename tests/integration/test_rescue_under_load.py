@@ -60,7 +60,7 @@ async def test_the_best_survivor_of_a_lost_majority_has_all_that_was_answered(
     node = cluster.node(survivor)
     cluster.kill(survivor)
     told = await raft("recover", str(node.data_directory), "--yes")
-    assert "by itself" in told
+    assert "is now the only member of cluster" in told
     node.start()
     client = RaftClient([node.address])
     try:

@@ -183,7 +183,7 @@ async def test_a_database_ahead_of_its_log_does_not_start(nodes: Nodes, lost: st
     shutil.rmtree(directory)
     if lost == "entries":
         shutil.copytree(copy, directory)
-    with pytest.raises(LogLost, match="let it join again with empty directories") as caught:
+    with pytest.raises(LogLost, match="let it join again with an empty data directory") as caught:
         nodes.start("a", database(nodes, "a"))
     assert caught.value.last_applied == applied > caught.value.last_index
     # The lock and the database were let go.

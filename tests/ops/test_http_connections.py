@@ -36,7 +36,7 @@ class Visit:
     def __init__(self) -> None:
         self.clock: Any = Clock()
         node: Any = SlowNode(self.clock)
-        self.connection = HttpServer(node, self.clock)._door.buildProtocol(ADDRESS)
+        self.connection = HttpServer(node, self.clock)._server.buildProtocol(ADDRESS)
         self.transport: Any = StringTransport(ADDRESS, ADDRESS)
         self.connection.makeConnection(self.transport)
 

@@ -9,7 +9,7 @@ import tempfile
 import pytest
 from twisted.internet.task import Clock
 
-from raft.ops.supervisor import LOOK_SECONDS, VARIABLE, Supervisor
+from raft.ops.supervisor import POLL_SECONDS, VARIABLE, Supervisor
 
 pytestmark = pytest.mark.integration
 
@@ -41,11 +41,11 @@ def test_readiness_is_sent_until_it_is_accepted(fault, monkeypatch, logged_texts
             manager.bind(path)
             fill(path)
         Supervisor(clock, lambda: "").watch()
-        clock.pump([LOOK_SECONDS] * 5)
+        clock.pump([POLL_SECONDS] * 5)
         if fault == "absent":
             manager.bind(path)
         assert not any(b"READY" in each for each in drain(manager))
-        clock.pump([LOOK_SECONDS] * 5)
+        clock.pump([POLL_SECONDS] * 5)
         assert drain(manager) == [b"READY=1\nSTATUS="]
     assert not clock.getDelayedCalls()
     assert sum("service manager" in text for text in logged_texts) == 1

@@ -123,7 +123,7 @@ async def test_a_missing_option_is_a_usage_error(programs: Any) -> None:
     # An older twistd ends with 0 after every usage error.
     assert await program.ended in ((1,) if twisted.version.major >= 26 else (0, 1))
     last = program.out.splitlines()[-1]
-    assert last.endswith("--config is missing; give the node's file: -c node.toml")
+    assert last.endswith("--config is missing; give the node's configuration file: -c node.toml")
 
 
 @pytest_twisted.ensureDeferred
@@ -239,7 +239,7 @@ def test_the_clock_of_a_reactor_with_delayed_calls_is_left_alone() -> None:
 
 
 def test_the_options_refuse_to_go_on_without_a_file() -> None:
-    with pytest.raises(usage.UsageError, match="give the node's file"):
+    with pytest.raises(usage.UsageError, match="give the node's configuration file"):
         tap.Options().parseOptions([])
 
 
@@ -288,7 +288,7 @@ def test_a_started_process_is_not_walked_over_by_every_full_collection() -> None
     before = gc.get_freeze_count()
     kept = [[number] for number in range(1000)]
     try:
-        tap.settle_heap()
+        tap.freeze_heap()
         assert gc.get_freeze_count() >= before + len(kept)
     finally:
         gc.unfreeze()

@@ -345,7 +345,7 @@ def test_who_has_diverged_is_no_survivor(
     with pytest.raises(BadConfiguration, match="diverged, since entry 5"):
         plan(room.survey(three["b"]), force=True)
     assert main.run(("recover", "--survey", *three.values())) == 0
-    assert "diverged, since entry 5; it does not serve" in capsys.readouterr().out
+    assert "diverged since entry 5, so it does not serve" in capsys.readouterr().out
     assert main.run(("recover", "--survey", "--json", *three.values())) == 0
     assert '"diverged_index": 5' in capsys.readouterr().out
 
@@ -356,7 +356,7 @@ def test_the_command_surveys_asks_and_recovers(
     assert main.run(("recover", "--survey", *three.values())) == 0
     told = capsys.readouterr().out
     assert "0000000000000002" in told
-    assert "Of cluster c: a, b, c" in told
+    assert "Nodes of cluster c: a, b, c" in told
     assert main.run(("recover", "--survey", str(tmp_path))) == 1
     assert "is no data directory" in capsys.readouterr().out
     held = DataDirectory.open(three["b"], "b", "c")
@@ -368,12 +368,12 @@ def test_the_command_surveys_asks_and_recovers(
     assert main.run(("recover", three["b"], "--dry-run")) == 0
     told = capsys.readouterr().out
     assert "Entries that only a or c had are lost" in told
-    assert "Nothing is done." in told
+    assert "Nothing was done." in told
     assert main.run(("recover", three["b"])) == 1
     assert "--yes" in capsys.readouterr().err
     assert room.survey(three["b"]).last_index == 6
     assert main.run(("recover", three["b"], "--yes")) == 0
-    assert "b is cluster c+" in capsys.readouterr().out
+    assert "b is now the only member of cluster c+" in capsys.readouterr().out
     assert main.run(("recover", "--survey", "--json", three["b"])) == 0
     assert '"command": "raft recover ' in capsys.readouterr().out
     assert main.run(("recover", "--survey", three["b"])) == 0
@@ -404,8 +404,8 @@ def test_a_survey_of_a_damaged_directory_tells_which_entries_are_good(
     shown = capsys.readouterr().out
     term, index = last_of(held)
     assert f"its log went up to entry {index} of term {term}." in shown
-    assert "a: good are entries 1 to " in shown
-    assert f"damaged is {directory.path}/{name}, byte " in shown
+    assert "a: intact entries: 1 to " in shown
+    assert f"damaged: {directory.path}/{name}, byte " in shown
     assert "repair = true" in shown
     assert main.run(("recover", "--survey", "--json", directory.path)) == 1
     (found,) = json.loads(capsys.readouterr().out).values()
@@ -478,7 +478,7 @@ def test_a_survey_tells_what_a_repaired_log_lacks(
     """D1, sc-F28: it was shown as a shorter log and nothing else."""
     path, (term, index) = half_repaired(tmp_path / "a", repair.FETCHING)
     assert main.run(("recover", "--survey", path)) == 0
-    assert f"lacks what it had up to entry {index} of term {term};" in capsys.readouterr().out
+    assert f"has lost entries up to entry {index} of term {term};" in capsys.readouterr().out
     assert main.run(("recover", "--survey", "--json", path)) == 0
     (found,) = json.loads(capsys.readouterr().out).values()
     assert (found["lost_index"], found["lost_term"]) == (index, term)

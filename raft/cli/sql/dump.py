@@ -1,7 +1,7 @@
-"""raft sql dump: the cluster's database of one moment, as a script or as a file of SQLite.
+"""raft sql dump: export a consistent copy of the database, as SQL or as a SQLite file.
 
-It comes as a backup, so the cluster does no more than take a snapshot. Python's own `iterdump`
-loses row ids, and what follows a NUL in a text, and it writes generated columns.
+The database is fetched as a backup, so the cluster only has to take a snapshot. Python's `iterdump`
+is not used, because it loses rowids, truncates strings at a NUL, and writes generated columns.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from typing import BinaryIO, Final
 import click
 
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible, wait_option
-from raft.cli.json_output import tell
+from raft.cli.json_output import print_result
 from raft.cli.progress import progress
 from raft.cli.sql.load import counted, scratch
 from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, private_database
-from raft.cli.tables import harmless
+from raft.cli.tables import printable
 from raft.machines.sqlite.rules import Scalar
 from raft.machines.sqlite.tables import columns_of, key_column, quoted, row_id_of
 from raft.machines.sqlite.tokens import tokens
@@ -38,20 +38,20 @@ _EXACT_POWER: Final = 22
 """The highest power of ten that a float holds exactly."""
 
 _UNSAFE: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
-"""What a script cannot hold, or an editor or terminal would change or obey."""
+"""Characters that a script cannot contain, or that an editor or terminal would alter or obey."""
 _OF_THE_LOG: Final = re.compile(r"\b(now|current_(timestamp|date|time)|raft_\w+)\b|\(\s*\)", re.I)
 
 
 @click.command()
 @cluster_options
-@wait_option(BEGIN_SECONDS, "How many seconds a node may take to begin.")
+@wait_option(BEGIN_SECONDS, "Seconds to wait for a node to start sending the database.")
 @click.option("--database", "is_database", is_flag=True, help="Write a database file, not SQL.")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), default="-")
 def dump(cluster: Cluster, as_json: bool, wait_seconds: float, is_database: bool, file: str) -> int:
     """Write the database as SQL statements to the new file FILE, or to standard output.
 
-    It has every write that was answered before the command began. The cluster goes on serving.
-    The command needs temporary space of twice the size of the database.
+    The dump contains every write that was acknowledged before the command started. The cluster
+    keeps serving meanwhile. The command needs temporary space of twice the size of the database.
     """
     if file == "-" and (is_database or as_json):
         raise click.UsageError(f"{'--database' if is_database else '--json'} needs a FILE")
@@ -59,21 +59,21 @@ def dump(cluster: Cluster, as_json: bool, wait_seconds: float, is_database: bool
         copy = Path(output.name) if is_database else directory / "database"
         index = _fetch(cluster, directory / "backup", copy, wait_seconds)
         with private_database(copy) as database:
-            # The notes hold the results of clients' commands.
+            # The metadata table holds the results of clients' commands, so it is erased securely.
             database.execute("PRAGMA secure_delete = ON")
             database.execute("DROP TABLE _raft_notes")
             tables = sum(kind == "table" for kind, _, _ in database.execute(SCHEMA))
             if not is_database:
                 _write(script_of(database), output)
     if file != "-":
-        said = f"Dumped {counted(tables)} up to entry {index} into {file}."
-        tell(as_json, harmless(said), file=file, index=index, tables=tables)
+        message = f"Dumped {counted(tables)} up to entry {index} into {file}."
+        print_result(as_json, printable(message), file=file, index=index, tables=tables)
     return 0
 
 
 @contextmanager
 def _output(file: str) -> Iterator[BinaryIO]:
-    """Yield where to write; a file gets its name only when it is whole and durable."""
+    """Yield the output stream. A file gets its final name only once it is complete and synced."""
     if file == "-":
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
@@ -97,11 +97,11 @@ def _output(file: str) -> Iterator[BinaryIO]:
 
 def _refuse_existing(file: str) -> None:
     if os.path.lexists(file):
-        raise click.ClickException(f"{file} exists already; name a new file")
+        raise click.ClickException(f"{file} already exists; name a new file")
 
 
 def _fetch(cluster: Cluster, backup: Path, copy: Path, seconds: float) -> int:
-    """Write the cluster's database to `copy`; return the last entry that it has."""
+    """Download the cluster's database to `copy`; return the index of the last entry it includes."""
     from raft.formats.backup_file import BackupReader
     from raft.replica.backups import machine_chunks
 
@@ -125,13 +125,14 @@ def _write(lines: Iterator[str], output: BinaryIO) -> None:
 
 
 def script_of(database: sqlite3.Connection) -> Iterator[str]:
-    """Yield statements that make the same database, in `sqlite3` or through `raft sql load`."""
+    """Yield statements that recreate the database, in `sqlite3` or through `raft sql load`."""
     database.text_factory = lambda content: content.decode(errors="surrogateescape")
     schema = database.execute(SCHEMA).fetchall()
     tables = {name: sql for kind, name, sql in schema if kind == "table"}
     yield "PRAGMA foreign_keys=OFF;"
     if any(_OF_THE_LOG.search(sql) and "check" in tokens(sql) for sql in tables.values()):
-        # Such a CHECK held when its row was written.
+        # A CHECK that depends on the time or the log held when its row was written, but may fail
+        # now.
         yield "PRAGMA ignore_check_constraints=ON;"
     yield "BEGIN TRANSACTION;"
     for setting in ("user_version", "application_id"):
@@ -148,7 +149,7 @@ def script_of(database: sqlite3.Connection) -> Iterator[str]:
 
 
 def _terminated(sql: str) -> str:
-    """Return a statement with its semicolon; it may end within a comment."""
+    """Append a semicolon to a statement, which may end inside a comment."""
     return next(sql + end for end in (";", "\n;", "*/;") if sqlite3.complete_statement(sql + end))
 
 
@@ -163,7 +164,7 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
 
 
 def _own_row_ids(database: sqlite3.Connection, table: str) -> str:
-    """Return a name of the row id, if inserting the columns alone would number the rows anew."""
+    """Return a name for the rowid if inserting only the columns would renumber the rows, or ""."""
     name = row_id_of(database.execute, table)
     if name is None or key_column(database.execute, table) is not None:
         return ""
@@ -184,7 +185,7 @@ def _literal(value: Scalar) -> str:
 
 
 def _real(value: float) -> str:
-    """Return an expression of exactly `value`: SQLite reads some decimals a bit off."""
+    """Return SQL that evaluates to exactly `value`; SQLite parses some decimals inexactly."""
     if math.isinf(value):
         return "9e999" if value > 0 else "-9e999"
     if _is_read_exactly(abs(value)):
@@ -196,7 +197,7 @@ def _real(value: float) -> str:
 
 
 def _is_read_exactly(value: float) -> bool:
-    """Tell whether every version of SQLite, on every processor, reads `repr(value)` as `value`.
+    """Return whether every version of SQLite, on every processor, reads `repr(value)` as `value`.
 
     SQLite divides the digits by a power of ten, so both must be exact as floats. Some versions
     round the quotient twice, which goes wrong only close to the middle between two floats.

@@ -1,4 +1,4 @@
-"""The group `raft sql`, whose subcommand `run` need not be typed."""
+"""The command group `raft sql`, whose default subcommand is `run`."""
 
 from __future__ import annotations
 

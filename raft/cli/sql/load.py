@@ -1,7 +1,7 @@
-"""raft sql load: a database that exists already becomes the cluster's.
+"""raft sql load: import an existing database into the cluster.
 
-It is made and checked on this host, and travels as a backup: so every node takes all of it at one
-entry of the log, or none takes anything.
+The database is built and validated on this host, and then sent as a backup. The load is therefore
+atomic: every node installs all of it at one log index, or no node installs anything.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ import click
 from raft.blocking import BlockingClient
 from raft.cli import consent
 from raft.cli.cluster_options import Cluster, cluster_options, interruptible, wait_option
-from raft.cli.json_output import tell
+from raft.cli.json_output import print_result
 from raft.cli.progress import progress
 from raft.cli.sql import staging
 from raft.cli.sql.run import not_sqlite
 from raft.cli.sql.staging import SCHEMA, not_loaded, private_database, shortened
-from raft.cli.tables import harmless
+from raft.cli.tables import printable
 from raft.errors import BadBackup, CommandError, NotApplied, OutcomeUnknown, Timeout, cause_of
 from raft.machines.sqlite.tokens import deferrals
 
@@ -33,19 +33,21 @@ LOAD_SECONDS: Final = 3600.0
 CHECK_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 0.1
 FIRST_VERSION: Final = 3
-"""Of the machine: earlier ones cannot check a schema."""
+"""The oldest version of the SQLite state machine that can check a schema."""
 
 
 @click.command()
 @cluster_options
-@wait_option(LOAD_SECONDS, "How many seconds the cluster may take for it.")
+@wait_option(LOAD_SECONDS, "Seconds to wait for the cluster to load the database.")
 @consent.consent_options
-@click.option("--replace", is_flag=True, help="Replace the tables that the cluster has.")
+@click.option("--replace", is_flag=True, help="Replace all existing tables of the cluster.")
 @click.option(
     "--immediate-foreign-keys",
     "is_immediate",
     is_flag=True,
-    help="Turn INITIALLY DEFERRED, which is refused, into INITIALLY IMMEDIATE.",
+    help=(
+        "Convert INITIALLY DEFERRED foreign keys, which are not supported, to INITIALLY IMMEDIATE."
+    ),
 )
 @click.argument(
     "file", type=click.Path(path_type=Path, dir_okay=False, exists=True, allow_dash=True)
@@ -60,10 +62,11 @@ def load(
     is_immediate: bool,
     file: Path,
 ) -> int:
-    """Make FILE, a SQLite database or its dump, the database of the cluster.
+    """Load FILE, a SQLite database or SQL dump, as the cluster's database.
 
-    All of it is loaded, or nothing. A cluster that has tables needs --replace. A FILE of - is read
-    from standard input. The command needs temporary space of twice the size of the database.
+    Either all of it is loaded, or nothing. If the cluster already has tables, --replace is
+    required. If FILE is -, it is read from standard input. The command needs temporary space of
+    twice the size of the database.
     """
     shown = "standard input" if str(file) == "-" else str(file)
     with cluster.connect() as client:
@@ -71,7 +74,7 @@ def load(
             _require_empty(client)
         has_tables, version = bool(_names(client)), _version(client, cluster.timeout_seconds)
     if replace and has_tables:
-        consent.ask(cluster, yes, name, f"replace its whole database by {shown}?")
+        consent.ask(cluster, yes, name, f"replace its entire database with {shown}?")
     elif name is not None:
         consent.check_name(cluster, True, name)
     with interruptible(), scratch() as directory:
@@ -85,15 +88,15 @@ def load(
         size_bytes = copy.stat().st_size
         index = _send(cluster, backup, _wrap(copy, backup, version), replace, wait_seconds)
     for warning in warnings:
-        click.echo(f"Warning: {harmless(warning)}", err=True)
-    said = f"Loaded {shown} as entry {index}: {counted(tables)}, {size_bytes} bytes."
+        click.echo(f"Warning: {printable(warning)}", err=True)
+    message = f"Loaded {shown} as entry {index}: {counted(tables)}, {size_bytes} bytes."
     facts = {"index": index, "tables": tables, "size_bytes": size_bytes, "warnings": warnings}
-    tell(as_json, harmless(said), file=str(file), **facts)
+    print_result(as_json, printable(message), file=str(file), **facts)
     return 0
 
 
 def counted(tables: int) -> str:
-    """Return a number of tables in words."""
+    """Format a count of tables, such as "1 table" or "3 tables"."""
     return f"{tables} {'table' if tables == 1 else 'tables'}"
 
 
@@ -110,7 +113,7 @@ def scratch() -> Iterator[Path]:
 
 
 def _names(client: BlockingClient) -> list[str]:
-    """Return the first names in the cluster's schema."""
+    """Return up to three names from the cluster's schema; none if the database is empty."""
     try:
         answer: Any = client.read(["query", f"SELECT name FROM ({SCHEMA}) LIMIT 3"])  # noqa: S608
         return [name for (name,) in answer["rows"]]
@@ -128,7 +131,7 @@ def _require_empty(client: BlockingClient) -> None:
 
 
 def _version(client: BlockingClient, timeout_seconds: float) -> int:
-    """Return the machine's version; a new cluster needs a moment to switch to its newest."""
+    """Return the state machine's version, waiting while a new cluster switches to its newest."""
     deadline = time.monotonic() + timeout_seconds
     while True:
         version = client.leader_status().get("machine_version")
@@ -158,7 +161,7 @@ def _seekable(file: Path, directory: Path) -> Path:
 def _stage(
     cluster: Cluster, source: Path, shown: str, copy: Path, is_immediate: bool
 ) -> tuple[int, list[str]]:
-    """Make the database `copy`, and check it; return the number of its tables, and warnings."""
+    """Build and validate the database `copy`; return its number of tables, and any warnings."""
     warnings = staging.stage(source, shown, copy)
     if source.parent == copy.parent:
         source.unlink()
@@ -175,7 +178,7 @@ def _stage(
 
 
 def _check_schema(cluster: Cluster, schema: list[tuple[str, str, str]], shown: str) -> list[str]:
-    """Let a node try the schema with its own SQLite; return warnings."""
+    """Have a node validate the schema with its own version of SQLite; return any warnings."""
     with cluster.blocking() as client:
         query = ["check_schema", [sql for _, _, sql in schema]]
         found: Any = client.read(query, max(CHECK_SECONDS, cluster.timeout_seconds))
@@ -223,7 +226,7 @@ def _send(cluster: Cluster, backup: Path, size_bytes: int, replace: bool, second
         except (NotApplied, Timeout, OutcomeUnknown) as error:
             if isinstance(error, OutcomeUnknown) or getattr(error, "appended", False):
                 raise click.ClickException(
-                    f"{error} The database may be loaded yet, as a whole: look at it, or load it "
-                    "again with --replace."
+                    f"{error} The load may still complete, atomically: check the database, or "
+                    "load it again with --replace."
                 ) from error
             raise not_loaded(cause_of(error)) from error

@@ -1,4 +1,4 @@
-"""The copy of a user's database file, made without changing it or anything beside it.
+"""Copying a user's database file without changing it or its journal files.
 
 Even a connection that only reads may write: it rolls a hot journal back, makes `-wal` and `-shm`
 files, and moves the `-wal` file into the database when it closes (sqlite.org/wal.html#readonly).
@@ -20,7 +20,7 @@ _NEEDS_WRITING: Final = (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN)
 
 
 def copy_database(source: Path, copy: Path, done: Callable[[int], object]) -> bool:
-    """Copy the database of one moment; return False if a program changed it meanwhile."""
+    """Make a consistent copy; return False if another program changed the database meanwhile."""
     source = source.resolve()
     with source.open("rb") as file:
         is_wal = file.read(_WAL_FORMAT_AT + 1)[_WAL_FORMAT_AT:] == b"\2"
@@ -38,7 +38,7 @@ def copy_database(source: Path, copy: Path, done: Callable[[int], object]) -> bo
 
 
 def _copy_pages(source: Path, copy: Path, done: Callable[[int], object]) -> None:
-    """Copy under SQLite's locks, so that other programs may go on writing."""
+    """Copy under SQLite's locks, so that other programs can keep writing."""
     uri = f"{source.as_uri()}?mode=ro&readonly_shm=1"
     with closing(sqlite3.connect(uri, uri=True)) as original:
         original.execute("BEGIN")
@@ -65,7 +65,7 @@ def _copy_files(source: Path, copy: Path) -> bool:
 
 
 def _versions(source: Path) -> dict[str, tuple[int, int]]:
-    """Return the size and the time of change of each file of a database, by its suffix."""
+    """Return the size and modification time of each of a database's files, by suffix."""
     found = {}
     for suffix in _PARTS:
         with suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""raft sql run: statements in, a table or JSON out."""
+"""raft sql run: execute SQL statements, and print the result as a table or as JSON."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from raft.machines.sqlite.rules import STORED_PRAGMAS
 from raft.machines.sqlite.tokens import tokens, unquoted, verb_of
 
 WIDEST: Final = 60
-"""A longer value is printed whole, but does not widen its column."""
+"""The maximum column width. A longer value is printed in full, but does not widen its column."""
 
 _READING: Final = frozenset({"select", "values", "explain"})
 _WRITING: Final = frozenset({"insert", "replace", "update", "delete"})
@@ -38,10 +38,13 @@ _REMEDIES: Final = {
 @click.option(
     "--consistency",
     type=click.Choice(CONSISTENCIES),
-    help="How current the state of a query must be; linearizable by default.",
+    help="The read consistency level of a query; linearizable by default.",
 )
 @click.option(
-    "--max-age", type=float, metavar="SECONDS", help="The largest age in seconds, for bounded."
+    "--max-age",
+    type=float,
+    metavar="SECONDS",
+    help="The maximum staleness in seconds, for --consistency bounded.",
 )
 @cluster_options
 def run(
@@ -54,11 +57,11 @@ def run(
 ) -> int:
     """Run STATEMENT, and print its rows as a table.
 
-    VALUES take the places of its question marks; they are text, or JSON with --json. Several
-    statements are one transaction. A STATEMENT of - is read from standard input.
+    VALUES are bound to its ? placeholders; they are strings, or JSON with --json. Several
+    statements run as one transaction. If STATEMENT is -, it is read from standard input.
     """
     if statement in ("load", "dump"):
-        raise click.UsageError(f"write the options behind {statement}: raft sql {statement} ...")
+        raise click.UsageError(f"put the options after {statement}: raft sql {statement} ...")
     context = Context(cluster, as_json)
     found = [each.sql for each in statements(iter([text_of(statement)]))]
     if not found:
@@ -86,14 +89,15 @@ def run(
 
 
 def is_query(sql: str) -> bool:
-    """Tell whether a statement only reads; WITH may lead to either kind."""
+    """Return whether a statement only reads; one that starts with WITH may read or write."""
     if verb_of(sql) == "pragma":
         pairs = pairwise(tokens(sql))
         names = {unquoted(name) for name, sign in pairs if sign in ("=", "(")}
         return names.isdisjoint({*SETTINGS, *STORED_PRAGMAS})
     depth, before = 0, ""
     for word in tokens(sql):
-        # A common table may have the name "replace", but a verb follows a parenthesis.
+        # A common table expression may be named "replace", so a word is the verb only at the start
+        # or after a closing parenthesis.
         if not depth and before in ("", ")") and word in _READING | _WRITING:
             return word in _READING
         if not before and word != "with":
@@ -103,7 +107,7 @@ def is_query(sql: str) -> bool:
 
 
 def _without_transaction(found: list[str]) -> list[str]:
-    """Leave out a BEGIN and a COMMIT around all statements; only a PRAGMA may stand outside."""
+    """Remove a BEGIN and COMMIT that enclose all statements other than PRAGMAs."""
     inner = [at for at, sql in enumerate(found) if verb_of(sql) != "pragma"] or [0]
     first, last = inner[0], inner[-1]
     if verb_of(found[first]) == "begin" and verb_of(found[last]) in ("commit", "end"):
@@ -154,7 +158,7 @@ def _print_rows(heads: Sequence[str], rows: list[list[Any]]) -> None:
 
 
 def _cell(value: object) -> str:
-    """Return a value on one line, and so that it cannot command a terminal."""
+    """Format a value on one line, with control characters escaped."""
     if isinstance(value, bytes):
         return f"x'{value.hex()}'"
     text = "NULL" if value is None else str(value)

@@ -1,4 +1,4 @@
-"""SQL scripts of any size, such as the output of `.dump`: their text, and their statements."""
+"""Streaming decoder and statement splitter for SQL scripts, such as the output of `.dump`."""
 
 from __future__ import annotations
 
@@ -30,8 +30,9 @@ class ScriptStatement(NamedTuple):
 def text_chunks(file: BinaryIO) -> Iterator[str]:
     """Yield the text of a seekable file: UTF-8, or UTF-16 with a byte order mark.
 
-    Bytes that are no UTF-8 become surrogates, so that their statement fails. If the first line
-    ends with a carriage return, all line ends were converted, also those in literals.
+    Bytes that are not UTF-8 become surrogates, so that their statement fails. If the first line
+    ends with a carriage return, the file's line ends are assumed to have been converted, so all of
+    them are converted back, including those in literals.
     """
     head = file.read(CHUNK_CHARACTERS)
     file.seek(0)
@@ -49,7 +50,8 @@ def statements(chunks: Iterator[str]) -> Iterator[ScriptStatement]:
     """Yield the statements of a text; the last one needs no semicolon."""
     text, line, is_all = "", 1, False
     while not is_all:
-        # The rest is searched again, so it at least doubles: a long statement takes linear time.
+        # The unfinished statement is scanned again, so the buffer at least doubles each time. That
+        # keeps the time for a long statement linear.
         parts, missing = [text], len(text) + 1
         while missing > 0 and not is_all:
             parts.append(next(chunks, ""))
@@ -70,11 +72,11 @@ def _skip(text: str, at: int) -> int:
 
 
 def _end(text: str, start: int) -> int:
-    """Return the end of the statement that begins at `start`; 0 if the text ends before."""
+    """Return the end of the statement that begins at `start`, or 0 if it is incomplete."""
     at = start
     while found := _TO_SEMICOLON.match(text, at):
         at = found.end()
-        # Only a trigger has semicolons of its own.
+        # Only CREATE TRIGGER can contain semicolons that do not end it.
         if text[start] not in "cC" or not _is_open_trigger(text[start:at]):
             return at
     return 0

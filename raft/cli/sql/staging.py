@@ -1,6 +1,6 @@
-"""The private copy that `raft sql load` makes of a database or a dump, and checks.
+"""The private staging copy in which `raft sql load` builds and validates a database.
 
-No node sees anything of a file that has an error, and the user's file is only read.
+An invalid file therefore never reaches a node, and the user's file is only read.
 """
 
 from __future__ import annotations
@@ -43,13 +43,16 @@ _STORAGE_PRAGMAS: Final = frozenset(
     schema_version secure_delete soft_heap_limit synchronous temp_store temp_store_directory threads
     wal_autocheckpoint wal_checkpoint""".split()
 )
-"""The nodes decide how their files are stored. Any other setting may change a script's rows."""
+"""PRAGMAs that are skipped, because the nodes decide how their files are stored.
+
+All other PRAGMAs are executed, because they may affect the rows that a script produces.
+"""
 
 _LASTING_PRAGMAS: Final = {
     "recursive_triggers": "PRAGMA recursive_triggers",
     "case_sensitive_like": "SELECT 'a' NOT LIKE 'A'",
 }
-"""Settings on which a schema may rely, each with a statement that tells whether it is on."""
+"""Settings on which a schema may rely, each with a query that returns whether it is on."""
 
 _ESCAPE: Final = re.compile(r"\\(?:\\|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U([0-9a-fA-F]{8}))")
 
@@ -67,14 +70,15 @@ def shortened(sql: str) -> str:
 
 def not_loaded(reason: str) -> click.ClickException:
     """Return the error of a load that has changed nothing."""
-    return click.ClickException(f"nothing is loaded: {reason}")
+    return click.ClickException(f"nothing was loaded: {reason}")
 
 
 @contextmanager
 def private_database(path: Path) -> Iterator[sqlite3.Connection]:
     """Open a database that nobody else uses, and that need not survive a crash."""
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
-        # Python handles signals only when it runs.
+        # Python handles signals only while it runs Python code, so this lets Ctrl-C interrupt a
+        # long statement.
         database.set_progress_handler(lambda: False, _STEPS_BETWEEN_SIGNALS)
         database.create_function("unistr", 1, _unistr, deterministic=True)
         for name in LOG_FUNCTIONS:
@@ -94,21 +98,21 @@ def _pass_on_local_error(error: Exception, path: Path) -> None:
         raise click.Abort from error
     if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
         raise click.ClickException(
-            f"{path.parent}: {error}; TMPDIR names another place for temporary files"
+            f"{path.parent}: {error}; set TMPDIR to use another directory for temporary files"
         ) from error
 
 
 def _unistr(text: str) -> str:
-    """Do as the function with which newer versions of SQLite dump control characters."""
+    """Implement unistr(), which newer versions of SQLite use to dump control characters."""
     return _ESCAPE.sub(lambda at: chr(int(at[at.lastindex], 16)) if at.lastindex else "\\", text)
 
 
 def _only_in_the_cluster() -> None:
-    raise ValueError("there is no log here")
+    raise ValueError("this function is available only in the cluster")
 
 
 def stage(source: Path, name: str, copy: Path) -> list[str]:
-    """Make the database `copy` from a database or script, shown as `name`; return warnings."""
+    """Build the database `copy` from a database or script called `name`; return any warnings."""
     with source.open("rb") as file:
         head = file.read(len(_DATABASE))
     for magic, what in _OTHER_FORMATS.items():
@@ -131,7 +135,7 @@ def stage(source: Path, name: str, copy: Path) -> list[str]:
 def _run_script(
     source: Path, name: str, database: sqlite3.Connection, copy: Path, done: Callable[[int], object]
 ) -> list[str]:
-    # A script writes to no other file.
+    # A script must not write to any other file.
     database.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
     database.text_factory = bytes
     cursor = database.cursor()
@@ -161,7 +165,7 @@ def _run_script(
 
 
 def _is_wanted(sql: str) -> bool:
-    """Tell whether a statement of a script is to be run; raise `ValueError` if it must not be."""
+    """Return whether to execute a script's statement; raise `ValueError` if it is not allowed."""
     words = [word.strip("\"'`[]") for word in islice(tokens(sql), 4)]
     match words:
         case ["pragma", _, ".", setting] | ["pragma", setting, *_]:
@@ -170,12 +174,12 @@ def _is_wanted(sql: str) -> bool:
             return False
         case ["rollback", *rest] if "to" not in rest:
             raise ValueError(
-                "the script takes back its own work, as the dump of a damaged file does"
+                "the script rolls back its own work, as the dump of a damaged file does"
             )
         case ["create", "temp" | "temporary", *_] | ["create", "virtual", *_]:
-            raise ValueError(f"what is {words[1]} cannot be replicated")
+            raise ValueError(f"{words[1]} objects cannot be replicated")
         case [".", *_]:
-            raise ValueError("this is a command of the program sqlite3, and no SQL")
+            raise ValueError("this is a command of the sqlite3 shell, not SQL")
     return True
 
 
@@ -187,7 +191,7 @@ def _failed(name: str, statement: ScriptStatement, error: Exception) -> click.Cl
 
 
 def make_keys_immediate(database: sqlite3.Connection) -> None:
-    """Let each INITIALLY DEFERRED be INITIALLY IMMEDIATE; open the database anew afterwards."""
+    """Change each INITIALLY DEFERRED to INITIALLY IMMEDIATE; reopen the database afterwards."""
     database.execute("PRAGMA writable_schema = ON")
     for kind, name, sql in database.execute(SCHEMA).fetchall():
         for start, end in reversed(deferrals(sql)):
@@ -199,20 +203,27 @@ def make_keys_immediate(database: sqlite3.Connection) -> None:
 
 def prepare(database: sqlite3.Connection, name: str) -> list[str]:
     """Check the rows, and give the database the form that nodes expect; return warnings."""
-    # Statistics would let plans differ between a node that has read them and one that has not.
+    # Statistics would let query plans differ between a node that has read them and one that has
+    # not.
     ours = "name GLOB 'sqlite_stat[0-9]' OR name = '_raft_notes'"
     for (table,) in database.execute(f"SELECT name FROM sqlite_schema WHERE {ours}").fetchall():  # noqa: S608
         database.execute(f"DROP TABLE {table}")
     database.execute(MAKE_NOTES)
-    # A CHECK may use the present time, and holds only when its row is written.
+    # A CHECK may depend on the current time, and need only hold when its row is written.
     database.execute("PRAGMA ignore_check_constraints = ON")
     ((verdict,),) = database.execute("PRAGMA integrity_check(1)").fetchall()
     if verdict != "ok":
-        raise not_loaded(f"{name} is damaged: {verdict}; `.recover` of sqlite3 saves what is left")
+        raise not_loaded(
+            f"{name} is damaged: {verdict}; `.recover` in the sqlite3 shell can salvage what is "
+            "left"
+        )
     warnings = []
     for table in [each for kind, each, _ in database.execute(SCHEMA) if kind == "table"]:
         if _has_the_largest_id(database, table):
-            raise not_loaded(f"{table} holds the id {LARGEST_ID}, behind which there is none")
+            raise not_loaded(
+                f"{table} holds the id {LARGEST_ID}, the maximum rowid, after which SQLite picks "
+                "rowids at random"
+            )
         if broken := _broken_keys(database, table):
             warnings.append(f"table {table}: {broken}; the cluster enforces foreign keys on writes")
     return warnings

@@ -1,4 +1,4 @@
-"""The OpenAPI document of the routes; msgspec makes its schemas from the annotations."""
+"""The OpenAPI document of the JSON API; msgspec derives its schemas from type annotations."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def document(routes: Mapping[str, Route], title: str, version: str) -> dict[str,
                 for name, schema in parameters["properties"].items()
             ],
             "requestBody": {**_content("The request.", body), "required": True},
-            "responses": {"200": _content("It was done.", answer), **failures},
+            "responses": {"200": _content("The request succeeded.", answer), **failures},
         }
         paths[path] = {"post": operation}
     schemes = {"token": {"type": "http", "scheme": "bearer"}, "certificate": {"type": "mutualTLS"}}
@@ -57,7 +57,7 @@ def _content(description: str, schema: object) -> dict[str, Any]:
 
 
 def _name_formats(info: Any, schema: dict[str, Any], components: dict[str, Any]) -> None:
-    """Add the format of dates with times, which msgspec names only if a zone is required."""
+    """Add the `date-time` format, which msgspec emits only if a time zone is required."""
     info = info.type if isinstance(info, types.Metadata) else info
     if "$ref" in schema:
         schema = components[schema["$ref"].rpartition("/")[2]]
@@ -95,7 +95,7 @@ def _corrected(part: Any) -> Any:
                 require_finite(each)
                 found[key] = each
         elif key != "items" or each is not False:
-            # Some generators of clients fail at `"items": false`, and `maxItems` says the same.
+            # Some client generators fail on `"items": false`, and `maxItems` expresses the same.
             found[key] = _corrected(each)
     if part.get("format") == "decimal":
         found |= {"type": ["string", "number"], "examples": ["12.50"]}

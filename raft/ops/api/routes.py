@@ -18,7 +18,7 @@ from raft.objects.plan import Operation, Plan
 from raft.objects.shapes import strict_type
 from raft.transport.client.retry_rules import Meaning, meaning
 
-_Seconds = Annotated[float, Meta(gt=0, le=60, description="How long the node tries, in seconds.")]
+_Seconds = Annotated[float, Meta(gt=0, le=60, description="The request's timeout, in seconds.")]
 _Session = Annotated[
     str, Meta(pattern="^[0-9a-f]{32}$", max_length=32, description="From POST /v1/sessions.")
 ]
@@ -32,34 +32,45 @@ class Options(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class WriteOptions(Options, kw_only=True):
-    """Those of a write."""
+    """The query parameters of a write."""
 
     session: _Session | UnsetType = UNSET
-    sequence: Annotated[_Number, Meta(description="The command's number.")] | UnsetType = UNSET
+    sequence: (
+        Annotated[_Number, Meta(description="The command's sequence number in the session.")]
+        | UnsetType
+    ) = UNSET
     low_mark: (
-        Annotated[_Number, Meta(description="The lowest number that has no answer yet.")]
+        Annotated[
+            _Number,
+            Meta(
+                description="The lowest sequence number for which the client has no response yet."
+            ),
+        ]
         | UnsetType
     ) = UNSET
 
     def call(self) -> SessionCall | None:
-        """Return the session and numbers; raise `BadCommand` if they do not go together."""
+        """Return the session call, if any; raise `BadCommand` if it is inconsistent."""
         if self.session is UNSET and self.sequence is UNSET and self.low_mark is UNSET:
             return None
         if self.session is UNSET or self.sequence is UNSET:
             raise errors.BadCommand("give both session and sequence, or neither")
         if (low_mark := self.low_mark or self.sequence) > self.sequence:
-            raise errors.BadCommand("low_mark is above sequence; give the lowest open number")
+            raise errors.BadCommand(
+                "low_mark is above sequence; give the lowest sequence number that has no response "
+                "yet"
+            )
         return SessionCall(bytes.fromhex(self.session), self.sequence, low_mark)
 
 
 class ReadOptions(Options, kw_only=True):
-    """Those of a read."""
+    """The query parameters of a read."""
 
     consistency: Literal["linearizable", "lease", "local"] = "linearizable"
 
 
 class OpenedSession(Struct):
-    """A session ends after `timeout` seconds without a write, and keeps `results` results."""
+    """A new session. It expires after `timeout` idle seconds, and retains `results` results."""
 
     session: str
     timeout: float
@@ -85,7 +96,7 @@ class Problem(Struct, omit_defaults=True):
 
 @frozen
 class Route:
-    """One path.
+    """The definition of one path of the JSON API.
 
     Attributes:
         request: checks a body against `body_type`, and returns the encoded command or query, or
@@ -123,12 +134,12 @@ def routes_of(machine: object) -> dict[str, Route]:
     """Return the routes for a state machine, by path."""
     routes = {
         "/v1/write": Route("write", "Apply a command."),
-        "/v1/read": Route("read", "Answer a query."),
+        "/v1/read": Route("read", "Run a query."),
         "/v1/sessions": Route("open", "Open a session.", _Nothing, OpenedSession, _no_arguments),
         "/v1/sessions/close": Route("close", "Close a session.", SessionName, bool, _session_id),
     }
     for each in plan.operations.values() if (plan := plan_in(machine)) else ():
-        # A method that was renamed keeps its first path too.
+        # A renamed method also stays reachable under its original path.
         for name in (each.name, each.stored_name):
             routes.setdefault(f"/v1/methods/{name}", _method(each))
     return routes
@@ -163,16 +174,16 @@ def _method(operation: Operation) -> Route:
 
 
 STATUSES: Final = {
-    400: "Refused: the body or a parameter is wrong.",
-    401: "Refused: the caller has no certificate or token that counts.",
-    403: "Refused: the caller lacks the role, or is a web page.",
+    400: "Refused: the body or a parameter is invalid.",
+    401: "Refused: the caller has no valid certificate or token.",
+    403: "Refused: the caller lacks the required role, or is a web page.",
     409: "Refused by the state machine.",
-    410: "Refused: the session has ended.",
+    410: "Refused: the session has expired or was closed.",
     413: "Refused: the command is too large.",
     415: "Refused: the Content-Type is not application/json.",
-    422: "Refused: the state machine raised an exception that it had not foreseen.",
+    422: "Refused: the state machine raised an unexpected exception.",
     503: "Not applied by this request; try again, at any node.",
-    504: "The outcome is unknown; repeat the write only within a session.",
+    504: "The outcome is unknown; retry the write only within a session.",
 }
 _REFUSED: Final = {
     errors.Unauthorized: 403,
@@ -184,7 +195,7 @@ _REFUSED: Final = {
 
 
 def problem_of(error: errors.RaftError, is_write: bool, has_fields: bool) -> tuple[int, Problem]:
-    """Return the status and the body for an error."""
+    """Return the HTTP status and the response body for an error."""
     if not isinstance(error, errors.Refused):
         is_unknown = is_write and meaning(error) is not Meaning.AGAIN
         if is_unknown:

@@ -1,4 +1,4 @@
-"""Requests to the JSON API: who may ask, how much, and the call of the node.
+"""Request handling of the JSON API: authentication, size limits, and dispatch to the node.
 
 A browser sends `Origin` with every POST, and any request with that header is refused. So is any
 body that is not `application/json`, which no form can send.
@@ -27,11 +27,11 @@ from raft.security.names import Principal
 _log = Logger()
 
 MOST_REQUESTS: Final = 256
-"""Requests in flight; more get 503."""
+"""The maximum number of requests in flight; further ones get 503."""
 BUFFERED_COMMANDS: Final = 16
-"""The bodies of all requests together are at most this many times the limit for a command."""
+"""The buffered bodies of all requests may total this many times the size limit of a command."""
 SMALL_BODY_BYTES: Final = 16 << 10
-"""A body up to this size is taken even then, so that large ones cannot close the API."""
+"""Bodies this small are accepted even if the buffer is full, so large ones cannot block the API."""
 
 DOCUMENT: Final = "/v1/openapi.json"
 _JSON: Final = b"application/json"
@@ -39,14 +39,17 @@ _JSON: Final = b"application/json"
 T = TypeVar("T")
 
 InSteps = Callable[[Steps[bytes]], Awaitable[bytes]]
-"""Takes steps whenever the node has time for them."""
+"""Runs a computation step by step, as the reactor's time budget allows."""
 
 
 class Calls(Protocol):
-    """A node, for callers with a name or without; each call works on a follower too."""
+    """The node operations that the API calls. Each works on a follower too.
+
+    `name` is the authenticated caller, or None if the connection has no identity.
+    """
 
     def watched(self, function: Callable[[bytes], T], content: bytes) -> T:
-        """Call `function`, which may take long and run the application's code."""
+        """Call `function(content)`, which may be slow and may run application code."""
 
     def write(
         self,
@@ -58,7 +61,7 @@ class Calls(Protocol):
         """Apply an encoded command exactly once; fires with its encoded result."""
 
     def read(self, payload: bytes, timeout: float | None, consistency: str) -> Deferred[bytes]:
-        """Answer an encoded query; fires with its encoded result."""
+        """Run an encoded query; fires with its encoded result."""
 
     def open(
         self, timeout: float | None, name: Principal | None
@@ -66,11 +69,11 @@ class Calls(Protocol):
         """Open a session."""
 
     def close(self, id: bytes, timeout: float | None, name: Principal | None) -> Deferred[bool]:
-        """Close a session; fires with whether it was there."""
+        """Close a session; fires with whether it existed."""
 
 
 class Rejected(Exception):
-    """A request that does not reach the node."""
+    """The API refused a request without passing it to the node."""
 
     def __init__(self, status: int, message: str, code: str = errors.BadCommand.code) -> None:
         self.status = status
@@ -78,10 +81,10 @@ class Rejected(Exception):
 
 
 class Api:
-    """Answers the requests under `/v1/` for one node.
+    """Handles the requests under `/v1/` for one node.
 
     Attributes:
-        busy: the requests that wait for the node.
+        busy: the requests that are waiting for the node.
     """
 
     def __init__(self, calls: Calls, machine: object, codec: Codec) -> None:
@@ -96,7 +99,7 @@ class Api:
         return _json(document(self._routes, self._plan.name if self._plan else "txraft", VERSION))
 
     def begin(self, request: Request, identify: Callable[[], object]) -> None:
-        """Decide by its headers whether the body of a request is kept."""
+        """Check a request's headers, which decide whether its body is buffered or discarded."""
         try:
             self._check_headers(request, identify)
             self._bodies[request] = bytearray()
@@ -112,7 +115,7 @@ class Api:
             raise Rejected(415, "Send Content-Type: application/json, as `curl --json` does.")
 
     def receive(self, request: Request, chunk: bytes) -> None:
-        """Keep a part of a body, if there is room."""
+        """Buffer a chunk of a request's body, or reject the request if a size limit is exceeded."""
         body, limit = self._bodies.get(request), self._codec.limit_bytes
         if not isinstance(body, bytearray):
             return
@@ -121,7 +124,11 @@ class Api:
             text = f"The body has more than {limit} bytes; see limits.command_bytes."
             rejected = Rejected(413, text, errors.CommandTooLarge.code)
         elif is_full and len(body) + len(chunk) > SMALL_BODY_BYTES:
-            rejected = Rejected(503, "Too many bytes are in flight.", errors.Overloaded.code)
+            rejected = Rejected(
+                503,
+                "Too many request bytes are in flight; try again later.",
+                errors.Overloaded.code,
+            )
         else:
             body += chunk
             self._buffered_bytes += len(chunk)
@@ -130,7 +137,7 @@ class Api:
         self._bodies[request] = rejected
 
     def _forget(self, request: Request) -> None:
-        # The command of a caller that has left stays in memory until the node has answered.
+        # The command of a caller that has disconnected stays in memory until the node has answered.
         if request not in self.busy:
             body = self._bodies.pop(request, None)
             self._buffered_bytes -= len(body) if isinstance(body, bytearray) else 0
@@ -138,7 +145,7 @@ class Api:
     async def answer(
         self, request: Request, identify: Callable[[], Principal | None], in_steps: InSteps
     ) -> tuple[int, bytes]:
-        """Return the status and the JSON that answer a request."""
+        """Handle a request, and return the HTTP status and the JSON body of the response."""
         path = request.path.decode(errors="replace")
         route = self._routes.get(path)
         try:
@@ -190,7 +197,7 @@ class Api:
         except Exception as error:
             # A validator of the application may raise anything.
             text = str(error) if isinstance(error, UNREADABLE) else repr(error)
-            raise Rejected(400, f"The body is wrong: {text}") from None
+            raise Rejected(400, f"The body is invalid: {text}") from None
 
     def _result(self, route: Route, result: bytes) -> Steps[bytes]:
         try:
@@ -219,7 +226,9 @@ def _name(identify: Callable[[], Any]) -> Any:
     try:
         return identify()
     except errors.Unauthorized as error:
-        raise Rejected(401, f"The caller is not known: {error.args[0]}.", error.code) from None
+        raise Rejected(
+            401, f"The caller is not authenticated: {error.args[0]}.", error.code
+        ) from None
 
 
 def _options(request: Request, route: Route) -> Any:
@@ -228,7 +237,7 @@ def _options(request: Request, route: Route) -> Any:
         named = {name.decode(): b",".join(each).decode() for name, each in given.items()}
         return msgspec.convert(named, route.options, strict=False)
     except UNREADABLE as error:
-        raise Rejected(400, f"A query parameter is wrong: {error}") from None
+        raise Rejected(400, f"A query parameter is invalid: {error}") from None
 
 
 def _json(value: object) -> bytes:

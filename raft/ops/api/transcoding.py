@@ -35,7 +35,7 @@ _CLOSERS: Final = {b"[": b"]", b"{": b"}"}
 
 
 def from_json(text: bytes, depth_limit: int) -> Steps[bytes]:
-    """Return the MessagePack of a JSON document; raise one of `UNREADABLE` if there is none."""
+    """Convert a JSON document to MessagePack; raise one of `UNREADABLE` if it is invalid."""
     if len(text) <= WIDE_BYTES:
         return PLAIN.encode_result(msgspec.json.decode(text))
     reader = _JsonReader(text, depth_limit)

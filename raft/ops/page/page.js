@@ -1,19 +1,19 @@
 "use strict";
-// Shows what the node's stream of events says; judges nothing but how old that is.
-// Text from outside enters through textContent and setAttribute alone.
+// Renders the node's event stream. The node diagnoses the cluster; this script only decides whether
+// the data is stale. Untrusted text enters the page only through textContent and setAttribute.
 (() => {
-  const OLD_SECONDS = 4; // A state comes every second.
+  const OLD_SECONDS = 4; // A state message arrives every second.
   const CHART_SECONDS = 300;
-  const SPOKEN_SECONDS = 10; // No two announcements come closer to each other.
+  const SPOKEN_SECONDS = 10; // The minimum time between screen reader announcements.
   const FEW_EVENTS = 6;
   const SVG = "http://www.w3.org/2000/svg";
   const NBSP = "\u00a0";
 
-  let state = null; // the newest one
-  let samples = []; // one a second, the oldest first
-  let since = 0; // the node remembers nothing from before
+  let state = null; // the latest state message
+  let samples = []; // one per second, oldest first
+  let since = 0; // when the node began recording
   const events = new Map(); // number -> event
-  let skew = 0; // the node's clock less this one's, in seconds
+  let skew = 0; // the node's clock minus the browser's, in seconds
   let heard = 0; // when the last message came, by performance.now()
   let cursor = null; // the time under the pointer, or null
   let allEvents = false;
@@ -23,7 +23,7 @@
   const now = () => Date.now() / 1000 + skew;
   const age = () => (performance.now() - heard) / 1000;
   const isOld = () => state !== null && age() > OLD_SECONDS;
-  const known = () => (isOld() ? now() - age() : now()); // up to when it is known what lasts
+  const known = () => (isOld() ? now() - age() : now()); // the time up to which the data is valid
 
   // Elements.
 
@@ -37,7 +37,7 @@
     return element;
   }
 
-  // Only what changes is touched: a selection or the focus stays where it is.
+  // Only changed content is touched, so that the selection and the focus are preserved.
   function say(element, text) {
     if (element.textContent !== String(text)) element.textContent = text;
   }
@@ -54,7 +54,7 @@
     parent.replaceChildren(...make());
   }
 
-  // One element for each item, made once and filled each time.
+  // Keeps one element for each item. It is created once, and updated on every call.
   function drawEach(parent, items, keyOf, make, fill) {
     const old = new Map([...parent.children].map((element) => [element.dataset.key, element]));
     const wanted = items.map((item) => {
@@ -93,7 +93,7 @@
   const sign = (level) =>
     made("svg", { viewBox: "0 0 32 32", class: `is-${level}`, "aria-hidden": "true" }, ...signParts(level));
 
-  // Figures with their units.
+  // Formatting of numbers with their units.
 
   const plain = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
   const digits = (value) => (value >= 100 || value === 0 ? value.toFixed(0) : value.toPrecision(2));
@@ -143,7 +143,7 @@
   const dated = (at) => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long" });
   const several = (number, one, many = one + "s") => `${count(number)}${NBSP}${number === 1 ? one : many}`;
 
-  // A time that goes on by itself; `how` is "ago" or "for".
+  // A time element that is updated on every redraw; `how` is "ago" or "for".
   function time(at, how) {
     const element = made("time", {
       datetime: new Date(at * 1000).toISOString(),
@@ -151,30 +151,30 @@
       "data-at": at,
       "data-how": how,
     });
-    tell(element);
+    updateTime(element);
     return element;
   }
 
-  function tell(element) {
+  function updateTime(element) {
     const at = Number(element.dataset.at);
     if (element.dataset.how === "for") say(element, known() - at < 1 ? "a moment" : long(known() - at));
     else say(element, now() - at < 1 ? "just now" : `${long(now() - at)} ago`);
   }
 
-  // Is it well? What is wrong, where, what to do?
+  // The verdict, the problems and their remedies.
 
-  // As one word of a shell.
+  // Quotes a string as one shell word.
   const quoted = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", `'"'"'`)}'`);
 
   function verdict() {
     if (isOld()) {
-      // If this node was cut off, the members that it missed are the ones to ask.
+      // If this node was partitioned, the members that it could not reach are the ones to ask.
       const others = state.members.filter((member) => member.id !== state.id && member.client_address);
       const other = others.find((member) => !isGone(member)) ?? others[0];
       return {
         level: "unknown",
         title: `No connection to ${state.id}`,
-        summary: `This page cannot tell how the cluster is now. What stands below is from ${clock(known())}. It keeps trying.`,
+        summary: `The cluster's current state is unknown. The data below is from ${clock(known())}. This page keeps trying to reconnect.`,
         problems: [
           {
             kind: "old",
@@ -188,7 +188,7 @@
                   }
                 : null,
               {
-                say: `See whether the process of ${state.id} runs, and whether you can reach its machine.`,
+                say: `Check whether the process of ${state.id} is running, and whether you can reach its host.`,
               },
             ].filter(Boolean),
           },
@@ -222,7 +222,7 @@
     announce(shown.title);
   }
 
-  // A block for each voter: full, or hatched; the line stands where the majority is reached.
+  // Draws one block per voter, solid if it is up and hatched if not. The line marks the quorum.
   function drawQuorum() {
     const { voters, voters_up: up, voters_needed: needed } = state;
     const step = voters > 3 ? 18 : 24;
@@ -260,7 +260,8 @@
       ),
     );
 
-  // The first one's title and effect are the verdict's; the others wait to be opened.
+  // The first problem's title and effect are shown as the verdict. The other problems are
+  // collapsed.
   function problem({ isFirst }) {
     const remedy = made("ol", { class: "remedy" });
     if (isFirst) return made("li", { class: "problem" }, made("h3", {}, "What to do"), remedy);
@@ -277,7 +278,7 @@
     );
   }
 
-  // For screen readers: the verdict, when it has become another one, and not too often.
+  // Announces a changed verdict to screen readers, at a limited rate.
   let spokenAt = -Infinity;
   let spoken = "";
   let waiting = null;
@@ -301,22 +302,22 @@
   function drawLink() {
     const live = state !== null && !isOld();
     mark($("link"), "data-live", live ? "yes" : "no");
-    say($("link-text"), live ? "Live" : state ? `No news for ${long(age())}` : "Connecting");
-    mark($("link"), "title", state ? `Last heard ${dated(now() - age())}` : null);
+    say($("link-text"), live ? "Live" : state ? `No update for ${long(age())}` : "Connecting");
+    mark($("link"), "title", state ? `Last update ${dated(now() - age())}` : null);
   }
 
-  // The answers at a glance.
+  // The summary tiles.
 
   function drawFacts() {
     const { leader, members, load } = state;
-    const isTold = isMember();
-    say($("fact-leader"), leader || (isTold ? "None" : "Not known"));
+    const inCluster = isMember();
+    say($("fact-leader"), leader || (inCluster ? "None" : "Not known"));
     mark($("fact-leader"), "title", leader || null);
-    $("fact-leader").classList.toggle("is-critical", !leader && isTold);
-    const lasts = isTold && state.leader_since;
-    replaceIfNew($("fact-leader-more"), [leader, isTold, state.leader_since, state.term], () => [
+    $("fact-leader").classList.toggle("is-critical", !leader && inCluster);
+    const lasts = inCluster && state.leader_since;
+    replaceIfNew($("fact-leader-more"), [leader, inCluster, state.leader_since, state.term], () => [
       ...(lasts ? [state.leader_since > since ? "for " : "for at least ", time(state.leader_since, "for"), ", "] : []),
-      isTold ? `term ${count(state.term)}` : "nobody tells this node",
+      inCluster ? `term ${count(state.term)}` : "this node receives no updates",
     ]);
 
     const behind = members.filter((member) => isBehind(member));
@@ -336,7 +337,7 @@
         : worst
           ? `${behind.length > 1 ? "at most " : ""}${several(worst.behind_entries, "entry", "entries")}`
           : isOpen
-            ? "the leader has not told yet"
+            ? "not yet reported by the leader"
             : `${count(state.voters_up)} of ${several(state.voters, "voter")} up to date`,
     );
 
@@ -358,14 +359,14 @@
     say(
       $("fact-load-more"),
       load.writes_per_second === null
-        ? "only a leader can tell"
+        ? "only a leader measures this"
         : load.write_p50_seconds === null
-          ? (load.uncommitted_bytes ? "no write was answered" : "no write waits")
+          ? (load.uncommitted_bytes ? "no write was acknowledged" : "no writes are pending")
           : `p50 ${short(load.write_p50_seconds)}, p99 ${short(load.write_p99_seconds)}`,
     );
   }
 
-  // Who leads, who is behind.
+  // The table of nodes.
 
   const STATES = {
     leader: "Leader",
@@ -374,7 +375,7 @@
     joining: "Joining",
     candidate: "Candidate",
     unreachable: "Unreachable",
-    "set-aside": "Set aside",
+    "set-aside": "Diverged",
     unknown: "Not known",
   };
   const isGone = (member) => ["unreachable", "set-aside"].includes(member.state);
@@ -454,12 +455,12 @@
     for (const cell of [sync, log, snapshot, uptime]) cell.classList.toggle("quiet", gone);
   }
 
-  // The charts' right edge: who wants no motion sees them move every ten seconds.
+  // The time at the charts' right edge. With reduced motion, it advances only every ten seconds.
   function edge() {
     return calm.matches ? Math.ceil(known() / 10) * 10 : known();
   }
 
-  // How far it was behind: a flat line is good.
+  // Draws a sparkline of how far a member was behind; a flat line is good.
   function drawTrend(cell, member) {
     const points = samples.map((sample) => [sample.at, sample.behind ? (sample.behind[member.id] ?? null) : null]);
     const most = Math.max(50, ...points.map(([, value]) => value ?? 0));
@@ -505,7 +506,7 @@
     return [area, curve];
   }
 
-  // What happened.
+  // The timeline and the list of events.
 
   function drawLanes() {
     const svg = $("lanes");
@@ -543,7 +544,7 @@
           ),
         );
       }
-      // A node that belongs to the cluster no more does not know how the others went on.
+      // A node that has left the cluster does not know what happened to the others afterwards.
       const parted = [...events.values()].find(
         ({ kind, node }) => node === state.id && !isMember() && ["removed", "set-aside"].includes(kind),
       )?.at;
@@ -651,7 +652,7 @@
     say($("all-events"), allEvents ? "Show fewer" : `Show all ${sorted.length}`);
   }
 
-  // How busy it is.
+  // The load charts.
 
   const rate = (value) => (value === null || value === undefined ? "–" : `${count(value)}${NBSP}/s`);
   const CHARTS = [
@@ -663,7 +664,7 @@
       least: 0.01,
       also: "p50",
     },
-    { name: "Disk sync, slowest", unit: short, keys: ["sync_p99_seconds"], least: 0.01 },
+    { name: "Disk fsync, slowest", unit: short, keys: ["sync_p99_seconds"], least: 0.01 },
     { name: "Uncommitted", unit: bytes, keys: ["uncommitted_bytes"], least: 1000 },
   ];
 
@@ -769,7 +770,7 @@
     drawCharts();
   }
 
-  // More about this node, for who looks for something.
+  // The collapsible details about this node.
 
   function drawMore() {
     const own = state.own;
@@ -784,28 +785,28 @@
         ["Oldest entry", `${long(own.oldest_log_age_seconds)} old`],
       ],
       Snapshots: [
-        ["Newest reaches", own.snapshot_index ? count(own.snapshot_index) : "none yet"],
+        ["Last included entry", own.snapshot_index ? count(own.snapshot_index) : "none yet"],
         ["Size", bytes(own.snapshot_bytes)],
         ["Taken since the start", count(own.snapshot_count)],
         ["Failed", count(own.snapshot_failed_count)],
         ["Being sent to", several(own.snapshots_sending ?? 0, "node")],
       ],
-      "Clients and slowness": [
+      "Clients and delays": [
         ["Connections", count(own.client_count)],
         ["Sessions", count(own.session_count)],
         ["Refused commands", count(own.refused_count)],
-        ["Standstills", slow(own.stall_count, own.stall_longest_seconds)],
-        ["Slow saves", slow(own.slow_save_count, own.slow_save_longest_seconds)],
-        ["Silences of a peer", slow(own.silence_count, own.silence_longest_seconds)],
+        ["Process stalls", slow(own.stall_count, own.stall_longest_seconds)],
+        ["Slow log writes", slow(own.slow_save_count, own.slow_save_longest_seconds)],
+        ["Unresponsive peers", slow(own.silence_count, own.silence_longest_seconds)],
       ],
       "This node": [
         ["Release", own.version],
         ["Cluster id", own.cluster_id],
-        ["Version of the machine", count(own.machine_version)],
+        ["State machine version", count(own.machine_version)],
         ["Memory", bytes(own.resident_bytes)],
-        ["Running for", long(own.uptime_seconds)],
-        ["For peers", own.peer_address],
-        ["For clients", own.client_address],
+        ["Uptime", long(own.uptime_seconds)],
+        ["Peer address", own.peer_address],
+        ["Client address", own.client_address],
       ],
     };
     if (!$("groups").children.length) {
@@ -828,14 +829,14 @@
 
   const slow = (times, longest) => (times ? `${count(times)}, longest ${short(longest)}` : "none");
 
-  // All of it.
+  // Redraws the whole page.
 
   function draw() {
     drawLink();
     if (!state) {
       if (performance.now() < 5000) return;
       say($("verdict"), "No answer yet");
-      say($("summary"), "This page keeps trying. The links at its end say the same as text.");
+      say($("summary"), "This page keeps trying to connect. The links at the bottom give the raw data.");
       return;
     }
     say($("cluster"), state.cluster);
@@ -848,10 +849,11 @@
     drawEvents();
     drawCharts();
     if ($("more").open) drawMore();
-    for (const element of document.querySelectorAll("time[data-at]")) tell(element);
+    for (const element of document.querySelectorAll("time[data-at]")) updateTime(element);
   }
 
-  // The stream. EventSource comes back by itself, except after an answer that is no stream.
+  // The event stream. EventSource reconnects automatically, except after a response that is not a
+  // stream.
 
   let wait = 1;
   let stream = null;
@@ -905,7 +907,8 @@
   $("more").addEventListener("toggle", () => state && drawMore());
   addEventListener("resize", () => state && draw());
   setInterval(() => (isOld() || !state) && draw(), 1000);
-  // A machine that lost its power never closes the connection.
+  // A host that has lost power never closes the connection, so reconnect after 20 seconds of
+  // silence.
   setInterval(() => performance.now() - Math.max(heard, opened) > 20000 && connect(), 1000);
   connect();
 })();

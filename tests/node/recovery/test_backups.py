@@ -18,7 +18,7 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 from twisted.internet.task import LoopingCall
 
 from raft.cli import main
-from raft.cli.backup import told
+from raft.cli.backup import describe_backup
 from raft.client import RaftClient
 from raft.errors import (
     BadBackup,
@@ -146,7 +146,7 @@ def test_nothing_is_left_of_a_program_that_ended_before_its_backup(
 
 def test_a_machine_without_versions_is_told_as_the_first_one() -> None:
     meta = msgspec.structs.replace(META, machine_version=0)
-    assert "kv, version 1," in told(Backup("x", meta, 1, b""))
+    assert "kv, version 1," in describe_backup(Backup("x", meta, 1, b""))
 
 
 def test_a_name_that_was_taken_meanwhile_is_not_written_over(tmp_path: Path) -> None:
@@ -351,7 +351,7 @@ def test_the_command_verifies(tmp_path: Path, capsys: pytest.CaptureFixture[str]
     path = written(tmp_path / "x", b"content")
     assert main.run(("backup", "--verify", str(path))) == 0
     told = capsys.readouterr().out
-    assert "is whole: cluster demo-1 up to entry 5 of term 2, kv, version 1, 7 bytes" in told
+    assert "is intact: cluster demo-1 up to entry 5 of term 2, kv, version 1, 7 bytes" in told
     assert "2023-11-14 22:13:20 UTC from a" in told
     path.write_bytes(path.read_bytes()[:-1])
     assert main.run(("backup", "--verify", str(path))) == 1

@@ -446,7 +446,7 @@ def test_the_command_checks_before_it_asks_anybody(
 ) -> None:
     path = written(tmp_path / "x", b"content")
     assert main.run(("restore", "--check", str(path))) == 0
-    assert "is whole" in capsys.readouterr().out
+    assert "is intact" in capsys.readouterr().out
     path.write_bytes(path.read_bytes() + b"!")
     assert main.run(("restore", str(path), "--to", "tcp:127.0.0.1:1")) == 1
     assert "something follows it" in capsys.readouterr().err
