@@ -20,7 +20,6 @@ from twisted.internet import task
 
 import raft
 from raft import api
-from raft.storage.wal import brief_wait
 
 COUNTER = itertools.count()
 WRITES = 200
@@ -50,7 +49,6 @@ async def idle_calls(reactor) -> float:
 
 async def main(reactor) -> None:
     names = await raft.test_cluster()
-    brief_wait.QUICK_SECONDS = 1.0
     for node in api._nodes.values():
         node.storage._thread.wait.most_seconds = 1.0
     sys.setprofile(count)

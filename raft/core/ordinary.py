@@ -37,7 +37,7 @@ from raft.core.log import RUN_BYTES
 from raft.core.messages import AppendEntries, AppendEntriesResult, Entries, Run
 from raft.core.outputs import Accepted, Outputs, Proposed, ReadConfirmed, Replicated, Save, Send
 from raft.core.progress import Pace
-from raft.core.roles import Follower, Leader, ReadOrigin, ReadRound
+from raft.core.roles import Follower, Leader, ReadOrigin
 
 if TYPE_CHECKING:
     from raft.core.server import Server
@@ -158,9 +158,9 @@ def _lead(server: Server, leader: Leader, event: Event | None) -> Effects | None
         _commit(server, leader)
         return _NOTHING
     if type(event) is Read and not (event.lease or leader.round) and len(configuration.voters) > 1:
-        origins = [ReadOrigin(event.request)]
-        leader.round = ReadRound(leader.sequence + 1, server.commit_index, origins)
-        return _beat(server, leader)
+        server.pending.send = []
+        reads.begin_round(server, leader, [ReadOrigin(event.request)])
+        return None, tuple(server.pending.send), (), ()
     return None
 
 
@@ -225,6 +225,8 @@ def _take_result(
         _commit(server, leader)
     if reading and _agreed(server, leader, "acked_sequence", math.inf) >= reading.sequence:
         leader.round = None
+        if not leader.read_quorum:
+            reads.remember_quorum(server, leader, reading.sequence)
         return None, (), (), (ReadConfirmed(reading.origins[0].request, reading.index),)
     return _NOTHING
 

@@ -22,6 +22,8 @@ R9  A lease counts from the moment when a round was sent that a quorum answered,
     start of a term, nor after the leader has asked another to take over. Off by default.
 R10  A local read tells its index and age. With a least index it waits, or is refused, until
     that is applied.
+R11  While no write is in flight, a round for the leader's own reads goes only to the voters that
+    confirmed the previous round first. If one of them fails, the next heartbeat confirms it.
 """
 
 from __future__ import annotations
@@ -187,10 +189,27 @@ def advance(server: Server) -> None:
     _end_round(server, leader)
     if leader.round is None and leader.waiting_reads and server.commit_index >= leader.first_index:
         origins, leader.waiting_reads = leader.waiting_reads, []
-        # Only answers to messages that are sent after this point count [RULES R3].
-        leader.round = ReadRound(leader.sequence + 1, server.commit_index, origins)
-        replication.heartbeat(server, leader)
+        begin_round(server, leader, origins)
         _end_round(server, leader)
+
+
+def begin_round(server: Server, leader: Leader, origins: list[ReadOrigin]) -> None:
+    """Ask a quorum to confirm that this server still leads [RULES R3, R11]."""
+    # Only answers to messages that are sent after this point count [RULES R3].
+    leader.round = ReadRound(leader.sequence + 1, server.commit_index, origins)
+    # A follower that is reading learns the commit index from the round's message.
+    is_own = len(origins) == 1 and origins[0].peer is None
+    is_quiet = server.commit_index == server.log.last_index
+    replication.heartbeat(server, leader, leader.read_quorum if is_own and is_quiet else ())
+
+
+def remember_quorum(server: Server, leader: Leader, sequence: int) -> None:
+    """Record the voters that confirmed the round with this sequence number [RULES R11]."""
+    leader.read_quorum = tuple(
+        peer
+        for peer, progress in leader.progress.items()
+        if progress.acked_sequence >= sequence and server.configuration.is_voter(peer)
+    )
 
 
 def _end_round(server: Server, leader: Leader) -> None:
@@ -198,6 +217,8 @@ def _end_round(server: Server, leader: Leader) -> None:
     if leader.round is None or _confirmed_sequence(server, leader) < leader.round.sequence:
         return
     finished, leader.round = leader.round, None
+    if not leader.read_quorum:
+        remember_quorum(server, leader, finished.sequence)
     for origin in finished.origins:
         if origin.peer is None:
             server.pending.confirmed.append(ReadConfirmed(origin.request, finished.index))

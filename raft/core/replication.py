@@ -389,17 +389,19 @@ def judge_deadlines(server: Server) -> None:
     heartbeat(server, leader)
 
 
-def heartbeat(server: Server, leader: Leader) -> None:
-    """Send every member an empty AppendEntries.
+def heartbeat(server: Server, leader: Leader, only: tuple[str, ...] = ()) -> None:
+    """Send an empty AppendEntries to every member, or `only` to some of them.
 
     To a follower that is probed it repeats the probe, so a lost probe costs one interval.
     To others it names the last known match, which is always accepted, even if many entries are
     on their way; the answer tells what was received.
     """
-    leader.heartbeat_deadline = server.now + _heartbeat_seconds(server, leader)
+    if not only:
+        leader.heartbeat_deadline = server.now + _heartbeat_seconds(server, leader)
+        leader.read_quorum = ()
     reads.note_beat(server, leader)
     for peer, progress in leader.progress.items():
-        if progress.pace is Pace.QUARANTINED:
+        if progress.pace is Pace.QUARANTINED or (only and peer not in only):
             continue
         prev_index = progress.match_index
         if progress.pace is Pace.PROBE:

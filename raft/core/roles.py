@@ -123,6 +123,8 @@ class Leader:
     """The number of the last message sent; grows with each within the term."""
     waiting_reads: list[ReadOrigin] = Factory(list)
     round: ReadRound | None = None
+    read_quorum: tuple[str, ...] = ()
+    """The voters that confirmed a round first since the last heartbeat to all [RULES R11]."""
     beats: deque[tuple[int, float]] = Factory(deque)
     """(first sequence, time) of heartbeats that may still be answered: for leases only."""
     lease_given_up: bool = False

@@ -184,7 +184,7 @@ def test_one_round_serves_all_reads_before_it_and_the_next_waits() -> None:
     assert step(server, Read(3)).send == ()
     outputs = hear(server, "b", result(server))
     assert outputs.confirmed == (ReadConfirmed(1, 2), ReadConfirmed(2, 2))
-    assert len(outputs.send) == 2
+    assert len(outputs.send) == 1
     assert hear(server, "b", result(server)).confirmed == (ReadConfirmed(3, 2),)
 
 
@@ -376,3 +376,40 @@ def test_after_a_restart_no_read_is_served() -> None:
     """R1: a restarted server knows no leader and refuses (sc-D6)."""
     outputs: Outputs = step(build("a", [1, 1, 1]), Read(1))
     assert (outputs.confirmed, outputs.rejected) == ((), (Rejected(1, Refusal.NO_LEADER),))
+
+
+def confirmed_by(peer: str) -> Server:
+    server = ready()
+    assert {each.receiver for each in step(server, Read(1)).send} == {"b", "c"}
+    assert hear(server, peer, result(server)).confirmed == (ReadConfirmed(1, 2),)
+    return server
+
+
+@pytest.mark.parametrize("peer", ["b", "c"])
+def test_the_next_round_goes_to_the_voter_that_answered_first(peer: str) -> None:
+    """R11: the other voter is spared a message, and its heartbeat stays due."""
+    server = confirmed_by(peer)
+    deadline = server.state.heartbeat_deadline
+    elapse(server, HEARTBEAT / 2)
+    assert [each.receiver for each in step(server, Read(2)).send] == [peer]
+    assert hear(server, peer, result(server)).confirmed == (ReadConfirmed(2, 2),)
+    assert server.state.heartbeat_deadline == deadline
+
+
+def test_the_next_heartbeat_confirms_a_round_whose_voter_has_failed() -> None:
+    """R11: later rounds go to the voter that answered it."""
+    server = confirmed_by("b")
+    step(server, Read(2))
+    assert {each.receiver for each in elapse(server, HEARTBEAT).send} == {"b", "c"}
+    assert hear(server, "c", result(server)).confirmed == (ReadConfirmed(2, 2),)
+    assert [each.receiver for each in step(server, Read(3)).send] == ["c"]
+
+
+def test_a_round_goes_to_all_for_a_follower_and_during_a_write() -> None:
+    """R11: followers learn the commit index from such a round."""
+    server = confirmed_by("b")
+    sent = hear(server, "c", ReadIndex(server.current_term, 9)).send
+    assert {each.receiver for each in sent} == {"b", "c"}
+    server = confirmed_by("b")
+    step(server, Propose(2, 1, 10))
+    assert {each.receiver for each in step(server, Read(3)).send} == {"b", "c"}

@@ -11,7 +11,7 @@ RULES = [
     *(f"L{number}" for number in range(1, 11)),
     *(f"R{number}" for number in range(1, 9)),
     *(f"M{number}" for number in range(1, 8)),
-    *("M10", "N6", "D1", "O1"),
+    *("M10", "R11", "N6", "D1", "O1"),
 ]
 """Elections, log replication, reads, membership, snapshots: the core's part of them."""
 

@@ -573,8 +573,8 @@ SENTINELS = (
         "a save is left to somebody who waits no more",
         "D2",
         "raft.storage.wal.brief_wait",
-        "                    self._state = Wait.LEFT\n                    self._owed_saves",
-        "                    self._owed_saves",
+        "                    self._state = Wait.LEFT\n                    return False",
+        "                    return False",
         "tests/storage/test_brief_wait.py::test_a_save_is_reported_once_however_the_race_falls",
     ),
     Sentinel(

@@ -12,7 +12,7 @@ from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.interfaces import SnapshotMeta
 from raft.storage.wal import log as wal
-from raft.storage.wal.brief_wait import MOST_SECONDS, QUICK_SAVES, QUICK_SECONDS, BriefWait
+from raft.storage.wal.brief_wait import MOST_SECONDS, BriefWait
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.test_faults import SEGMENT_BYTES, Direct, record, reopened, saves
 
@@ -86,7 +86,7 @@ def test_a_wait_that_was_won_in_the_last_moment_is_none_in_vain():
 
 def test_two_threads_report_each_save_once():
     """The same with threads, and pauses that often end when the writer does."""
-    wait = BriefWait(quick_saves=0)
+    wait = BriefWait()
     asked = threading.Semaphore(0)
     answered = threading.Semaphore(0)
     reported = []
@@ -122,24 +122,23 @@ def test_an_answer_to_another_save_is_not_the_one_that_is_awaited():
     assert not wait.end()
 
 
-def test_after_a_wait_in_vain_many_saves_must_be_quick():
-    """sc-K6: a disk that hangs is waited for once."""
+def test_a_disk_that_stays_slow_is_not_waited_for():
+    """sc-K6: one fast save ends that."""
+    wait = BriefWait()
+    wait.is_taken(1, 2 * MOST_SECONDS)
+    for ticket in 2, 3, 4:
+        wait.is_taken(ticket, 2 * MOST_SECONDS)
+        assert not wait.begin(ticket + 1)
+    wait.is_taken(5, MOST_SECONDS)
+    assert wait.begin(6)
+
+
+def test_one_slow_save_does_not_affect_the_next():
     wait = BriefWait(most_seconds=0.0)
-    assert wait.begin(1)
-    assert not wait.end()
-    for ticket in range(1, QUICK_SAVES + 1):
-        assert not wait.begin(ticket)
-        assert not wait.is_taken(ticket, QUICK_SECONDS)
-    assert wait.begin(QUICK_SAVES + 1)
-
-
-def test_a_slow_save_counts_all_over_again():
-    wait = BriefWait(quick_saves=2)
-    for took_seconds in (2 * QUICK_SECONDS, 0.0, 2 * QUICK_SECONDS, 0.0):
-        wait.is_taken(1, took_seconds)
-        assert not wait.begin(2)
-    wait.is_taken(1, 0.0)
-    assert wait.begin(2)
+    for ticket, took_seconds in enumerate([1.0, 0.0] * 3, 1):
+        assert wait.begin(ticket)
+        assert not wait.end()
+        assert not wait.is_taken(ticket, took_seconds)
 
 
 # The whole log.
@@ -206,10 +205,8 @@ def test_a_disk_that_hangs_holds_nobody_up_and_is_reported_later(direct, disk):
     assert not direct.saved
     gate.set()
     direct.wait(lambda: direct.saved)
-    assert not waited(direct, append(1))
-    direct.wait(lambda: len(direct.saved) > 1)
     direct.stop()
-    assert direct.saved == [1, 2]
+    assert direct.saved == [1]
 
 
 def test_nobody_waits_for_a_save_behind_one_that_is_under_way(direct, disk):
@@ -257,11 +254,12 @@ def test_nobody_waits_for_a_large_save(direct, monkeypatch, spare_bytes, is_done
 
 def test_a_slow_disk_is_not_waited_for(direct):
     """Its saves are reported by the writer."""
-    seconds = iter(range(100))
+    seconds = iter(range(0, 100_000, 1000))
     direct.store._thread.seconds = lambda: float(next(seconds))
     assert waited(direct, VOTE)
-    assert not waited(direct, append(1))
-    direct.wait(lambda: direct.saved == [2])
+    assert waited(direct, append(1))
+    assert not waited(direct, append(2))
+    direct.wait(lambda: direct.saved == [3])
 
 
 def test_what_is_cut_off_can_be_read_no_more_and_what_follows_can(direct):

@@ -210,9 +210,9 @@ def test_all_that_is_queued_is_written_at_once_and_reported_once(desk: Desk) -> 
 def test_a_quick_save_counts_towards_the_next_wait(desk: Desk) -> None:
     """A slow one puts it off; how long it took is told by the clock."""
     desk.now = 1000.0
-    desk.thread.wait._owed_saves = 2
+    desk.thread.wait._slow_saves = 2
     desk.turn(save(1))
-    assert desk.thread.wait._owed_saves == 1
+    assert desk.thread.wait._slow_saves == 0
 
 
 def test_what_is_written_at_once_is_bounded(desk: Desk) -> None:

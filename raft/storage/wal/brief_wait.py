@@ -3,8 +3,8 @@
 Normally the writer thread reports a save through the reactor: it writes to a pipe, and the reactor
 wakes up, reads the pipe and takes another turn. On a fast disk that takes as long as the save
 itself. If no other save is in flight, the reactor thread may as well block. A disk that hangs
-delays it by `MOST_SECONDS`, after which it does not wait again until `QUICK_SAVES` consecutive
-saves have been fast.
+delays it by `MOST_SECONDS`, and a disk that is slow twice in a row is not waited for until a save
+is fast again. A single slow save changes nothing, because those are common on a busy host.
 
     WAITING -- the writer is done --> DONE   the waiting thread reports the save, in its turn
        |
@@ -24,10 +24,8 @@ from attrs import define, field
 
 MOST_SECONDS: Final = 0.002
 """The longest wait for a save, about a hundredth of an election timeout."""
-QUICK_SECONDS: Final = 0.0015
-"""The longest save that counts as quick."""
-QUICK_SAVES: Final = 8
-"""The number of quick saves in a row after which the next wait is allowed."""
+SLOW_SAVES: Final = 2
+"""After this many consecutive saves that took longer than that, the reactor stops waiting."""
 
 
 class Wait(Enum):
@@ -54,17 +52,15 @@ class BriefWait:
 
     Attributes:
         most_seconds: the longest wait for a save.
-        quick_saves: how many consecutive saves must be fast before waiting resumes.
     """
 
     most_seconds: float = MOST_SECONDS
-    quick_saves: int = QUICK_SAVES
     durations: deque[float] = field(factory=lambda: deque(maxlen=1 << 15))
     """The duration of each recent save in seconds, for metrics."""
     _state: Wait = Wait.LEFT
     _ticket: int = 0
-    _owed_saves: int = 0
-    """How many more saves must be fast before waiting resumes."""
+    _slow_saves: int = 0
+    """How many of the latest saves in a row took longer than `most_seconds`."""
     _lock: Lock = field(factory=Lock)
     _done_signal: Lock = field(factory=_locked_lock)
 
@@ -73,7 +69,7 @@ class BriefWait:
 
         Call this before queueing the save, and `end` afterwards.
         """
-        if self._owed_saves:
+        if self._slow_saves >= SLOW_SAVES:
             return False
         self._ticket, self._state = ticket, Wait.WAITING
         return True
@@ -84,7 +80,6 @@ class BriefWait:
             with self._lock:
                 if self._state is Wait.WAITING:
                     self._state = Wait.LEFT
-                    self._owed_saves = self.quick_saves
                     return False
             # The writer finished after the timeout, but before this thread took the lock.
             self._done_signal.acquire()
@@ -98,11 +93,8 @@ class BriefWait:
     def is_taken(self, ticket: int, took_seconds: float) -> bool:
         """Record that `ticket` is durable; return True if the waiting thread will report it."""
         self.durations.append(took_seconds)
+        self._slow_saves = self._slow_saves + 1 if took_seconds > self.most_seconds else 0
         with self._lock:
-            if took_seconds > QUICK_SECONDS:
-                self._owed_saves = self.quick_saves
-            elif self._owed_saves:
-                self._owed_saves -= 1
             if self._state is not Wait.WAITING or ticket != self._ticket:
                 return False
             self._state = Wait.DONE

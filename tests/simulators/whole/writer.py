@@ -37,7 +37,6 @@ class RingingQueue(SimpleQueue[Queued]):
 class ClockedWait(BriefWait):
     """Waits without time going by: how the race between writer and waiter falls is drawn."""
 
-    quick_saves: int = 0
     writer: Any = None
 
     def pause(self, seconds: float) -> bool:
