@@ -33,7 +33,7 @@ def transfer(cluster: Cluster, as_json: bool, id: str) -> None:
             raise click.ClickException(message) from error
     if id and leader != id:
         raise click.ClickException(f"{leader} won the election, not {id}; try again")
-    message = "is already the leader" if leader == before else f"took over as leader from {before}"
+    message = "is the leader already" if leader == before else f"is the leader instead of {before}"
     print_result(as_json, printable(f"{leader} {message}."), leader=leader, previous=before)
 
 

@@ -99,7 +99,7 @@ FAULTY = [
     (("--config", "none.toml"), "cannot be read"),
     (("--config", "kv0.3.toml", "--config", "kv2.0.toml"), "must be the same on all nodes"),
     (("--config", "echo0.3.toml"), "--commands: the state machine is echo"),
-    (("--commands", "forgetful:nothing"), "draws nothing (KeyError"),
+    (("--commands", "forgetful:nothing"), "did not return a command (KeyError"),
     (("--commands", "nowhere:draw"), "set PYTHONPATH"),
 ]
 

@@ -47,7 +47,10 @@ async def test_commands_about_missing_nodes_name_them(
 
     cluster.node("node3").process.kill()
     code, said = await raft("transfer", "node3", "-t", "20", "-e", first)
-    assert (code, said.partition(".")[0]) == (1, "raft: node3 did not take over, and node1 leads")
+    assert (code, said.partition(".")[0]) == (
+        1,
+        "raft: node3 did not take over, and node1 is still the leader",
+    )
     # An address is the member's in whichever way it is written.
     _, said = await raft("status", "-e", first, "-e", third.removeprefix("tcp:"))
     assert re.findall(r"(?m)^(\S+) +unreachable", said) == ["node3"]
