@@ -1,7 +1,7 @@
-"""Values inside the arguments of the published commands; this module imports no Twisted.
+"""Encoding of the structured arguments of the AMP commands. This module imports no Twisted.
 
-They are MessagePack of plain values, decoded by type: nothing here can build an object of another
-type.
+Arguments are plain values in MessagePack. Each is decoded against its expected type, so input
+cannot construct arbitrary objects.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from raft.formats.records import (
 )
 
 PROTOCOL_VERSION: Final = 1
-"""The version of all that `raft.transport.commands` declares; `Hello` names it."""
+"""The version of the protocol that `raft.transport.commands` declares. It is sent in `Hello`."""
 
 NUMBER_END: Final = 1 << 63
 """Indexes, terms and sizes on the wire are below this."""
 
 Result = Any
-"""The result of one item of a batch: a plain value, or a `RaftError` that was not raised."""
+"""The result of one item of a batch: a plain value, or a `RaftError` instance."""
 
 
 class BadValue(ValueError):
-    """Bytes on the wire that make no sense in their place of the message."""
+    """An argument or response value that cannot be decoded as the expected type."""
 
 
 _commands_decoder = msgspec.msgpack.Decoder(list[bytes])
@@ -52,12 +52,12 @@ def unpack_commands(packed: bytes) -> list[bytes]:
     """Return the encoded commands of a batch.
 
     Raises:
-        BadValue: it is no MessagePack array of byte strings.
+        BadValue: `packed` is not a MessagePack array of byte strings.
     """
     try:
         return _commands_decoder.decode(packed)
     except UNREADABLE as error:
-        raise BadValue(f"no array of byte strings: {error}") from error
+        raise BadValue(f"not an array of byte strings: {error}") from error
 
 
 def pack_array(items: Sequence[bytes]) -> bytes:
@@ -98,7 +98,7 @@ def unpack_results(packed: bytes) -> list[Result]:
     """Return for each item of a batch its plain value, or its error as an instance.
 
     Raises:
-        BadValue: it is no array of pairs of a code and a value.
+        BadValue: `packed` is not an array of (code, value) pairs.
     """
     try:
         pairs = _results_decoder.decode(packed)
@@ -108,11 +108,11 @@ def unpack_results(packed: bytes) -> list[Result]:
 
 
 def _unpack_each(packed: bytes) -> list[Result]:
-    """Unpack item by item: a value that Python cannot build costs no other item its result."""
+    """Decode the items one by one, so that an undecodable value fails only its own item."""
     try:
         items = _items_decoder.decode(packed)
     except UNREADABLE as error:
-        raise BadValue(f"no array of results: {error}") from error
+        raise BadValue(f"not an array of results: {error}") from error
     results: list[Result] = []
     for code, content in items:
         try:
@@ -134,7 +134,7 @@ def describe_error(error: errors.RaftError) -> bytes:
     """Return the description of an AMP error: a JSON object with the error's facts."""
     facts = error.to_wire()
     described = json.dumps(facts).encode("ascii")
-    # Stock AMP closes a connection on a description over 64 KiB: keep far away from it.
+    # Stock AMP closes the connection if a description exceeds 64 KiB, so stay well below that.
     return described if len(described) <= 4096 else json.dumps(_clipped(facts)).encode("ascii")
 
 
@@ -153,25 +153,25 @@ def error_from_description(code: str, description: str | bytes) -> errors.RaftEr
 
 
 def pack_plain(value: object) -> bytes:
-    """Return MessagePack of a plain value, as `Status` and `GetEntry` answer it."""
+    """Encode a plain value as MessagePack, for responses such as `Status` and `GetEntry`."""
     return msgspec.msgpack.encode(value)
 
 
 def unpack_plain(packed: bytes) -> Any:
-    """Return the plain value; raise `BadValue` if it is none."""
+    """Decode a plain value; raise `BadValue` if `packed` is not valid MessagePack."""
     try:
         return _plain_decode(packed)
     except UNREADABLE as error:
-        raise BadValue(f"no MessagePack: {error}") from error
+        raise BadValue(f"not valid MessagePack: {error}") from error
 
 
 def pack_sessions(sessions: Sequence[bytes]) -> bytes:
-    """Return sessions' ids as `KeepSessions` takes them, and as a log entry names them."""
+    """Encode session ids in the format that `KeepSessions` and log entries share."""
     return encode_sessions(sessions)
 
 
 def unpack_sessions(packed: bytes) -> list[bytes]:
-    """Return the ids of at most 1,000 sessions; raise `BadValue` if there are none."""
+    """Decode a list of at most 1,000 session ids; raise `BadValue` if it is malformed."""
     try:
         return decode_sessions(packed)
     except BadRecord as error:
@@ -182,24 +182,26 @@ _present_decoder = msgspec.msgpack.Decoder(list[bool])
 
 
 def unpack_present(packed: bytes) -> list[bool]:
-    """Return for each session whether it is there; raise `BadValue` if it is no such answer."""
+    """Decode one boolean per session, True if it exists; raise `BadValue` if malformed."""
     try:
         return _present_decoder.decode(packed)
     except UNREADABLE as error:
-        raise BadValue(f"no array of booleans: {error}") from error
+        raise BadValue(f"not an array of booleans: {error}") from error
 
 
 def checked_nonce(nonce: bytes) -> bytes:
     """Return the nonce of a new session; raise `BadCommand` if its size is wrong."""
     if len(nonce) != NONCE_BYTES:
-        raise errors.BadCommand(f"nonce has {len(nonce)} bytes; draw {NONCE_BYTES} random ones")
+        raise errors.BadCommand(
+            f"nonce has {len(nonce)} bytes; it must be {NONCE_BYTES} random bytes"
+        )
     return nonce
 
 
 def checked_index(index: int | None) -> int | None:
-    """Return the index that a configuration must have, or None; raise `BadCommand` below 0."""
+    """Return an `expected_index` argument unchanged; raise `BadCommand` if it is negative."""
     if index is not None and index < 0:
-        raise errors.BadCommand(f"expected_index is {index}; give 0 or more")
+        raise errors.BadCommand(f"expected_index is {index}; it must be 0 or more")
     return index
 
 
@@ -228,12 +230,12 @@ def unpack_members(packed: bytes) -> tuple[Member, ...]:
     """Return the members; only `id` is required, unknown keys are ignored.
 
     Raises:
-        BadValue: it is no array of such maps.
+        BadValue: `packed` is not an array of member maps.
     """
     try:
         forms = _members_decoder.decode(packed)
     except UNREADABLE as error:
-        raise BadValue(f"no array of members: {error}") from error
+        raise BadValue(f"not an array of members: {error}") from error
     return tuple(
         Member(m.id, m.incarnation, m.peer_address, m.client_address, m.voter) for m in forms
     )
@@ -245,7 +247,7 @@ def pack_configuration(configuration: Configuration) -> bytes:
 
 
 def unpack_configuration(packed: bytes) -> Configuration:
-    """Return the configuration; raise `BadValue` if it is none."""
+    """Decode a configuration; raise `BadValue` if it is malformed."""
     try:
         return decode_configuration(packed)
     except BadRecord as error:

@@ -1,14 +1,14 @@
-"""AMP boxes, parsed in one pass and within bounds, and written back.
+"""A fast parser and encoder for AMP boxes, with size limits.
 
-A box is a run of pairs, each a key and a value with two bytes of big-endian length
-before it, ended by a key of length zero. `twisted.protocols.amp` parses one string at
-a time through a state machine and bounds nothing; this module does the same in one loop
-over the bytes that arrived, which is the hot path of every connection. Tests hold it to the boxes
-of stock AMP, whatever the chunking.
+A box is a sequence of key-value pairs, terminated by a key of length zero. Each key and each value
+is preceded by its length in two big-endian bytes. `twisted.protocols.amp` parses one string at a
+time through a state machine, and does not limit the size of a box. This module parses the received
+bytes in a single loop, because this is the hot path of every connection. Tests check that it yields
+the same boxes as stock AMP, however the stream is split.
 
-The cost of a hostile peer is bounded: an unfinished box holds at most `limit_bytes`
-and `limit_keys`, finished pairs of it are never scanned again, and the bytes of an
-unfinished pair are only gathered until the pair is whole.
+The work that a hostile peer can cause is bounded. An incomplete box holds at most `limit_bytes` and
+`limit_keys`, its complete pairs are never scanned again, and the bytes of an incomplete pair are
+only buffered until the pair is complete.
 """
 
 from __future__ import annotations
@@ -16,42 +16,42 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 Box = dict[bytes, bytes]
-"""One parsed box: values by key. Of a repeated key the last value counts, as in AMP."""
+"""A parsed box, as values by key. If a key is repeated, the last value wins, as in AMP."""
 
 Piece = bytes | memoryview
-"""A part of the bytes to write."""
+"""A chunk of bytes to write."""
 
 KEY_BYTES = 255
 """The longest key of AMP."""
 VALUE_BYTES = 65535
 """The longest value of AMP."""
 CHUNK_BYTES = 65000
-"""The size of the pieces of a large value, one for each numbered key."""
+"""The size of the chunks into which a large value is split, one per numbered key."""
 HANDSHAKE_BOX_BYTES = 4096
 """The largest box before the handshake is done."""
 HANDSHAKE_KEYS = 64
 """The greatest number of keys in a box before the handshake is done."""
 BOX_BYTES = (1 << 20) + 8192
-"""The largest box between servers after the handshake: 1 MiB of payload and some slack."""
+"""The largest box between nodes after the handshake: 1 MiB of payload plus overhead."""
 BOX_KEYS = 256
 """The greatest number of keys in a box after the handshake."""
 
 
 class BadBox(ValueError):
-    """The bytes are no AMP box, or one past the bounds; the connection must be closed."""
+    """The bytes are not an AMP box, or exceed the limits. The connection must be closed."""
 
 
 class BoxParser:
-    """Cut a stream of bytes into boxes.
+    """An incremental parser that splits a byte stream into boxes.
 
     Attributes:
-        limit_bytes: the largest box accepted, with all its lengths and its end.
+        limit_bytes: the largest box accepted, including length prefixes and terminator.
         limit_keys: the greatest number of keys in one box.
 
         finished: the number of boxes that were delivered so far.
 
-    Both limits may be changed at any time, also from within `received`; they hold from
-    the next box on.
+    Both limits may be changed at any time, even from within `received`. They apply from the next
+    box on.
     """
 
     __slots__ = (
@@ -70,16 +70,16 @@ class BoxParser:
         """Start with an empty stream."""
         self.limit_bytes = limit_bytes
         self.limit_keys = limit_keys
-        # Bytes of the unfinished pair, and the number that must arrive before the next look.
+        # The bytes of the incomplete pair, and how many it needs before parsing is retried.
         self._pending: bytes | bytearray = b""
         self._needed = 0
-        # Finished pairs of the unfinished box, and their size in bytes.
+        # The complete pairs of the incomplete box, and their size in bytes.
         self._fields: Box = {}
         self._base = 0
         self._stopped = False
         self.finished = 0
         self.is_between_boxes = True
-        """Whether the next byte begins a box that would be delivered."""
+        """Whether the parser is running and the next byte begins a new box."""
 
     @property
     def unfinished(self) -> bool:
@@ -91,16 +91,16 @@ class BoxParser:
         self._stopped, self.is_between_boxes = True, False
 
     def feed(self, octets: bytes, received: Callable[[Box], object]) -> None:
-        """Parse `octets` after all earlier ones; call `received` with each whole box.
+        """Parse the next bytes of the stream, and call `received` with each complete box.
 
         Raises:
-            BadBox: the stream is malformed or past its bounds. Boxes before that point
-                were delivered; the parser is stopped.
+            BadBox: the stream is malformed or exceeds the limits. Earlier boxes have been
+                delivered, and the parser is stopped.
         """
         pending, self.is_between_boxes = self._pending, False
         if pending:
             if len(pending) + len(octets) < self._needed:
-                # In place: bytes that arrive in crumbs must not be copied with each of them.
+                # Append in place, so that many tiny reads do not each copy the whole buffer.
                 self._pending = pending if type(pending) is bytearray else bytearray(pending)
                 self._pending += octets
                 return
@@ -111,7 +111,7 @@ class BoxParser:
         while end - position >= 2:
             key_length = octets[position + 1]
             if octets[position]:
-                # Beyond the longest key: found below.
+                # The key is too long. `_check` reports that below.
                 key_length |= octets[position] << 8
             if key_length == 0:
                 position += 2
@@ -144,7 +144,7 @@ class BoxParser:
         self.is_between_boxes = not (self._pending or fields or self._stopped)
 
     def _check(self, size_bytes: int, keys: int, key_length: int = 0) -> None:
-        """Raise `BadBox` if a box of at least this size is past the bounds."""
+        """Raise `BadBox` if a box of at least this size exceeds the limits."""
         if key_length > KEY_BYTES:
             reason = f"a key of {key_length} bytes, the limit is {KEY_BYTES}"
         elif size_bytes > self.limit_bytes or keys > self.limit_keys:
@@ -159,7 +159,7 @@ class BoxParser:
 
 
 def pair(key: bytes, value: bytes) -> bytes:
-    """Return one pair as it stands in a box; `value` is at most 65,535 bytes."""
+    """Encode one key-value pair of a box. `value` may have at most 65,535 bytes."""
     return b"%c%c%b%c%c%b" % (0, len(key), key, len(value) >> 8, len(value) & 255, value)
 
 
@@ -196,25 +196,25 @@ def spread(key: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def close_box(head: bytes, key: bytes, value: Piece) -> bytes:
-    """Return the box of the encoded pairs in `head` and of `value`, spread under `key`."""
+    """Return a box of the encoded pairs in `head`, followed by `value` under `key`."""
     return b"".join(cut_box(head, key, value))
 
 
 def answer_box(ask: bytes, results: bytes) -> bytes:
-    """Return the box of a batch's results, the answer to the question `ask`."""
+    """Return the response box with the results of a batch, for the request tagged `ask`."""
     size = len(results)
     if size > CHUNK_BYTES:
         return close_box(pair(b"_answer", ask), b"results", results)
-    # As above, in one step: a thousand clients with a write each get a box each.
+    # The same encoding in one step, because this runs once for every unbatched write.
     tail = (len(ask), ask, size >> 8, size & 255, results)
     return b"\0\x07_answer\0%c%b\0\x07results%c%c%b\0\0" % tail
 
 
 def cut_box(head: bytes, key: bytes, value: Piece) -> list[Piece]:
-    """Return the same box in pieces, which are to be written end to end.
+    """Return the box that `close_box` would, as a list of chunks to be written in order.
 
-    A large value is not copied but viewed: each copy of a megabyte costs more than all the
-    rest of a box.
+    The chunks of a large value are memory views, because copying a megabyte costs more than all
+    other work on the box.
     """
     size = len(value)
     if size <= CHUNK_BYTES:
@@ -232,7 +232,7 @@ def cut_box(head: bytes, key: bytes, value: Piece) -> list[Piece]:
 
 
 def gather(fields: Box, key: bytes) -> bytes:
-    """Return the value that `spread` cut into `fields`.
+    """Reassemble the value that `spread` split over `key`, `key.1` and so on.
 
     Raises:
         KeyError: `key` itself is not there.

@@ -1,12 +1,12 @@
 """Every command on the wire, declared for `twisted.protocols.amp`.
 
-This is the published contract: a stock `amp.AMP` with these declarations, or with its
-own copy of them, can talk to a node in both roles. The manual's page on the wire is made of the
-docstrings here. Raft's messages are one way, in both directions, and stand one to one beside
-`raft.core.messages`; a client's questions have one answer each.
+This is the published contract: a stock `amp.AMP` with these declarations, or with its own copy of
+them, can talk to a node as a client or as a peer. The manual's wire reference is generated from the
+docstrings here. Raft's messages are one-way commands that correspond to the classes in
+`raft.core.messages`. Each client request has exactly one response.
 
-The errors of a question carry `RaftError.code` as AMP's error code, and as description
-a JSON object of the error's facts. Those of single items of a batch ride in its results.
+A request's error has `RaftError.code` as its AMP error code, and a JSON object with the error's
+fields as its description. Errors of single items of a batch are part of the batch's results.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ from raft.transport.boxes import gather, spread
 class LargeBytes(amp.Argument):
     """Bytes of any length, spread over numbered keys of the same box.
 
-    The first 65,000 bytes stand under the argument's name, the next under `name.1`, then
-    `name.2` and so on, each but the last with exactly 65,000 bytes. A reader joins the keys
-    in order up to the first that is missing.
+    The first 65,000 bytes are stored under the argument's name, the next under `name.1`, then
+    `name.2` and so on. Each chunk but the last has exactly 65,000 bytes. A reader joins the keys in
+    order, up to the first that is missing.
     """
 
     def __init__(self, optional: bool = False) -> None:
-        """Say whether the argument may be left out; it is None then."""
+        """If `optional`, the argument may be omitted, and its value is then None."""
         self.optional = optional
 
     def fromBox(
@@ -55,7 +55,7 @@ class LargeBytes(amp.Argument):
         objects: dict[str, object],
         proto: object,
     ) -> None:
-        """Join the pieces found in `strings` into `objects`."""
+        """Join the chunks in `strings`, and store the value in `objects`."""
         identifier = name.replace(b"-", b"_").decode("ascii")
         if self.optional and name not in strings:
             objects[identifier] = None
@@ -69,7 +69,7 @@ class LargeBytes(amp.Argument):
         objects: dict[str, object],
         proto: object,
     ) -> None:
-        """Cut the value in `objects` into pieces of `strings`."""
+        """Split the value in `objects` into chunks, and store them in `strings`."""
         value = objects.get(name.replace(b"-", b"_").decode("ascii"))
         if value is None and self.optional:
             return
@@ -96,7 +96,7 @@ _OPTIONAL_LARGE_BYTES = LargeBytes(optional=True)
 
 
 def _by_depth() -> dict[type[Exception], bytes]:
-    # AMP takes the first entry that an exception is an instance of: leaves must come first.
+    # AMP uses the first entry that matches an exception, so subclasses must come first.
     ordered = sorted(errors.BY_CODE.values(), key=lambda error: -len(error.__mro__))
     table: dict[type[Exception], bytes] = {error: error.code.encode() for error in ordered}
     table[Exception] = b"ERROR"
@@ -116,19 +116,19 @@ _OF_WRITES = (
 
 
 class Question(amp.Command):
-    """A command with one answer, or one error.
+    """A request: a command that gets one response or one error.
 
-    Each question tells here all that a node and its clients must know of it.
+    Each subclass declares everything that nodes and clients need to know about the request.
 
     Attributes:
-        method: the method of `IClientService` or `IRescueService` that answers it. Each parameter
-            has the name of an argument; `timeout_seconds` is `timeout_ms`.
-        role: the role of a client that needs the question. An `admin` is a `writer` too, and a
-            `writer` is a `reader`. Without `[tls]` every client is an admin.
-        changes: whether it changes something. Without an answer its outcome is unknown then.
-        raises: the errors that a node may answer, or their subclasses.
-        takes: functions that turn an argument into the value of the parameter, if they differ.
-        gives: functions that make the values of the response from the method's result.
+        method: the method of `IClientService`, `IRescueService` or `IUpgradeService` that handles
+            it. Parameters are named after the arguments; `timeout_seconds` comes from `timeout_ms`.
+        role: the role that a client needs to send the request. An `admin` is also a `writer`, and a
+            `writer` is also a `reader`. Without `[tls]` every client is an admin.
+        changes: whether it changes anything. If so, its outcome is unknown without a response.
+        raises: the errors that a node may respond with, including their subclasses.
+        takes: converters from an argument to the method's parameter, where the two differ.
+        gives: functions that compute each value of the response from the method's result.
     """
 
     errors: ClassVar = _by_depth()
@@ -144,7 +144,7 @@ class Question(amp.Command):
         """Call the method of `service` with the arguments `given`; return its result.
 
         Raises:
-            BadCommand: an argument makes no sense.
+            BadCommand: an argument is malformed.
             Refused: the service does not provide the method.
         """
         interfaces = IClientService, IRescueService, IUpgradeService
@@ -152,7 +152,7 @@ class Question(amp.Command):
         provider = interface(service, None)
         if provider is None:
             raise errors.Refused(f"this node does not serve {cls.__name__}")
-        # By position: providers may give the parameters names of their own.
+        # Pass by position, because providers may name their parameters differently.
         values = [
             timeout_seconds if name == "timeout_seconds" else cls._taken(name, given[name])
             for name in interface[cls.method].positional
@@ -168,7 +168,7 @@ class Question(amp.Command):
 
     @classmethod
     def response_of(cls, result: object) -> dict[str, object]:
-        """Return the values of the response that tells the method's `result`."""
+        """Convert the method's `result` into the values of the response."""
         return {name: make(result) for name, make in cls.gives.items()}
 
 
@@ -185,15 +185,15 @@ def _same(value: object) -> object:
 
 
 def _question(command: type[Question]) -> type[Question]:
-    # Errors have constructors of their own, which AMP's habit of calling them with the
-    # description would not meet.
+    # AMP would call an error class with the description alone, which does not match the
+    # constructors of these errors.
     factories = {code.encode(): partial(error_from_description, code) for code in errors.BY_CODE}
     set_error_factories(command, factories)
     return command
 
 
 class OneWay(amp.Command):
-    """A command without an answer. Only the port for peers takes it, from the node that greeted."""
+    """A command without a response. Only the peer port accepts it, and only after the handshake."""
 
     role: ClassVar = "peer"
     requiresAnswer = False
@@ -201,45 +201,47 @@ class OneWay(amp.Command):
 
 @_question
 class Hello(Question):
-    """The handshake: the first command on a connection between servers, from the dialling one.
+    """The handshake: the first command on a connection between nodes, sent by the one that dials.
 
-    A client may leave it out. Arguments, and the same names in the answer:
+    A client may omit it. The arguments follow; the response uses the same names.
 
-    - `version`: of this protocol.
-    - `cluster_id`: empty if the server belongs to no cluster yet. A client leaves it empty to
-      accept any cluster, and gets an empty one before a leader of the cluster has committed an
-      entry.
-    - `server_id` and `incarnation`: the speaker and the random name of its data directory; empty
-      for a client.
-    - `role`: `peer` or `client`. `target`: the id of the server that is meant.
-    - `address`: where other servers dial the speaker.
+    - `version`: the protocol version.
+    - `cluster_id`: empty if the node belongs to no cluster yet. A client leaves it empty to accept
+      any cluster, and receives an empty one until a leader of the cluster has committed an entry.
+    - `server_id` and `incarnation`: the sender's node id and the random id of its data directory;
+      empty for a client.
+    - `role`: `peer` or `client`. `target`: the id of the node that the sender wants to reach.
+    - `address`: the sender's peer address.
     - `oldest_machine`, `newest_machine`: the versions that its state machine supports; 1 if
-      missing. `schema`: the fingerprint of that machine's schema, if it has one.
+      missing. `schema`: the fingerprint of the state machine's schema, if it has one.
     - `release`: the version of txraft; 0.1.0 if missing. `engine`: the version of SQLite, if that
       is the state machine.
-    - `withheld`: what the speaker asks leaders not to append, with a blank between the words:
-      `upgrade` if its upgrades are manual; `switch`, or the CRC-32 of a tick's first word, if it
-      has skipped one since its start.
-    - `life_count`, `lives`: how often the speaker was started from its directory, and the random
-      names of the last 16 starts, the newest first, with a blank between them.
-    - `term`: the last one that is durable at the speaker.
-    - `committed`: a leader of the speaker's cluster has committed an entry. A server without any of
-      it founds no other cluster.
-    - `member_index`: the committed configuration that names the speaker's data directory. A server
-      whose log names an earlier directory lets it in.
-    - `is_new`: the speaker's log has no entry of a leader, so others can have lost no data with it.
-    - `token`: a client's, in place of a certificate; it counts in the first box only.
-    - `forwards`: the speaker is a member that passes questions on. Each of its further boxes has
-      the key `caller`, such as `writer/shop`, and needs the role of that caller.
+    - `withheld`: what the sender asks leaders not to append, separated by spaces: `upgrade` if its
+      upgrades are manual; `switch`, or the CRC-32 of a tick's first word, if it has skipped such an
+      entry since it started.
+    - `life_count`, `lives`: how often the sender has been started from its data directory, and the
+      random ids of the last 16 starts, newest first and separated by spaces.
+    - `term`: the sender's latest durable term.
+    - `committed`: a leader of the sender's cluster has committed an entry. A node that has none of
+      that cluster's data then does not bootstrap another cluster.
+    - `member_index`: the index of the committed configuration that names the sender's data
+      directory. A node whose log still names an earlier directory then accepts the sender.
+    - `is_new`: the sender's log has no entry from a leader, so others cannot have lost data that
+      they shared with it.
+    - `token`: a client's access token, in place of a certificate. It is only read from the first
+      box.
+    - `forwards`: the sender is a member that forwards client requests. Each of its later boxes has
+      the key `caller`, such as `writer/shop`, and is authorized with the role of that caller.
 
-    Only in the answer:
+    Only in the response:
 
-    - `excluded_index`: a committed configuration without the asker, which was removed.
-    - `digests`: the format of digests that the server compares; it takes `StateDigest`.
-    - `reports`: the server sends and takes `Report`.
-    - `command_bytes`: the largest command that the node takes from clients; 4 MiB if missing.
-    - `recovered_at`: when a survivor of the cluster went on alone, in seconds since 1970. If the
-      ids of two clusters begin alike, the later one is the client's.
+    - `excluded_index`: if the dialling node was removed, the index of a committed configuration
+      without it.
+    - `digests`: the digest format that the node compares. If present, it accepts `StateDigest`.
+    - `reports`: the node sends and accepts `Report`.
+    - `command_bytes`: the largest command that the node accepts from clients; 4 MiB if missing.
+    - `recovered_at`: when the cluster was recovered from a single survivor, in seconds since 1970.
+      Of two clusters whose ids have the same prefix, a client uses the later one.
     """
 
     arguments: ClassVar = [
@@ -324,10 +326,10 @@ class RequestVoteResult(OneWay):
 
 
 class AppendEntries(OneWay):
-    """See `raft.core.messages.AppendEntries`; `records` holds the entries, end to end.
+    """See `raft.core.messages.AppendEntries`; `records` holds the concatenated entries.
 
-    If `fragment_bytes` is there and not 0, that number of bytes of records came before, in
-    `AppendFragment`s of the same term and sequence on this connection; `records` is the rest.
+    If `fragment_bytes` is present and not 0, that many bytes of records were sent before, in
+    `AppendFragment`s of the same term and sequence on this connection, and `records` is the rest.
     """
 
     arguments: ClassVar = [
@@ -342,14 +344,16 @@ class AppendEntries(OneWay):
 
 
 class AppendFragment(OneWay):
-    """A piece of the records of an `AppendEntries` that is too large for one box.
+    """A fragment of the records of an `AppendEntries` that is too large for one box.
 
-    Records above 1 MiB and 2 KiB are cut into pieces of 256 KiB, and other messages may pass
-    between them. Pieces come in order, without gaps; `offset_bytes` is where this one begins. A
-    piece at offset 0 begins again, and drops what came before. Each counts as a sign of the leader.
+    Records above 1 MiB plus 2 KiB are split into fragments of 256 KiB, and other messages may be
+    sent between them. Fragments arrive in order and without gaps. `piece` holds the bytes, which
+    begin at `offset_bytes`. A fragment at offset 0 starts over and discards earlier ones. Each
+    fragment counts as contact with the leader.
 
-    With `keepalive`, the piece is empty, and the box is a busy leader's
-    `raft.core.messages.KeepAlive`. It continues the records that are partly sent, if there are any.
+    With `keepalive`, `piece` is empty and the box is a busy leader's
+    `raft.core.messages.KeepAlive`. If records are partly sent, its sequence and offset continue
+    them.
     """
 
     arguments: ClassVar = [
@@ -385,11 +389,12 @@ class AppendEntriesResult(OneWay):
 class InstallSnapshot(OneWay):
     """See `raft.core.messages.InstallSnapshot`, with one chunk of the snapshot's bytes.
 
-    `configuration` is MessagePack `[[[id, incarnation, peer address, client address,
-    voter], ...], [outgoing id, ...]]`. `checksum` is the CRC-32 of `chunk`, which begins at
-    `offset_bytes`. `total_bytes` is the snapshot's size, or -1 while it is not known. `meta`
-    is the snapshot's own description, opaque to the wire. `digest` is the SHA-256 of all its
-    bytes, with the last chunk: a server installs nothing that does not match it.
+    `configuration` is MessagePack `[[[id, incarnation, peer address, client address, voter], ...],
+    [outgoing id,
+    ...]]`. `checksum` is the CRC-32 of `chunk`, which begins at `offset_bytes`. `total_bytes` is
+    the snapshot's size, or -1 while it is unknown. `meta` is the snapshot's metadata, which the
+    transport does not interpret. `digest` comes with the last chunk and is the SHA-256 of the whole
+    snapshot. A node installs nothing that does not match it.
     """
 
     arguments: ClassVar = [
@@ -422,12 +427,13 @@ class InstallSnapshotResult(OneWay):
 
 
 class StateDigest(OneWay):
-    """See `raft.transport.wire.StateDigest`; only for servers whose answer to `Hello` allows it.
+    """See `raft.transport.wire.StateDigest`; sent only to nodes whose `Hello` response allows it.
 
-    `digest` is the sender's digest at entry `index`, 8 bytes, big-endian, and `origin` its origin.
-    `asks`: the receiver is to tell every member its own. `diverged`: the sender differs from a
-    majority from here on, and stops. `copied`: the sender's state comes from another server's
-    snapshot, so its digest is no voice of its own.
+    `digest` is the sender's digest at entry `index`, 8 bytes, big-endian, and `origin` identifies
+    where that digest began. `asks`: the receiver should send its own digest to every member.
+    `diverged`: the sender differs from a majority from this entry on, and stops serving. `copied`:
+    the sender's state comes from another node's snapshot, so its digest is not independent
+    evidence.
     """
 
     arguments: ClassVar = [
@@ -441,7 +447,7 @@ class StateDigest(OneWay):
 
 
 class Report(OneWay):
-    """The sender's figures, when they change; only for servers whose answer to `Hello` allows it.
+    """The sender's health, sent on change, and only to nodes whose `Hello` response allows it.
 
     `report` is a MessagePack map, see `raft.node.health.reports.NodeReport`. Every key is optional,
     and unknown ones are ignored.
@@ -463,7 +469,7 @@ class ReadIndex(OneWay):
 
 
 class ReadIndexResult(OneWay):
-    """See `raft.core.messages.ReadIndexResult`; without `index` the leader cannot tell."""
+    """See `raft.core.messages.ReadIndexResult`; `index` is missing if the leader has none."""
 
     arguments: ClassVar = [
         (b"term", _INTEGER),
@@ -474,21 +480,21 @@ class ReadIndexResult(OneWay):
 
 @_question
 class Write(Question):
-    """Replicate and apply commands in their order; the answer comes when all are applied.
+    """Replicate and apply commands in order, and respond when all have been applied.
 
     `commands` is a MessagePack array of byte strings, each an encoded command. `results` is an
-    array with a pair for each: `["", result]`, or `[code, facts]` with a code of `raft.errors`. An
-    answer has at most 64 MiB; a result without room in it is `RESULT_DROPPED`, and its command was
-    applied. In a session it is `OUTCOME_UNKNOWN` if a further answer has room for it: send that
-    command again. An error of the whole question means all commands.
+    array with a pair for each: `["", result]`, or `[code, facts]` with a code of `raft.errors`. A
+    response has at most 64 MiB. A result that does not fit is replaced by `RESULT_DROPPED`, and its
+    command was applied. In a session it is `OUTCOME_UNKNOWN` if it would fit into another response;
+    retry that command. An error of the whole request applies to all its commands.
 
     A command that is not appended within `timeout_ms` (3,000 if missing) is dropped. With
-    `with_index` the answer has the log index of the last command.
+    `with_index` the response has the log index of the last command.
 
-    In a session (`session`, 16 bytes), the commands have the numbers `first_sequence`,
-    `first_sequence` + 1 and so on, and `low_mark` is the lowest number without an answer. All three
-    belong together. The client may send such a question again, to any node: each command takes
-    effect once.
+    In a session (`session`, 16 bytes), the commands have the sequence numbers `first_sequence`,
+    `first_sequence` + 1 and so on, and `low_mark` is the lowest number that has no response yet.
+    The three arguments must be given together. The client may retry such a request on any node, and
+    each command is applied exactly once.
     """
 
     arguments: ClassVar = [
@@ -508,12 +514,12 @@ class Write(Question):
 
 @_question
 class OpenSession(Question):
-    """Open a session, in which a command takes effect once, even if it is sent many times.
+    """Open a session, in which each command is applied exactly once, however often it is sent.
 
-    `nonce` is 8 random bytes of the client. Asking again opens another session; the unused one
-    expires. A session ends `timeout_us` microseconds after its last command or keep-alive. It keeps
-    `results` results and `results_bytes` bytes of them. `OVERLOADED` if all possible sessions are
-    open and in use.
+    `nonce` is 8 random bytes chosen by the client. A retry opens another session, and the unused
+    one expires. A session expires `timeout_us` microseconds after its last command or keepalive. It
+    stores up to `results` results, of `results_bytes` bytes in total. The error is `OVERLOADED` if
+    the maximum number of sessions is open and in use.
     """
 
     arguments: ClassVar = [(b"nonce", _STRING), (b"timeout_ms", _OPTIONAL_INTEGER)]
@@ -538,7 +544,7 @@ class OpenSession(Question):
 
 @_question
 class KeepSessions(Question):
-    """Keep sessions that are not used; tell for each whether it is there.
+    """Keep idle sessions alive, and report whether each one exists.
 
     `sessions` is a MessagePack array of at most 1,000 ids, `present` an array with a boolean for
     each.
@@ -556,7 +562,10 @@ class KeepSessions(Question):
 
 @_question
 class CloseSessions(Question):
-    """End sessions; tell for each whether it was there. As in `KeepSessions`."""
+    """Close sessions, and report whether each one existed.
+
+    The arguments are as in `KeepSessions`.
+    """
 
     arguments: ClassVar = [(b"sessions", _LARGE_BYTES), (b"timeout_ms", _OPTIONAL_INTEGER)]
     response: ClassVar = [(b"present", _LARGE_BYTES)]
@@ -572,14 +581,15 @@ class CloseSessions(Question):
 class Read(Question):
     """Answer queries; `queries`, `results` and `timeout_ms` are as in `Write`.
 
-    `consistency` is `linearizable`, `lease`, `local` or `bounded`. If it is missing, a leader
-    answers a linearizable read, and other nodes answer `NOT_LEADER` unless they pass requests on.
-    `min_index` is an entry that the state must have; the node waits for it. `max_age_ms` belongs to
-    `bounded`. If one of the three is there, the answer has the `index` of its state, and `age_ms`
-    if the node knows it.
+    `consistency` is `linearizable`, `lease`, `local` or `bounded`. If it is missing, a leader does
+    a linearizable read, and other nodes respond with `NOT_LEADER` unless they forward requests. The
+    node waits until it has applied entry `min_index`. `max_age_ms` is the limit for `bounded`. If
+    any of the three is present, the response has the `index` of the state that was read, and its
+    `age_ms` if the node knows it.
 
-    After 16 MiB of answers or 50 ms of work, the other queries are answered `OVERLOADED`: ask them
-    again. An answer that is too large by itself is `COMMAND_ERROR` with the reason `too-large`.
+    After 16 MiB of results or 50 ms of work, the remaining queries fail with `OVERLOADED` and
+    should be retried. A single result that is too large is `COMMAND_ERROR` with the reason
+    `too-large`.
     """
 
     arguments: ClassVar = [
@@ -603,10 +613,11 @@ class Read(Question):
 class Wait(Question):
     """Answer one encoded `query` when the state machine has an answer, or after `timeout_ms`.
 
-    Any node answers from its own state, once that has the entry `min_index`. It holds the question
-    for a minute at most, and reads further questions meanwhile. The response is that of `Read`.
-    A node without news from a leader for three election timeouts answers `ELECTION_IN_PROGRESS`.
-    If the state machine has no queries that wait, the answer is `REFUSED`.
+    Any node answers from its own state, once it has applied entry `min_index`. It holds the request
+    for at most a minute, and serves other requests meanwhile. The response is as for `Read`. A node
+    that has not heard from a leader for three election timeouts responds with
+    `ELECTION_IN_PROGRESS`. If the state machine does not support waiting queries, the error is
+    `REFUSED`.
     """
 
     arguments: ClassVar = [
@@ -622,7 +633,7 @@ class Wait(Question):
 
 @_question
 class Status(Question):
-    """Tell what the node knows of itself and its cluster: `status` is a MessagePack map."""
+    """Return the node's view of itself and its cluster. `status` is a MessagePack map."""
 
     response: ClassVar = [(b"status", _LARGE_BYTES)]
     method: ClassVar = "status"
@@ -632,12 +643,12 @@ class Status(Question):
 
 @_question
 class Leader(Question):
-    """Name the leader and its client address; both are empty while none is known.
+    """Return the leader's id and client address. Both are empty while no leader is known.
 
-    A node that was removed from the cluster answers the address of a member, without a leader.
+    A node that was removed from the cluster returns the address of a member, and no leader.
     `members` is a MessagePack array of the client addresses of all members that the node knows.
-    `querying` is one of the ids of members that are in a slow query; it is missing if none is.
-    `forwards` is there if the node passes requests on to the leader.
+    `querying` is an array of the ids of members that are busy with a slow query, and is missing if
+    there are none. `forwards` is present if the node forwards requests to the leader.
     """
 
     response: ClassVar = [
@@ -660,14 +671,14 @@ class Leader(Question):
 
 @_question
 class SetConfiguration(Question):
-    """Add or update `members`; answered when the change is complete.
+    """Add or update `members`, and respond when the change is complete.
 
     `members` is a MessagePack array of maps with `id`, and optionally `peer_address`,
-    `client_address`, `voter` (true if missing) and `incarnation`. An empty address stays as it is.
-    With `replace` all other members are removed. `expected_index` is the configuration from which
-    the members were computed; if another one is in force, the answer is
-    `CONFIGURATION_IN_PROGRESS`. `force` begins the change even if too few of the new voters answer.
-    An empty node founds a cluster of the members.
+    `client_address`, `voter` (true if missing) and `incarnation`. An empty address leaves the
+    current one unchanged. With `replace` all other members are removed. `expected_index` is the
+    index of the configuration from which the members were computed; if another one is in force, the
+    error is `CONFIGURATION_IN_PROGRESS`. `force` begins the change even if too few of the new
+    voters are reachable. An empty node bootstraps a cluster of these members.
     """
 
     arguments: ClassVar = [
@@ -714,7 +725,7 @@ class GetEntry(Question):
 
 @_question
 class TransferLeadership(Question):
-    """Hand the leadership to `target`, or to the most up-to-date voter if it is empty."""
+    """Transfer leadership to `target`, or to the most up-to-date voter if it is empty."""
 
     arguments: ClassVar = [
         (b"target", _OPTIONAL_UNICODE),
@@ -739,9 +750,10 @@ class TransferLeadership(Question):
 class BeginBackup(Question):
     """Begin a backup of the node's state at this moment or later.
 
-    Pieces are asked for by `name`, until nobody has asked for a minute. `meta` is a MessagePack map
-    as in a backup file. Within `timeout_ms` the cluster must confirm which entries the state must
-    have. A node gives at most four backups at once, and else answers `OVERLOADED`.
+    The client fetches chunks by the backup's `name`, which expires after a minute without a
+    request. `meta` is a MessagePack map, as in a backup file. Within `timeout_ms` the cluster must
+    confirm which entries the state has to include. A node serves at most four backups at once, and
+    responds to further ones with `OVERLOADED`.
     """
 
     arguments: ClassVar = [(b"timeout_ms", _OPTIONAL_INTEGER)]
@@ -754,9 +766,9 @@ class BeginBackup(Question):
 
 @_question
 class BackupPiece(Question):
-    """Return piece `number` of a backup, of up to 262,144 bytes; empty after the last one.
+    """Return chunk `number` of a backup, of up to 262,144 bytes; it is empty after the last one.
 
-    Ask from 0 on and in order. The last piece may be asked for again.
+    Request the chunks in order, starting at 0. The most recent one may be requested again.
     """
 
     arguments: ClassVar = [(b"name", _UNICODE), (b"number", _INTEGER)]
@@ -769,7 +781,7 @@ class BackupPiece(Question):
 
 @_question
 class EndBackup(Question):
-    """Forget a backup."""
+    """End a backup, and release what the node holds for it."""
 
     arguments: ClassVar = [(b"name", _UNICODE)]
     response: ClassVar = []
@@ -779,12 +791,12 @@ class EndBackup(Question):
 
 @_question
 class BeginRestore(Question):
-    """Ask the leader to take the pieces of a backup; nothing changes before `EndRestore`.
+    """Prepare the leader to receive the chunks of a backup. Nothing changes before `EndRestore`.
 
-    `id` is 16 random bytes; the same ones may begin again. `meta` comes from the backup's header.
-    Without `replace` the answer is `WOULD_REPLACE` if a command has changed the state before.
-    `BAD_BACKUP` if the state machine cannot take the backup, `RESTORE_IN_PROGRESS` during another
-    one.
+    `id` is 16 random bytes; sending the same id again restarts the restore. `meta` comes from the
+    backup's header. Without `replace`, the error is `WOULD_REPLACE` if any command has changed the
+    state. It is `BAD_BACKUP` if the state machine cannot load the backup, and `RESTORE_IN_PROGRESS`
+    during another restore.
     """
 
     arguments: ClassVar = [
@@ -808,10 +820,11 @@ class BeginRestore(Question):
 
 @_question
 class RestorePiece(Question):
-    """Append the piece of the backup's content that begins at `offset`; answered once applied.
+    """Append the chunk of the backup that begins at `offset`, and respond once it is applied.
 
-    A piece has 1 to 262,144 bytes and follows the one before. `RESTORE_ABANDONED` if there was an
-    election, or the piece does not follow. The leader gives up after a minute without a piece.
+    A chunk has 1 to 262,144 bytes and must directly follow the previous one. The error is
+    `RESTORE_ABANDONED` if it does not, or if there was an election. The leader abandons the restore
+    after a minute without a chunk.
     """
 
     arguments: ClassVar = [
@@ -828,7 +841,7 @@ class RestorePiece(Question):
 
 @_question
 class EndRestore(Question):
-    """Let the backup replace the state; `index` is the entry that does it.
+    """Replace the state with the backup. `index` is the log entry that does so.
 
     `size_bytes` is the size of the content, `digest` the SHA-256 in the backup's footer.
     """
@@ -855,11 +868,11 @@ class EndRestore(Question):
 
 @_question
 class Skip(Question):
-    """Let no server execute the command of entry `index`; the answer names the entry that says so.
+    """Make all nodes skip the command at `index`; respond with the index of the skip entry.
 
-    The leader does it only if it holds its state machine and has not come to the command.
-    Otherwise, and for an entry that is no command, it answers `REFUSED`; `NOT_FOUND` if the entry
-    is not committed or in a snapshot. A repeated question gets the same answer.
+    The leader accepts only if its state machine is held and has not reached the command. Otherwise,
+    or if the entry is not a command, the error is `REFUSED`. It is `NOT_FOUND` if the entry is not
+    committed, or is already in a snapshot. A repeated request gets the same response.
     """
 
     arguments: ClassVar = [(b"index", _INTEGER), (b"timeout_ms", _OPTIONAL_INTEGER)]
@@ -873,10 +886,10 @@ class Skip(Question):
 
 @_question
 class FinalizeUpgrade(Question):
-    """Switch to the version or schema that all members run; answered when that is applied.
+    """Switch to the version or schema that all members run, and respond once that is applied.
 
-    `switched` is 0 if none was waiting. The leader answers `REFUSED` if a member runs other code or
-    is not connected. It is safe to repeat the request.
+    `switched` is 0 if no switch was pending. The leader responds with `REFUSED` if a member runs
+    different code or is not connected. It is safe to repeat the request.
     """
 
     arguments: ClassVar = [(b"timeout_ms", _OPTIONAL_INTEGER)]
@@ -890,7 +903,7 @@ class FinalizeUpgrade(Question):
 
 @_question
 class TakeSnapshot(Question):
-    """Let this node take a snapshot; answered when it is durable. `index` is its last entry."""
+    """Take a snapshot on this node, and respond when it is durable. `index` is its last entry."""
 
     response: ClassVar = [(b"index", _INTEGER)]
     method: ClassVar = "take_snapshot"
@@ -922,7 +935,7 @@ QUESTIONS: Final[tuple[type[Question], ...]] = (
     FinalizeUpgrade,
     TakeSnapshot,
 )
-"""All questions of clients, and the handshake."""
+"""All client requests, and the handshake."""
 
 MESSAGES: Final[tuple[type[OneWay], ...]] = (
     PreVote,
@@ -940,4 +953,4 @@ MESSAGES: Final[tuple[type[OneWay], ...]] = (
     ReadIndex,
     ReadIndexResult,
 )
-"""All one-way commands between servers."""
+"""All one-way commands between nodes."""

@@ -1,7 +1,7 @@
-"""One connection that carries boxes: reading within bounds, writing once a turn.
+"""The base class of connections that carry boxes: bounded parsing, and one write per turn.
 
-`peers`, `clients` and `calls` share it. Time limits are counted in ticks of a sweep that the owner
-runs, not by the clock: a clock that jumps cannot close anything.
+The packages `peer`, `server` and `client` build on it. Timeouts are counted in ticks of a periodic
+`Sweep` that the owner runs, and not by the clock, so a clock jump cannot close any connection.
 """
 
 from __future__ import annotations
@@ -32,29 +32,30 @@ from raft.transport.wire import BadMessage
 _log = Logger()
 
 FULL_BYTES = tcp.Connection.bufferSize
-"""The most bytes that a transport reads at a time by itself."""
+"""The default size of a transport's reads."""
 READ_BYTES = 256 << 10
-"""The most bytes that it reads at a time while reads come back full."""
+"""The size of a transport's reads for as long as they fill the default buffer."""
 WRITE_BYTES = 1 << 20
-"""The most bytes that are handed to a transport at a time while more is waiting."""
+"""About how many queued bytes are passed to the transport in one write."""
 JOINED_BYTES = 64 << 10
-"""Up to this size a copy costs less than to hand over many pieces."""
+"""Up to this size, joining the queued chunks is cheaper than writing them separately."""
 
 
 @define(eq=False)
 class Counters:
-    """The events on the connections of one network or listener, since its start.
+    """Event counts for the connections of one peer network or client listener.
 
     Attributes:
-        accepted: connections that were let in.
-        connected: finished handshakes with dialled servers.
-        refused: connections above the limit, and greetings that did not fit.
-        malformed: connections closed for bytes that were no message.
-        stalled: connections closed because nothing moved for too long.
+        accepted: incoming connections that were accepted.
+        connected: completed handshakes with dialled peers, or clients that began to send requests.
+        refused: connections over a limit, and rejected handshakes.
+        malformed: connections closed because they sent an invalid message.
+        stalled: connections closed because they made no progress for too long.
         dropped: messages that were not sent.
-        leader_searches: requests for the leader from clients that wait for nothing else here.
-        errors: questions that were answered with an error, by its code.
-        log: for complaints about connections: a stranger must not fill a disk with it.
+        leader_searches: `Leader` requests from clients that have no other request pending here.
+        errors: error responses, by error code.
+        log: the log for connection problems. It is rate-limited, so that an unauthenticated client
+            cannot fill the disk.
     """
 
     accepted: int = 0
@@ -72,17 +73,17 @@ class Counters:
 class BoxConnection(Protocol):
     """A connection that parses boxes and writes queued bytes when the transport takes them.
 
-    Subclasses take boxes in `box_received`. As the transport's producer it knows
-    whether the other side still reads: `is_paused`, and the queue grows instead of the
-    transport's buffer.
+    Subclasses receive boxes in `box_received`. The connection is its transport's producer, so it
+    learns when the other side stops reading. It then sets `is_paused`, and its own queue grows
+    instead of the transport's buffer.
 
     Attributes:
-        is_open: from the connect until the connection is lost or given up.
+        is_open: True from the connect until the connection is lost or aborted.
         has_handshake: whether the handshake is done.
-        is_paused: whether the transport takes no more for the moment.
+        is_paused: whether the transport's buffer is full.
         queued_bytes: the bytes that wait to be written.
-        written_bytes: the bytes that were handed to the transport from the queue, in all.
-        closed: fires with a text once the connection is lost.
+        written_bytes: the total number of bytes passed from the queue to the transport.
+        closed: fires with the reason once the connection is lost.
     """
 
     transport: Any
@@ -90,9 +91,9 @@ class BoxConnection(Protocol):
     speaker = ""
     """The id of the member at the other end, if known."""
     sweep: Sweep | None = None
-    """Counts its time limits, and sleeps while no connection is near one."""
+    """The timer that enforces the timeouts. It sleeps while no connection needs it."""
     tls: TlsSession | None = None
-    """Its TLS. Set before the connect, it makes this side begin a handshake."""
+    """The TLS session. If it is set before the connect, this side starts the TLS handshake."""
     _fast_path: TlsFastPath | None = None
     is_plaintext = False
     """Whether the other side speaks plaintext over TCP to a port that has TLS."""
@@ -118,19 +119,19 @@ class BoxConnection(Protocol):
     # -- For subclasses --------------------------------------------------------------------
 
     def box_received(self, box: Box) -> None:
-        """Take one box; raise `BadMessage` to close the connection as malformed."""
+        """Handle one box; raise `BadMessage` to close the connection as malformed."""
         raise NotImplementedError
 
     def drained(self) -> None:
-        """Write more, if there is: the transport takes bytes again and the queue is empty."""
+        """Handle the queue becoming empty after a pause. A subclass may write more here."""
 
     def channel_known(self) -> None:
-        """Look at `tls` and `is_plaintext`, before the first bytes are parsed."""
+        """Handle `tls` and `is_plaintext` becoming known, before the first bytes are parsed."""
 
     # -- TLS -------------------------------------------------------------------------------
 
     def expect_tls(self, make_session: Callable[[], TlsSession], turns: HandshakeTurns) -> None:
-        """Let the first byte tell whether the other side speaks TLS; later reads pay nothing."""
+        """Detect TLS from the first byte received, at no cost to later reads."""
         self.dataReceived = partial(self._first_bytes, make_session, turns)  # type: ignore[method-assign]
 
     def _first_bytes(
@@ -147,7 +148,7 @@ class BoxConnection(Protocol):
         self.dataReceived(octets)
 
     def handshakeCompleted(self) -> None:
-        """Write what has waited for the handshake. An endpoint's own TLS calls this too."""
+        """Write what was queued during the TLS handshake. An endpoint's own TLS also calls this."""
         if self.tls is not None:
             self.tls.completed()
             self.is_proven = self.tls.certificate is not None
@@ -161,16 +162,16 @@ class BoxConnection(Protocol):
         cause = session.lost(reason, by_this_side=bool(self._ending))
         if cause and not self._ending:
             self._ending = cause
-            # The side that dialled tells its caller.
+            # On the dialling side, the caller reports the failure instead.
             if session.is_accepted:
                 self.counters.refused += 1
-                line = "No TLS with {peer}: {reason}"
+                line = "TLS with {peer} failed: {reason}"
                 self.counters.log.warn(line, peer=self.peer_text(), reason=cause)
 
     # -- Reading ---------------------------------------------------------------------------
 
     def connectionMade(self) -> None:
-        """Set the socket up; write the queue."""
+        """Configure the socket, and start TLS if this side has a session."""
         self.is_open = True
         self._write = direct_write(self.transport)
         if interfaces.ITCPTransport.providedBy(self.transport):
@@ -178,15 +179,15 @@ class BoxConnection(Protocol):
             self.transport.setTcpKeepAlive(True)
         self.transport.registerProducer(self, True)
         if self.tls is not None:
-            # Nothing leaves before the other side has proved its name.
+            # Send nothing until the other side's certificate has been verified.
             self.is_paused = True
             self.transport.startTLS(self.tls)
 
     def give_up_unacknowledged(self, seconds: float) -> None:
-        """Let the kernel close a TCP connection after `seconds` without an acknowledgement.
+        """Have the kernel close the connection if sent data is unacknowledged for `seconds`.
 
-        This finds a peer that lost its power: otherwise only the end of the retransmissions
-        tells, many minutes later. Does nothing if the system has no such option.
+        This detects a peer that has lost power, which TCP would otherwise report only after many
+        minutes of retransmissions. It does nothing on systems without `TCP_USER_TIMEOUT`.
         """
         handle = getattr(self.transport, "getHandle", None)
         option = getattr(socket, "TCP_USER_TIMEOUT", None)
@@ -197,7 +198,7 @@ class BoxConnection(Protocol):
             found = handle() if self.tls is None else self.transport.socket
             found.setsockopt(socket.IPPROTO_TCP, option, int(seconds * 1000))
         except (OSError, AttributeError):
-            # A Unix socket, or TLS over something else: the stall limit remains.
+            # A Unix socket, or TLS over another transport. The stall timeout still applies.
             return
 
     def dataReceived(self, data: bytes) -> None:
@@ -212,11 +213,13 @@ class BoxConnection(Protocol):
             self.counters.malformed += 1
             is_tls = not self.parser.finished and data.startswith(FIRST_BYTE + b"\3")
             self.abandon(
-                "it speaks TLS; [tls] is missing here" if is_tls else f"malformed: {error}"
+                "it uses TLS, but this node has no [tls] section"
+                if is_tls
+                else f"malformed: {error}"
             )
 
     def _change_reading(self) -> None:
-        """Read more at a time, or no more than usual: a large box should take few turns."""
+        """Toggle between large and default reads, so that a large box takes few reactor turns."""
         self._reads_much = not self._reads_much
         if isinstance(self.transport, tcp.Connection):
             self.transport.bufferSize = READ_BYTES if self._reads_much else FULL_BYTES
@@ -239,12 +242,12 @@ class BoxConnection(Protocol):
         self.queued_bytes += len(box_bytes)
 
     def post_chunks(self, chunks: list[Piece]) -> None:
-        """Queue a box in pieces, as `cut_box` makes them."""
+        """Queue a box as a list of chunks, as `cut_box` returns it."""
         self._queue += chunks
         self.queued_bytes += sum(map(len, chunks))
 
     def flush(self) -> None:
-        """Write the queue while the transport takes it: all of a turn in one write."""
+        """Write queued bytes until the transport pauses, using as few writes as possible."""
         queue = self._queue
         while queue and not self.is_paused and self.is_open:
             size_bytes = self.queued_bytes
@@ -286,7 +289,7 @@ class BoxConnection(Protocol):
     # -- Ending ----------------------------------------------------------------------------
 
     def abandon(self, reason: str) -> None:
-        """Close at once, for `reason`, with one line in the log."""
+        """Abort the connection, and log `reason` as a warning."""
         if not self._ending:
             self._ending = reason
             self.counters.log.warn(
@@ -304,7 +307,7 @@ class BoxConnection(Protocol):
             self.transport.abortConnection()
 
     def finish(self, reason: str) -> None:
-        """Write the queue, then close; this is logged as debug only."""
+        """Flush the queue and close the connection gracefully, without logging a warning."""
         self._ending = self._ending or reason
         self.flush()
         self.parser.stop()
@@ -313,7 +316,7 @@ class BoxConnection(Protocol):
         self.transport.unregisterProducer()
         self.transport.loseConnection()
         if self.tls is not None and self.tls.is_done:
-            # TLS has said goodbye, and would wait for the other side's without a limit.
+            # TLS has sent close_notify, and would wait indefinitely for the other side's.
             self.transport.protocol.transport.loseConnection()
 
     def peer_text(self) -> str:
@@ -326,16 +329,16 @@ class BoxConnection(Protocol):
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether one of the limits of `tick` runs."""
+        """Whether any of the timeouts that `tick` enforces is running."""
         return not self.has_handshake or self.is_paused or self.parser.unfinished
 
     def tick(self, handshake_ticks: int, box_ticks: int, stall_ticks: int) -> None:
-        """Count one tick of the sweep; give up if one of the three limits is passed.
+        """Count one tick of the sweep, and abort the connection if a timeout has expired.
 
         Args:
-            handshake_ticks: the most ticks of a connection without its handshake.
-            box_ticks: the most ticks of an unfinished box.
-            stall_ticks: the most ticks in which the other side reads nothing while bytes wait.
+            handshake_ticks: how many ticks the handshake may take.
+            box_ticks: how many ticks one box may take to arrive.
+            stall_ticks: for how many ticks the other side may leave pending bytes unread.
         """
         if not self.is_open:
             return
@@ -358,10 +361,10 @@ class BoxConnection(Protocol):
 
 
 class Sweep:
-    """Runs `tick` over connections, about `seconds` apart, while one of them needs it."""
+    """A periodic timer for connection timeouts, which runs only while a connection needs it."""
 
     def __init__(self, reactor: Any, seconds: float, tick: Callable[[], bool]) -> None:
-        """Call `tick` again and again after `wake`, until it returns False."""
+        """After each `wake`, call `tick` every `seconds` until it returns False."""
         self._reactor = reactor
         self._seconds = seconds
         self._tick = tick
@@ -369,7 +372,7 @@ class Sweep:
         self._is_stopped = False
 
     def wake(self) -> None:
-        """Begin, if it does not run yet."""
+        """Start the timer, unless it is running or has been stopped."""
         if self._call is None and not self._is_stopped:
             self._call = self._reactor.callLater(self._seconds, self._run)
 
@@ -379,7 +382,7 @@ class Sweep:
             self.wake()
 
     def stop(self) -> None:
-        """Run no more."""
+        """Stop the timer permanently."""
         self._is_stopped = True
         if self._call is not None:
             self._call.cancel()

@@ -1,11 +1,11 @@
-"""Writing at once: bytes go to the socket in this call, if nothing waits before them.
+"""Direct socket writes, which bypass the transport's buffer when it is empty.
 
-A transport of Twisted keeps its bytes until the reactor comes round again: two changes of the
-polled events, and a turn of the reactor, for each write. Most writes here find a socket that takes
-all of it, so that is tried first. The rest goes the ordinary way, in order, and so does everything
-on transports that are no plain sockets, such as TLS.
+A Twisted transport buffers bytes until the next reactor turn, so each write costs a turn and two
+changes to the polled events. Usually the socket can take all the bytes immediately, so that is
+tried first. Any remainder goes through the transport, in order. So does everything on transports
+that are not plain sockets, such as TLS.
 
-Bytes come in pieces, so that only the system copies large ones.
+The bytes are passed as a list of chunks, so that only the kernel copies large ones.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from raft.runtime.twisted_internals import EMPTY_BUFFERS, can_bypass, write_buff
 from raft.transport.boxes import Piece
 
 Write = Callable[[list[Piece]], object]
-"""Writes pieces end to end."""
+"""A function that writes a list of chunks in order."""
 
 MOST_CHUNKS: Final = 512
-"""Stays below the smallest limit on buffers in one call (IOV_MAX is 1024 on Linux)."""
+"""The most buffers passed to one `sendmsg`. It is below IOV_MAX, which is 1024 on Linux."""
 
 
 def direct_write(transport: Any) -> Write:
@@ -46,14 +46,14 @@ def direct_write(transport: Any) -> Write:
         except OSError:
             # The socket is full, or broken: the reactor will report that.
             done = 0
-        if (len(chunks) != 1 or done < len(chunks[0])) and (rest := _behind(chunks, done)):
+        if (len(chunks) != 1 or done < len(chunks[0])) and (rest := _remainder(chunks, done)):
             transport.write(b"".join(rest))
 
     return write_at_once
 
 
-def _behind(chunks: list[Piece], done: int) -> list[Piece]:
-    """Return the pieces after the first `done` bytes of `chunks`."""
+def _remainder(chunks: list[Piece], done: int) -> list[Piece]:
+    """Return what remains of `chunks` after the first `done` bytes."""
     for at, chunk in enumerate(chunks):
         if done < len(chunk):
             return [memoryview(chunk)[done:], *chunks[at + 1 :]]

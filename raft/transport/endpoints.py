@@ -1,12 +1,12 @@
 r"""Addresses: Twisted endpoint strings, and the short forms people write.
 
-An address is `tcp:host:port`, `tcp6:host:port`, `unix:/path` or any other endpoint string
-that Twisted's plug-ins know; `host:port` and `[v6]:port` are short for `tcp:`. A host
-may be a name: it is resolved at each dial. Twisted wants the colons of an IPv6 address
-written `\:` inside an endpoint string; people write them plainly, or in brackets, and that is
-understood too (`tidied`).
+An address is `tcp:host:port`, `tcp6:host:port`, `unix:/path` or any other endpoint string that
+Twisted's plug-ins know; `host:port` and `[v6]:port` are short for `tcp:`. A host name is resolved
+at each dial. Twisted requires the colons of an IPv6 address to be escaped as `\:`. People write
+them unescaped or in brackets, and `tidied` converts those forms.
 
-Only the functions that make endpoints import Twisted: `raft.blocking` reads addresses too.
+Only the functions that create endpoints import Twisted, because `raft.blocking` also parses
+addresses.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from twisted.internet.interfaces import IStreamClientEndpoint, IStreamServerEndpoint
 
 ATTEMPT_DELAY_SECONDS: Final = 0.05
-"""The pause before the next address of a name is tried."""
+"""The delay before the next IP address of a host name is tried."""
 BACKLOG: Final = 1024
-"""Connects that may wait to be accepted; Twisted's 50 overflow when a crowd of clients moves."""
+"""The listen backlog. Twisted's default of 50 overflows when many clients reconnect at once."""
 UNCHECKED_TLS: Final = (
-    "asks nobody for a certificate; write tcp:PORT and add [tls], or set allow_plaintext = true"
+    "does not require a certificate; write tcp:PORT and add [tls], or set allow_plaintext = true"
 )
 
 _SHORT = re.compile(r"^(?:\[(?P<v6>[0-9A-Fa-f:.%\w]+)\]|(?P<host>[^:\[\]/]+)):(?P<port>\d+)$")
@@ -39,7 +39,7 @@ _PLAIN_IPV6 = re.compile(
     r"(?P<after>(?::(?:port=)?\d+|:[a-z]+=.*)?)",
     re.IGNORECASE,
 )
-"""The place of an IPv6 address in an endpoint string, if its colons are not escaped."""
+"""Matches an endpoint string with an IPv6 address whose colons are not escaped."""
 _ENCRYPTED = frozenset({"tls", "ssl"})
 _KINDS = _ENCRYPTED | {"tcp", "tcp6", "unix"}
 
@@ -60,7 +60,7 @@ class Address:
 
     @property
     def is_private(self) -> bool:
-        """Whether no other machine can reach or overhear it."""
+        """Whether it is a loopback address or a Unix socket, which no other host can reach."""
         return self.kind == "unix" or (self.kind in {"tcp", "tcp6"} and _is_loopback(self.host))
 
     @property
@@ -86,15 +86,15 @@ def _is_ip(host: str, version: int) -> bool:
 
 
 def quoted(word: str) -> str:
-    """Return `word` as it must stand in an endpoint string."""
+    """Escape `word` for use in an endpoint string."""
     return re.sub(r"([\\:=])", r"\\\1", word)
 
 
 def tidied(address: str) -> str:
-    """Return `address` in the form that every release reads.
+    """Normalize `address` to the form that every release can parse.
 
-    That is: without spaces around it, and with the colons of an IPv6 address escaped. An address
-    in that form stays as it is.
+    Surrounding spaces are removed, and the colons of an IPv6 address are escaped. An address that
+    is already in this form is returned unchanged.
     """
     address = address.strip()
     found = _PLAIN_IPV6.fullmatch(address)
@@ -102,7 +102,7 @@ def tidied(address: str) -> str:
         return address
     before, host, after = found["before"], found["host"], found["after"]
     if not after and "=" not in before and not found["open"]:
-        # The last colon is the port's: the greedy host has taken it.
+        # The greedy host pattern has also matched the port, which follows the last colon.
         host, _, port = host.rpartition(":")
         after = f":{port}"
     if not _is_ip(host, 6):
@@ -121,10 +121,10 @@ def readable(address: str) -> str:
 
 @lru_cache(maxsize=1024)
 def parse_dial(address: str) -> Address:
-    """Read an address to connect to.
+    """Parse an address to connect to.
 
     Raises:
-        BadConfiguration: it is none; the text gives an example.
+        BadConfiguration: `address` is invalid. The message gives examples.
     """
     address = _checked(address)
     short = _short(address)
@@ -147,12 +147,12 @@ def parse_dial(address: str) -> Address:
 
 
 def parse_listen(address: str) -> Address:
-    """Read an address to listen on; a port of 0 lets the system choose.
+    """Parse an address to listen on. With port 0, the system chooses a port.
 
     `host:port` listens on that interface alone; `tcp:port` on all of them.
 
     Raises:
-        BadConfiguration: it is none; the text gives an example.
+        BadConfiguration: `address` is invalid. The message gives examples.
     """
     address = _checked(address)
     short = _short(address)
@@ -180,14 +180,14 @@ def require_private(address: str, allow_plaintext: bool, listen: bool = False) -
     """Refuse plaintext on anything but loopback and Unix sockets, unless it is allowed.
 
     Raises:
-        BadConfiguration: other machines could read and change the traffic of `address`.
+        BadConfiguration: other hosts could read and modify the traffic of `address`.
     """
     parsed = parse_listen(address) if listen else parse_dial(address)
     if allow_plaintext or parsed.is_private or parsed.is_encrypted:
         return
     raise BadConfiguration(
-        f"{address!r} can be reached from other machines, and nothing on it would be encrypted: "
-        "use TLS, a loopback address or a unix: socket, or set allow_plaintext = true if you trust "
+        f"{address!r} can be reached from other hosts, and nothing on it would be encrypted: use "
+        "TLS, a loopback address or a unix: socket, or set allow_plaintext = true if you trust "
         "the network"
     )
 
@@ -198,7 +198,7 @@ def client_endpoint(
     """Return the endpoint that connects to `address`; names are resolved at each connect.
 
     Raises:
-        BadConfiguration: `address` is none, or no plug-in knows it.
+        BadConfiguration: `address` is invalid, or no plug-in knows its type.
     """
     from twisted.internet import endpoints
 
@@ -219,8 +219,8 @@ def _tcp_endpoint(
 ) -> IStreamClientEndpoint:
     from twisted.internet import endpoints
 
-    # HostnameEndpoint reports a refused connection only at the time of its next attempt. For an
-    # address there is no other attempt, and after a crash it would cost writes 0.3 s.
+    # HostnameEndpoint reports a refused connection only when its next attempt is due. An IP address
+    # needs no second attempt, and after a crash the wait would delay writes by 0.3 s.
     if _is_ip(host, 4):
         return endpoints.TCP4ClientEndpoint(reactor, host, port, timeout_seconds)
     if _is_ip(host, 6):
@@ -234,10 +234,10 @@ def _tcp_endpoint(
 def server_endpoint(reactor: Any, address: str, private: bool = False) -> IStreamServerEndpoint:
     """Return the endpoint that listens on `address`.
 
-    With `private`, a UNIX socket that names no mode is for this user alone.
+    With `private`, a Unix socket without an explicit mode is accessible only to this user.
 
     Raises:
-        BadConfiguration: `address` is none, or no plug-in knows it.
+        BadConfiguration: `address` is invalid, or no plug-in knows its type.
     """
     from twisted.internet import endpoints
 
@@ -258,10 +258,10 @@ def server_endpoint(reactor: Any, address: str, private: bool = False) -> IStrea
 
 
 def _checked(address: str) -> str:
-    """Return `address` in its tidy form, or name the error in it."""
+    """Return `address` normalized; raise BadConfiguration if it has a common mistake."""
     address = tidied(address)
     if not address.startswith("unix:"):
-        _refuse_misspelt(address)
+        _reject_common_mistakes(address)
     return address
 
 
@@ -278,7 +278,7 @@ def _unix(address: str, words: list[str], named: dict[str, str]) -> Address:
 
 
 def words_of(address: str) -> tuple[list[str], dict[str, str]]:
-    """Cut an endpoint string at its unescaped colons into words and named words."""
+    """Split an endpoint string at unescaped colons into positional and keyword arguments."""
     words: list[str] = []
     named: dict[str, str] = {}
     for part in re.split(r"(?<!\\):", address):
@@ -290,8 +290,8 @@ def words_of(address: str) -> tuple[list[str], dict[str, str]]:
     return words, named
 
 
-def _refuse_misspelt(address: str) -> None:
-    """Name the error in an address that is nearly one."""
+def _reject_common_mistakes(address: str) -> None:
+    """Raise a BadConfiguration that names the mistake, if `address` has a common one."""
     host, _, port = address.rpartition(":")
     if _is_ip(host, 6) and port.isdigit():
         raise _bad(address, f"an IPv6 address needs brackets before its port: [{host}]:{port}")
@@ -312,12 +312,12 @@ def _refuse_misspelt(address: str) -> None:
 
 def _port(address: str, port: str) -> int:
     if not port.isascii() or not port.isdigit() or int(port) > 65535:
-        raise _bad(address, f"{port!r} is no port between 0 and 65535")
+        raise _bad(address, f"{port!r} is not a port between 0 and 65535")
     return int(port)
 
 
 def _bad(address: str, why: str) -> BadConfiguration:
     return BadConfiguration(
-        f"{address!r} is no usable address: {why}; write for example 127.0.0.1:7001, "
+        f"{address!r} is not a valid address: {why}; write for example 127.0.0.1:7001, "
         "tcp:node1.example:7001, [::1]:7001 or unix:/run/raft/node"
     )

@@ -1,9 +1,9 @@
-"""The handshake: the speaker, the server that it wants to reach, and whether they belong together.
+"""The `Hello` handshake, in which both ends identify themselves and check that they match.
 
-Nothing else that arrives on a connection is believed before this. Both sides judge: the
-listener judges the greeting, the dialler the answer to it.
+Nothing else on a peer connection is trusted before the handshake. Both sides validate it: the
+listener checks the `Hello`, and the dialler checks the response.
 
-A greeting names the speaker's address: a server that knows no members yet answers there.
+A `Hello` includes the sender's address, so that a node that knows no members yet can reply.
 """
 
 from __future__ import annotations
@@ -21,26 +21,31 @@ from raft.transport.commands import PROTOCOL_VERSION
 from raft.transport.wire import BadMessage
 
 NAME_BYTES: Final = 255
-"""The longest id in a greeting, encoded."""
+"""The longest id in a handshake, in UTF-8 bytes."""
 TERM_DIGITS: Final = 19
 ADDRESS_BYTES: Final = 512
-"""The longest address in a greeting, encoded."""
+"""The longest address in a handshake, in UTF-8 bytes."""
 
 
 @frozen
 class Identity:
-    """This server's identity; `cluster_id` is empty until it belongs to a cluster.
+    """What this node says about itself in a handshake.
 
-    `address` is where peers dial it: a server that knows no members yet answers there.
-    `versions` are the oldest and the newest version that its machine has. `start_history` are the starts
-    of its data directory. `term` is the last one that is durable, or 0 if that is not told.
-    `digests` is the format of the digests that it compares, or 0. `committed` tells that a leader
-    of its cluster has committed an entry, as far as it knows. `member_index` is that of the
-    committed configuration that names this very directory as a member, or 0. `command_bytes` is
-    the size of the largest command that it takes from clients, or 0. `recovered_at` is when a
-    survivor of its cluster went on alone, in seconds since 1970, or 0. `is_new` tells that its log
-    has no entry of a leader. `founders` are the peer addresses of the first members by this
-    server's file; they are not told.
+    Attributes:
+        cluster_id: the cluster's id, or empty until the node belongs to a cluster.
+        address: the node's peer address, at which a node that knows no members yet replies.
+        versions: the oldest and the newest version that its state machine supports.
+        start_history: the recent starts from its data directory.
+        term: the latest durable term, or 0 to omit it.
+        digests: the digest format that the node compares, or 0.
+        committed: whether the node knows that a leader of its cluster has committed an entry.
+        member_index: the index of the committed configuration that names this data directory as a
+            member, or 0.
+        command_bytes: the size of the largest command that it accepts from clients, or 0.
+        recovered_at: when its cluster was recovered from a survivor, in seconds since 1970, or 0.
+        is_new: whether its log has no entry from a leader yet.
+        founders: the peer addresses of the initial members in this node's configuration file.
+            They are not sent.
     """
 
     cluster_id: str
@@ -58,26 +63,24 @@ class Identity:
     is_new: bool = False
     founders: Mapping[str, str] = Factory(dict)
     reports: bool = False
-    """Whether it sends and takes `Report`."""
+    """Whether the node sends and accepts `Report`."""
     schema: str = ""
-    """The fingerprint of its machine's schema, if that has one."""
+    """The fingerprint of the state machine's schema, if it has one."""
     release: str = ""
-    """The version of txraft; 0.1.0 names none."""
+    """The version of txraft. Release 0.1.0 does not send one."""
     engine: str = ""
-    """The library that executes its machine's commands, with its version."""
+    """The name and version of the library that executes the state machine's commands."""
     withheld: tuple[str, ...] = ()
-    """What it asks leaders not to append; see `raft.node.members.upgrades`."""
+    """The entries that the node asks leaders not to append; see `raft.node.members.upgrades`."""
 
 
 @frozen
 class Handshake:
-    """The other side's greeting in the handshake, before anything of it is checked.
+    """What the other side said about itself in a handshake. It has not been validated.
 
-    `role` is `peer` or `client`. `target` is the server that it wants to reach, or empty.
-    `address` is where it can be dialled, or empty. `versions` are the oldest and the newest version
-    that its machine has. `start_history` are the starts of its data directory. `excluded_index` is that of
-    a committed configuration without the other side, in the answer to it; else 0.
-    `term` and all after it are as in `Identity`.
+    `role` is `peer` or `client`. `target` is the id of the node that the sender wants to reach, or
+    empty. In a response, `excluded_index` is the index of a committed configuration that no longer
+    includes the dialling node; otherwise it is 0. The other fields are as in `Identity`.
     """
 
     version: int
@@ -105,7 +108,7 @@ class Handshake:
 
 
 def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> bytes:
-    """Return the box of `Hello`, asked under the tag `ask`."""
+    """Encode a `Hello` request with the AMP tag `ask`."""
     return encode_box(
         [
             (b"_ask", ask),
@@ -123,7 +126,7 @@ def encode_handshake(identity: Identity, role: str, target: str, ask: bytes) -> 
 
 
 def encode_answer(identity: Identity, ask: bytes, excluded_index: int = 0) -> bytes:
-    """Return the box that answers a `Hello` asked under the tag `ask`."""
+    """Encode the response to the `Hello` with the AMP tag `ask`."""
     pairs = [(b"_answer", ask), *_names(identity), *_versions(identity), *_start_history(identity)]
     pairs += _term(identity)
     if excluded_index:
@@ -142,7 +145,7 @@ def encode_answer(identity: Identity, ask: bytes, excluded_index: int = 0) -> by
 def encode_refusal(reason: str, ask: bytes, is_outlived: bool = False) -> bytes:
     """Return the box that refuses a `Hello`.
 
-    `is_outlived` tells the asker that its cluster knows it with another data directory.
+    `is_outlived` tells the dialling node that its cluster knows it by another data directory.
     """
     pairs = [
         (b"_error", ask),
@@ -152,8 +155,8 @@ def encode_refusal(reason: str, ask: bytes, is_outlived: bool = False) -> bytes:
     return encode_box([*pairs, (b"outlived", b"True")] if is_outlived else pairs)
 
 
-def tells_outlived(box: Box) -> bool:
-    """Tell whether the refusal in `box` says that the asker's cluster lives without it."""
+def reports_outlived(box: Box) -> bool:
+    """Return whether the refusal in `box` says that this node's data directory is stale."""
     return box.get(b"outlived") == b"True"
 
 
@@ -167,7 +170,7 @@ def _names(identity: Identity) -> list[tuple[bytes, bytes]]:
 
 
 def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
-    """Return the pairs that describe the node's code; none for what is empty, or version 1."""
+    """Return the pairs that describe the node's software, omitting those with default values."""
     oldest, newest = identity.versions
     texts = {
         b"schema": identity.schema,
@@ -182,7 +185,7 @@ def _versions(identity: Identity) -> list[tuple[bytes, bytes]]:
 
 
 def _start_history(identity: Identity) -> list[tuple[bytes, bytes]]:
-    """Return the pairs of the directory's starts: none if they are unknown."""
+    """Return the pairs of the data directory's start history, or none if it is unknown."""
     start_history = identity.start_history
     if not start_history.count:
         return []
@@ -206,7 +209,7 @@ def _committed(identity: Identity) -> list[tuple[bytes, bytes]]:
 
 
 def read_handshake(box: Box) -> Handshake:
-    """Return the greeting in a `Hello` or in the answer to one.
+    """Parse a `Hello`, or the response to one.
 
     Raises:
         BadMessage: a key is missing or unreadable.
@@ -215,7 +218,9 @@ def read_handshake(box: Box) -> Handshake:
     if b"newest_machine" in box:
         versions = _number(box, b"oldest_machine"), _number(box, b"newest_machine")
         if not 1 <= versions[0] <= versions[1]:
-            raise BadMessage(f"Hello: a machine of versions {versions[0]} to {versions[1]}")
+            raise BadMessage(
+                f"Hello: invalid range of state machine versions {versions[0]} to {versions[1]}"
+            )
     return Handshake(
         _number(box, b"version"),
         _text(box, b"cluster_id"),
@@ -249,7 +254,9 @@ def _read_start_history(box: Box) -> StartHistory:
         _number(box, b"life_count"), tuple(_text(box, b"lives").split(" "))
     )
     if not 0 < len(start_history.names) <= min(KEPT, start_history.count):
-        raise BadMessage(f"Hello: {len(start_history.names)} names for {start_history.count} lives")
+        raise BadMessage(
+            f"Hello: {len(start_history.names)} start ids for {start_history.count} starts"
+        )
     return start_history
 
 
@@ -271,15 +278,15 @@ def _text(box: Box, key: bytes, limit_bytes: int = NAME_BYTES) -> str:
     except UnicodeDecodeError as error:
         raise BadMessage(f"Hello: {key.decode()} is not UTF-8") from error
     if not text.isprintable():
-        # It goes into logs and status pages: a newline there would forge lines.
+        # The text appears in logs and status pages, where a newline could forge lines.
         raise BadMessage(f"Hello: {key.decode()} is {text!r}: it must be printable")
     return text
 
 
 def _left_behind(ours: str, theirs: str) -> str:
-    """Return the objection to a server that was left behind by a recovery of its cluster."""
+    """Return the rejection reason for two nodes that a cluster recovery has separated."""
     remedy = (
-        "empty the data directory of the one that was left behind, remove [[members]] from its "
+        "on the node that was left behind, empty the data directory, remove [[members]] from its "
         "file, start it, and let it join again (raft join)"
     )
     if "+" not in theirs:
@@ -290,33 +297,33 @@ def _left_behind(ours: str, theirs: str) -> str:
 
 
 def _differing_files(identity: Identity, handshake: Handshake) -> str:
-    """Name the line that differs between the files of two first members that found two clusters."""
+    """Explain which setting made two initial members bootstrap different clusters."""
     id, here = handshake.server_id, identity.founders.get(handshake.server_id, "")
     if not here:
         return ""
     if handshake.address and handshake.address != here:
         return (
-            f"{id} has peers = {handshake.address!r} in its own file and {here!r} in [[members]] of "
-            f"{identity.server_id}'s; write it alike in all files and start those nodes again"
+            f"{id} has peers = {handshake.address!r} in its own file and {here!r} in [[members]] "
+            f"of {identity.server_id}'s; use the same address in all files and restart those nodes"
         )
     return (
         f"node.cluster or a line of [[members]] differs between the files of {id} and "
-        f"{identity.server_id}; make them alike and start those nodes again"
+        f"{identity.server_id}; make them identical and restart those nodes"
     )
 
 
 def rejection_reason(
     identity: Identity, handshake: Handshake, role: str, expected: str = ""
 ) -> str | None:
-    """Return why `handshake` does not fit this server, or None.
+    """Return why this node must reject `handshake`, or None if it is acceptable.
 
-    `role` is the one that this address serves. `expected` is the id of the server that was
-    dialled, on the dialler's side.
+    `role` is the role that this port serves. On the dialling side, `expected` is the id of the node
+    that was dialled.
     """
     if handshake.version > PROTOCOL_VERSION:
         return (
-            f"it speaks version {handshake.version} of the protocol and this server only up to "
-            f"{PROTOCOL_VERSION}: upgrade this server"
+            f"it speaks version {handshake.version} of the protocol, but this node supports only "
+            f"up to {PROTOCOL_VERSION}: upgrade this node"
         )
     if handshake.role != role:
         return f"this address is for {role}s, not for {handshake.role}s"
@@ -325,16 +332,16 @@ def rejection_reason(
         if ours.partition("+")[0] == theirs.partition("+")[0]:
             return _left_behind(ours, theirs)
         remedy = _differing_files(identity, handshake) or "check the addresses"
-        return f"it belongs to cluster {theirs}, this server to {ours}: {remedy}"
+        return f"it belongs to cluster {theirs}, this node to {ours}: {remedy}"
     if handshake.target and handshake.target != identity.server_id:
         return (
-            f"it means to reach server {handshake.target}, this is {identity.server_id}: "
-            "check the addresses"
+            f"it wants to reach node {handshake.target}, but this is {identity.server_id}: check "
+            "the addresses"
         )
     if expected and handshake.server_id != expected:
-        return f"it is server {handshake.server_id}, not {expected}: check the addresses"
+        return f"it is node {handshake.server_id}, not {expected}: check the addresses"
     if role == "peer" and not handshake.server_id:
-        return "it names no server id"
+        return "it sent no node id"
     if role == "peer" and handshake.server_id == identity.server_id:
-        return f"it calls itself {handshake.server_id}, as this server does"
+        return f"it calls itself {handshake.server_id}, which is this node's own id"
     return None

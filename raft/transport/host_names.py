@@ -11,7 +11,7 @@ _PATTERN: Final = re.compile(r"\*|(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*")
 
 
 def canonical_host(host: str) -> str:
-    """Return one spelling for all that mean the same name or address.
+    """Return the canonical spelling of a host name or IP address.
 
     A socket that takes IPv4 and IPv6 reports 10.0.0.1 as ::ffff:10.0.0.1.
     """
@@ -27,7 +27,7 @@ def _address(host: str) -> str:
 
 
 def is_among(host: str, patterns: Iterable[str]) -> bool:
-    """Tell whether one of `patterns` is `host`, or `*`, or `host` with `*` for its first label."""
+    """Return whether `host` matches a pattern: the host itself, `*`, or `*.` and its domain."""
     host = canonical_host(host)
     matching, domain = {host, "*"}, host.partition(".")[2]
     if domain and not _address(host):
@@ -36,7 +36,7 @@ def is_among(host: str, patterns: Iterable[str]) -> bool:
 
 
 def host_patterns(value: object) -> tuple[str, ...]:
-    """Return a list of patterns for `is_among`; raise a ValueError that says what to write."""
+    """Validate a list of patterns for `is_among`; raise ValueError with advice if it is invalid."""
     if not isinstance(value, list | tuple):
         raise ValueError(f'expected a list, got {value!r:.80}; write it as ["raft.example.com"]')
     for each in value:
@@ -44,7 +44,7 @@ def host_patterns(value: object) -> tuple[str, ...]:
             isinstance(each, str) and (_address(each) or _PATTERN.fullmatch(canonical_host(each)))
         ):
             raise ValueError(
-                f"{each!r:.80} is no host name or IP address; write it in ASCII, without scheme, "
-                'port or path, such as "raft.example.com" or "*.example.com"'
+                f"{each!r:.80} is not a host name or IP address; write it in ASCII, without "
+                'scheme, port or path, such as "raft.example.com" or "*.example.com"'
             )
     return tuple(value)

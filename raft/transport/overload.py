@@ -1,16 +1,16 @@
-"""Admission by expected wait: a request that could not be answered in time is refused at once.
+"""Admission control: a request that could not be answered in time is rejected immediately.
 
-A queue that is bounded in bytes alone may hold more work than a timeout allows. Under lasting
-overload every request then waits for all of it, in vain. The rate of a queue is learnt from the
-requests that had to wait in it; a new request is refused if the work before it would take more than
-a part of its own time.
+A queue that is limited only in bytes may hold more work than fits into a request's timeout. Under
+sustained overload, every request then waits in the queue only to time out. So the queue's
+throughput is estimated from the requests that had to wait in it, and a new request is rejected if
+the work ahead of it would take more than a fraction of its timeout.
 
-    waited long      -> the rate is (bytes before it and its own) / (its wait)
-    waited shortly   -> nothing is known: a queue without a wait may be much faster
-    waited through a pause (an election, a stalled disk) -> nothing is learnt from it
+    a long wait     the throughput is (bytes ahead of the request, plus its own) / (its wait)
+    a short wait    the throughput is unknown, because an idle queue may be much faster
+    a wait that spans a stall (an election, a stalled disk) is ignored
 
-So no request is refused because of a pause, at the beginning, or after an idle time. A refused one
-was never queued: it is definitely not applied.
+So no request is rejected because of a stall, at startup, or after an idle period. A rejected
+request was never queued, and is therefore definitely not applied.
 """
 
 from __future__ import annotations
@@ -23,29 +23,29 @@ from attrs import define
 from raft.errors import Overloaded
 
 SHARE: Final = 0.5
-"""The share of its time that a request may expect to wait behind others."""
+"""The fraction of its timeout that a request may be expected to spend in the queue."""
 LONG_SECONDS: Final = 0.25
-"""A shorter wait does not show the rate of a queue that is busy."""
+"""The shortest wait from which the throughput of a queue is estimated."""
 PAUSE_SECONDS: Final = 0.25
-"""After a longer pause without any answer, the waits tell nothing of the rate."""
+"""A longer gap between responses is a stall. Waits that span it are left out of the estimate."""
 FREE_BYTES: Final = 64 << 10
-"""No request is refused behind fewer bytes: so few depend on latency more than on a rate."""
+"""No request is rejected while at most this much is queued, because latency dominates then."""
 
 
 def is_too_much(waiting_bytes: int, size_bytes: int, most_bytes: int) -> bool:
-    """Tell whether `size_bytes` may not join what waits: the rule of every queue in bytes.
+    """Return whether adding `size_bytes` would exceed a queue's limit of `most_bytes`.
 
-    If nothing waits, one thing always fits, however large.
+    An empty queue always accepts one item, however large.
     """
     return waiting_bytes > 0 and waiting_bytes + size_bytes > most_bytes
 
 
 @define(eq=False)
 class Admission:
-    """The known rate of one queue.
+    """The throughput estimate of one queue, which decides whether new requests are admitted.
 
     Attributes:
-        bytes_per_second: the rate; infinite while it is not known.
+        bytes_per_second: the estimated throughput; infinite while it is unknown.
         refused_count: the number of requests, or batches of them, that were refused.
     """
 
@@ -56,28 +56,28 @@ class Admission:
 
     @property
     def is_known(self) -> bool:
-        """Whether a request may be refused."""
+        """Whether there is an estimate. Without one, no request is rejected."""
         return self.bytes_per_second != math.inf
 
     def forget(self) -> None:
-        """Forget the rate: another server leads."""
+        """Discard the estimate, because the leader has changed."""
         self.bytes_per_second = math.inf
 
     def progressed(self, now: float) -> None:
-        """Note that a waiting request is answered at `now` (monotonic seconds)."""
+        """Record that a queued request was answered at `now`, in monotonic seconds."""
         if now - self._progressed_at > PAUSE_SECONDS:
             self._resumed_at = now
         self._progressed_at = now
 
     def learn(self, size_bytes: int, begun: float, now: float) -> None:
-        """Note that a request that came at `begun` is answered, with all `size_bytes` before it."""
+        """Update the estimate from a request that waited from `begun` to `now` for `size_bytes`."""
         waited = now - begun
         if begun < self._resumed_at:
             return
         self.bytes_per_second = size_bytes / waited if waited >= LONG_SECONDS else math.inf
 
     def refusal(self, ahead_bytes: int, seconds: float) -> Overloaded | None:
-        """Return why a request with `seconds` left is refused behind `ahead_bytes`, or None."""
+        """Return `Overloaded` if `ahead_bytes` would use too much of `seconds`, or else None."""
         if ahead_bytes <= FREE_BYTES or not self.is_known:
             return None
         if ahead_bytes <= self.bytes_per_second * SHARE * seconds:
@@ -87,5 +87,5 @@ class Admission:
             f"{ahead_bytes / self.bytes_per_second:.2g} s" if self.bytes_per_second else "all"
         )
         return Overloaded(
-            f"what waits already would take {expected} of the {seconds:.3g} s that are left"
+            f"the queued requests would take {expected} of the {seconds:.3g} s that are left"
         )

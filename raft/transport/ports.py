@@ -1,4 +1,4 @@
-"""The ports that a node opens."""
+"""Helpers for the listening ports of a node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raft.errors import BadConfiguration
 
 
 def address_of(port: IListeningPort) -> str:
-    """Return an address that dials `port`, or nothing if it listens everywhere."""
+    """Return the address with which to dial `port`, or "" if it listens on all interfaces."""
     host: Any = port.getHost()
     if isinstance(host, UNIXAddress):
         return f"unix:{(host.name or b'').decode()}"
@@ -21,7 +21,7 @@ def address_of(port: IListeningPort) -> str:
 
 
 def bound_address(port: IListeningPort) -> str:
-    """Return the address that `port` is bound to, for people."""
+    """Return the address that `port` is bound to, formatted for display."""
     host: Any = port.getHost()
     if isinstance(host, UNIXAddress):
         return address_of(port)
@@ -29,10 +29,10 @@ def bound_address(port: IListeningPort) -> str:
 
 
 def at_once(listening: Deferred[IListeningPort], key: str) -> IListeningPort:
-    """Return the port of an endpoint that listens at once, as all of Twisted's own do.
+    """Return the port from a `listen` that completed synchronously, as Twisted's endpoints do.
 
     Raises:
-        BadConfiguration: it does not; `key` names the setting.
+        BadConfiguration: listening failed or is still pending. The message names the setting `key`.
     """
     found: list[IListeningPort] = []
     failed: list[Failure] = []
@@ -40,5 +40,7 @@ def at_once(listening: Deferred[IListeningPort], key: str) -> IListeningPort:
     if failed:
         raise BadConfiguration(f"{key}: {failed[0].getErrorMessage()}; choose another port")
     if not found:
-        raise BadConfiguration(f"{key}: the endpoint does not listen at once")
+        raise BadConfiguration(
+            f"{key}: endpoints that start listening asynchronously are not supported"
+        )
     return found[0]

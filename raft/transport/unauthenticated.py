@@ -1,4 +1,4 @@
-"""Connections that have proved nothing yet: how fast they come, and which goes [SECURITY 12]."""
+"""Limits on unauthenticated connections: the accept rate, and which one to close [SECURITY 12]."""
 
 from __future__ import annotations
 
@@ -18,15 +18,16 @@ ACCEPTS: Final = 8
 
 
 def pace_accepts(port: Any) -> None:
-    """Let a crowd wait in the kernel: Twisted accepts 100 a turn, and more if they keep coming."""
+    """Limit a port's accepts per turn. By default Twisted accepts 100, and more under load."""
     if isinstance(port, tcp.Port):
         limit_accepts(port, ACCEPTS)
 
 
 def surplus_unauthenticated(hosts: Mapping[Connection, str], most: int) -> Connection | None:
-    """Return the stranger that makes room for one more, or None while there are fewer than `most`.
+    """Return an unauthenticated connection to close, or None if there are fewer than `most`.
 
-    `hosts` has the oldest connection first. The oldest stranger of the host with the most goes.
+    `hosts` maps connections to their remote hosts, oldest first. The choice is the oldest
+    unauthenticated connection of the host that has the most.
     """
     unauthenticated = [
         each for each in hosts if each.is_open and not (each.has_handshake or each.is_proven)

@@ -1,9 +1,9 @@
-"""UNIX sockets that a killed process left behind.
+"""Removal of stale Unix sockets that a killed process left behind.
 
-Twisted keeps a link `PATH.lock` beside a socket, with the number of the process that listens, and
-refuses to listen while a process of that number runs. In a container that is so: the killed
-node had the same number as the one that starts. Only the socket itself tells: if no process
-listens, the system refuses the connection.
+Twisted keeps a symlink `PATH.lock` beside a socket, with the id of the listening process, and
+refuses to listen while a process with that id exists. In a container one does exist, because the
+new node gets the same process id as the killed one. The only reliable test is to connect to the
+socket: if no process listens, the connection is refused.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from zope.interface import implementer
 @implementer(IStreamServerEndpoint)
 @frozen
 class CleanedSocket:
-    """Listens by `endpoint` on the UNIX socket `path`, after a dead one was removed."""
+    """An endpoint that removes a stale Unix socket at `path`, then listens with `endpoint`."""
 
     endpoint: Any
     path: str
 
     def listen(self, protocolFactory: Any) -> Deferred[IListeningPort]:
         """See `IStreamServerEndpoint`."""
-        with _alone_in(os.path.dirname(self.path) or ".") as is_alone:
-            if is_alone and _is_dead(self.path):
+        with _locked_directory(os.path.dirname(self.path) or ".") as is_locked:
+            if is_locked and _is_dead(self.path):
                 _remove(self.path)
             listening: Deferred[IListeningPort] = self.endpoint.listen(protocolFactory)
             return listening.addErrback(self._explain)
@@ -50,10 +50,10 @@ class CleanedSocket:
 
 
 @contextlib.contextmanager
-def _alone_in(directory: str) -> Iterator[bool]:
-    """Keep other nodes from removing sockets in `directory`; yield False if that is impossible.
+def _locked_directory(directory: str) -> Iterator[bool]:
+    """Lock `directory` against socket removal by other nodes; yield whether that succeeded.
 
-    Of two nodes that start at one time, the second would take the first one's new socket for dead.
+    Without the lock, one of two starting nodes could mistake the other's new socket for stale.
     """
     try:
         fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -63,16 +63,16 @@ def _alone_in(directory: str) -> Iterator[bool]:
     try:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            is_alone = True
+            is_locked = True
         except OSError:
-            is_alone = False
-        yield is_alone
+            is_locked = False
+        yield is_locked
     finally:
         os.close(fd)
 
 
 def _is_dead(path: str) -> bool:
-    """Tell whether a socket, or the link beside one, is there without a process that listens."""
+    """Return whether `path` is missing, or is a socket on which no process listens."""
     try:
         if not stat.S_ISSOCK(os.lstat(path).st_mode):
             return False
@@ -81,7 +81,7 @@ def _is_dead(path: str) -> bool:
     except OSError:
         return False
     with socket.socket(socket.AF_UNIX) as asking:
-        # A process that hangs takes no connection, and listens all the same.
+        # Do not block: a hung process accepts no connection, but still owns the socket.
         asking.setblocking(False)
         return asking.connect_ex(path) in (errno.ECONNREFUSED, errno.ENOENT)
 

@@ -1,10 +1,10 @@
-"""Raft's messages as AMP boxes, and back.
+"""Conversion between Raft's messages and AMP boxes.
 
-One function each way. `AppendEntries` and its result are written and read by hand,
-because every write of the cluster passes through them; the others go by their
-fields. Numbers are decimal ASCII and booleans `True` and `False`, as AMP's own argument
-types write them, so that a stock peer can speak. Everything read here came from
-outside: each value is checked for type and range, and any failure is a `BadMessage`.
+The entry points are `encode` and `decode`. `AppendEntries` and its result have hand-written code,
+because every write of the cluster passes through them; the others are converted field by field.
+Numbers are decimal ASCII, and booleans are `True` and `False`, as in AMP's own argument types, so
+that a stock AMP peer can interoperate. All input is untrusted: each value is checked for type and
+range, and any failure raises `BadMessage`.
 """
 
 from __future__ import annotations
@@ -46,17 +46,16 @@ from raft.transport.boxes import (
 
 
 class BadMessage(ValueError):
-    """A box that is no message of the protocol; the connection must be closed."""
+    """A box that is not a valid message of the protocol. The connection must be closed."""
 
 
 @frozen
 class SnapshotChunk:
-    """A piece of a snapshot's bytes, beside its `InstallSnapshot`.
+    """A chunk of a snapshot's bytes, which accompanies an `InstallSnapshot`.
 
-    `chunk` begins at `offset_bytes` of the snapshot; `checksum` is its CRC-32 and has been
-    verified when it was received. `total_bytes` is -1 while it is not known. `meta` is the
-    node's own description of the snapshot. `digest` is the SHA-256 of all its bytes, with the
-    last piece; empty if it is not told.
+    `chunk` begins at `offset_bytes` of the snapshot. `checksum` is its CRC-32, which is verified on
+    receipt. `total_bytes` is -1 while the size is unknown. `meta` is the node's metadata for the
+    snapshot. `digest` is the SHA-256 of the whole snapshot in the last chunk, and otherwise empty.
     """
 
     offset_bytes: int
@@ -81,7 +80,7 @@ class SnapshotChunk:
 
 @frozen
 class Fragment:
-    """A piece of records whose `AppendEntries` is still to come."""
+    """A fragment of the records of a large `AppendEntries`, sent ahead of that message."""
 
     term: int
     sequence: int
@@ -91,13 +90,13 @@ class Fragment:
 
 @frozen
 class StateDigest:
-    """A server's digest at one entry, for others to compare with theirs.
+    """A node's digest at one log index, which other nodes compare with their own.
 
-    `value` is None if the server does not know it, `origin` is as in `raft.replica.digest`.
-    `asks` the receiver to tell its own there, once it has applied the entry. `diverged` says
-    that this is the first entry at which the sender differs from the majority, and that it stops
-    serving. `copied` says that the sender's state comes from another server's snapshot, and that
-    neither a majority without it nor all voters were seen to have the same digest since.
+    `value` is None if the node does not know it, and `origin` is as in `raft.replica.digest`.
+    `asks` requests the receiver's digest at that index, once it has applied the entry. `diverged`
+    says that this is the first entry at which the sender differs from the majority, and that it
+    stops serving. `copied` says that the sender's state comes from another node's snapshot, and has
+    not since been confirmed by a majority without the sender, or by all voters.
     """
 
     index: int
@@ -122,7 +121,7 @@ def encode(message: Message, records: bytes = b"", chunk: SnapshotChunk | None =
     """Return the box of `message`, with the records or the chunk that go with it.
 
     Raises:
-        ValueError: a chunk is missing, or there is one that does not belong.
+        ValueError: `message` is an InstallSnapshot, and `chunk` is missing.
     """
     kind = type(message)
     if kind is AppendEntries:
@@ -144,7 +143,7 @@ def encode_append(message: AppendEntries, records: Piece, fragment_bytes: int = 
 
 
 def cut_append(message: AppendEntries, records: Piece, fragment_bytes: int = 0) -> list[Piece]:
-    """Return the same box in pieces; large records are not copied."""
+    """Return the box of `encode_append` as a list of chunks, without copying large records."""
     term, index = b"%d" % message.term, b"%d" % message.prev_log_index
     prev_term, commit = b"%d" % message.prev_log_term, b"%d" % message.leader_commit
     sequence = b"%d" % message.sequence
@@ -158,7 +157,7 @@ def cut_append(message: AppendEntries, records: Piece, fragment_bytes: int = 0) 
 
 
 def encode_fragment(message: AppendEntries, offset_bytes: int, chunk: Piece) -> bytes:
-    """Return the box of one piece of the records of `message`."""
+    """Return the box of one fragment of the records of `message`."""
     head = b"%b%b%b%b" % (
         _FRAGMENT,
         pair(b"term", b"%d" % message.term),
@@ -173,10 +172,10 @@ _KEEPALIVE: Final = pair(b"keepalive", b"True")
 
 
 def encode_keepalive(message: KeepAlive, sequence: int = 0, offset_bytes: int = 0) -> bytes:
-    """Return the box of a keepalive: one that earlier releases take as a mere sign of life.
+    """Encode a keepalive as a box that earlier releases treat as harmless contact.
 
-    A leader's is an empty fragment. If records are partly sent, `sequence` and `offset_bytes` must
-    continue them. A follower's is a refusal with the sequence 0.
+    A leader's keepalive is an empty fragment. If records are partly sent, `sequence` and
+    `offset_bytes` must continue them. A follower's is a failed result with sequence 0.
     """
     if message.leads:
         carrier = AppendEntries(message.term, 0, 0, Entries(1), 0, sequence)
@@ -254,7 +253,7 @@ def _word(flag: bool) -> bytes:
 
 
 def _of_fields(*names: str) -> Callable[[object], list[tuple[bytes, bytes]]]:
-    """Write these fields, each a number or a boolean, in this order."""
+    """Return an encoder for the named integer or boolean fields, in this order."""
     keys = [(name, name.encode()) for name in names]
 
     def pairs(message: object) -> list[tuple[bytes, bytes]]:
@@ -284,15 +283,15 @@ _PAIRS: Final[dict[type, Callable[[object], list[tuple[bytes, bytes]]]]] = {
 def decode(box: Box, before: bytes = b"") -> Parsed:
     """Return the message in `box`, with its records or its chunk.
 
-    `before` are the records that came in fragments, if the box asks for some.
+    `before` holds the records that arrived in fragments, if the box has `fragment_bytes`.
 
     Raises:
-        BadMessage: it is none; the text names the key.
+        BadMessage: the box is not a valid message. The error names the offending key.
     """
     command = box.get(b"_command", b"")
     decoder = (_KEEPALIVES if b"keepalive" in box else _DECODERS).get(command)
     if decoder is None:
-        raise BadMessage(f"no message is called {command[:40]!r}")
+        raise BadMessage(f"unknown message type {command[:40]!r}")
     try:
         return decoder(box, before)
     except KeyError as error:
@@ -326,7 +325,7 @@ def _seconds(box: Box, key: bytes) -> float:
         value = float(text) if len(text) < 40 else -1.0
     except ValueError:
         value = -1.0
-    # A comparison that NaN fails as well.
+    # This comparison also rejects NaN.
     if not 0.0 <= value <= 86400.0:
         raise BadMessage(f"{key.decode()} is {text[:40]!r}, not a time of 0 to 86400 seconds")
     return value
@@ -337,7 +336,7 @@ def _append(box: Box, before: bytes) -> Parsed:
     records = gather(box, b"records")
     expected = _number(box, b"fragment_bytes") if b"fragment_bytes" in box else 0
     if expected != len(before):
-        raise BadMessage(f"fragments of {expected} bytes were promised, {len(before)} came")
+        raise BadMessage(f"expected {expected} bytes of fragments, but received {len(before)}")
     message = AppendEntries(
         _number(box, b"term"),
         index,
@@ -376,10 +375,10 @@ def _snapshot(box: Box, _before: bytes) -> Parsed:
         _boolean(box, b"done"),
     )
     if message.configuration_index > message.last_included_index:
-        # Members that its log has not come to yet would count at once [RULES M1, N1].
+        # A configuration beyond the end of the log would take effect immediately [RULES M1, N1].
         raise BadMessage(
-            f"a snapshot up to {message.last_included_index} has members of "
-            f"{message.configuration_index}, which is behind it"
+            f"a snapshot up to entry {message.last_included_index} has the configuration of the "
+            f"later entry {message.configuration_index}"
         )
     total = box.get(b"total_bytes", b"-1")
     chunk = SnapshotChunk(
@@ -398,7 +397,7 @@ def _snapshot(box: Box, _before: bytes) -> Parsed:
 
 
 def decode_fragment(box: Box) -> Fragment:
-    """Return the fragment in an `AppendFragment` box; raise `BadMessage` if it is none."""
+    """Decode an `AppendFragment` box; raise `BadMessage` if it is malformed."""
     try:
         return Fragment(
             _number(box, b"term"),
@@ -428,7 +427,7 @@ def encode_digest(digest: StateDigest) -> bytes:
 
 
 def decode_digest(box: Box) -> StateDigest:
-    """Return the digest in a `StateDigest` box; raise `BadMessage` if it is none."""
+    """Decode a `StateDigest` box; raise `BadMessage` if it is malformed."""
     content = box.get(b"digest")
     if content is not None and len(content) != STATE_DIGEST_BYTES:
         raise BadMessage(f"StateDigest: digest has {len(content)} bytes, not {STATE_DIGEST_BYTES}")

@@ -341,14 +341,24 @@ MISTAKES = {
     ),
     "no such kind of endpoint": ("tcp:7001:", "tpc:7001:", "", "Unknown endpoint type: 'tpc'"),
     "unknown endpoint argument": ("tcp:7001:interface", "tcp:7001:interfaec", "", "listen.peers: "),
-    "port out of range": ("tcp:7001:", "tcp:70010:", "", "'70010' is no port between 0 and 65535"),
+    "port out of range": (
+        "tcp:7001:",
+        "tcp:70010:",
+        "",
+        "'70010' is not a port between 0 and 65535",
+    ),
     "no port": (
         "tcp:127.0.0.1:7002",
         "tcp:127.0.0.1",
         "",
-        "members[2].peers: 'tcp:127.0.0.1' is no usable address",
+        "members[2].peers: 'tcp:127.0.0.1' is not a valid address",
     ),
-    "no host": ("tcp:127.0.0.1:7002", "7002", "", "members[2].peers: '7002' is no usable address"),
+    "no host": (
+        "tcp:127.0.0.1:7002",
+        "7002",
+        "",
+        "members[2].peers: '7002' is not a valid address",
+    ),
     "syntax": ("[listen]", "[listen", "", "node.toml: line 8: write [listen]"),
     "key twice": (
         'id = "n1"\ncluster',

@@ -71,7 +71,7 @@ async def test_certificates_and_authority_roll_over_under_load(make_cluster, con
     load = Load.on(cluster, connect)
     await load.progress(20)
     for id, other in ((a, b) for a in cluster.nodes for b in cluster.nodes if a != b):
-        await wait_for_log(cluster, id, f"Connected to server {other}")
+        await wait_for_log(cluster, id, f"Connected to node {other}")
     term = (await load.clients[0].status(leader, 20))["term"]
     begun = {id: len(node.log) for id, node in cluster.nodes.items()}
     links = [client._links.kept for client in load.clients]
@@ -80,12 +80,12 @@ async def test_certificates_and_authority_roll_over_under_load(make_cluster, con
         for id, node in cluster.nodes.items():
             start = len(node.log)
             node.signal(signal.SIGHUP)
-            await wait_for_log(cluster, id, "has read its files of TLS again", start)
+            await wait_for_log(cluster, id, "reloaded its TLS certificates", start)
             await load.progress()
         await connect(cluster).write(["set", "new", step], 20)
     assert (await load.clients[0].status(leader, 20))["term"] == term
     assert [client._links.kept for client in load.clients] == links
-    assert not any("to server" in node.log[begun[id] :] for id, node in cluster.nodes.items())
+    assert not any("to node" in node.log[begun[id] :] for id, node in cluster.nodes.items())
     old = Credentials(tmp_path / "old.pem", authorities=tls / "authorities.pem")
     with pytest.raises(PeerRefused, match="unknown authority"):
         await connect(cluster, tls=old, connect_timeout_seconds=20).status(cluster.addresses[0], 20)
@@ -120,7 +120,9 @@ async def test_the_first_release_goes_to_tls_and_back_under_load(make_cluster, c
     load._running = [Deferred.fromCoroutine(load._run("client with TLS", load.clients[0]))]
     await load.progress()
     await each_node(True, False)
-    assert "TLS alone" in await raft("kv", "get", "k", "-e", cluster.addresses[0], fails=True)
+    assert "port requires TLS" in await raft(
+        "kv", "get", "k", "-e", cluster.addresses[0], fails=True
+    )
     await each_node(True, True)
     await each_node(False, False)
     await settled_without_an_error(load)
@@ -150,13 +152,13 @@ async def test_a_node_with_a_wrong_certificate_is_refused_in_words(make_cluster)
     foreign = text.replace("tls/node3", "tls/other").replace('= "demo"', '= "other"')
     await refused("c", foreign, "cluster other, not for demo", "cluster demo, not for other")
     none = re.sub(r"(?m)^(\[tls\]|certificate = .*)$", "", text)
-    await refused("d", none, "does that port speak TLS", "this port takes TLS alone")
-    await refused("e", text, "Connected to server node3", "Connected to server node1")
+    await refused("d", none, "does that port speak TLS", "this port requires TLS")
+    await refused("e", text, "Connected to node node3", "Connected to node node1")
     right.destroy()
     ends_at, name = time.time() + 5, Principal("demo", "peer", "node3")
     write_private(tls / "node3.pem", authority.issue(name, days=5 / 86_400))
     wrong.signal(signal.SIGHUP)
-    await wait_for_log(cluster, "node3", "has read its files of TLS again")
+    await wait_for_log(cluster, "node3", "reloaded its TLS certificates")
     await until(lambda: time.time() > ends_at + 1)
     right.start()
     await wait_for_log(cluster, "node1", "its certificate expired at")

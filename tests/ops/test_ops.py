@@ -412,7 +412,7 @@ async def test_a_taken_port_ends_the_start(
 
 
 def test_plaintext_beyond_this_machine_needs_leave(make_node: Callable[..., RaftService]) -> None:
-    with pytest.raises(BadConfiguration, match="other machines"):
+    with pytest.raises(BadConfiguration, match="other hosts"):
         make_node(http_endpoint="tcp:9001")
 
 

@@ -47,7 +47,7 @@ async def refused_in_the_handshake(nodes, texts, who, cause):
             told := str(await greet_as_peer(await nodes.connect(port, who), "b"))
         )
         assert cause[0] in told
-        await logged(texts, "No TLS with 127.0.0.1", cause[1])
+        await logged(texts, "TLS with 127.0.0.1", cause[1])
         # A parser that was fed the greeting would have refused it, or let it in.
         assert not any("Refused" in text for text in texts)
     with pytest.raises(PeerRefused, match=cause[0]):
@@ -56,7 +56,7 @@ async def refused_in_the_handshake(nodes, texts, who, cause):
 
 async def test_no_certificate_is_refused(nodes, logged_texts):
     """sc-N12."""
-    cause = "requires a certificate", "shows no certificate"
+    cause = "requires a certificate", "presented no certificate"
     await refused_in_the_handshake(nodes, logged_texts, nodes.nameless, cause)
 
 
@@ -71,7 +71,7 @@ async def test_a_certificate_outside_its_dates_is_refused(nodes, logged_texts, d
     """sc-N12, sc-K13: the refusal shows this node's clock."""
     who = nodes.issue("peer/b", from_days=days, days=days + 1)
     await refused_in_the_handshake(nodes, logged_texts, who, [cause] * 2)
-    await logged(logged_texts, "this clock says")
+    await logged(logged_texts, "local clock says")
 
 
 async def refused_by_name(nodes, texts, who, id, cause):
@@ -107,8 +107,8 @@ async def test_a_certificate_of_another_cluster_is_refused(nodes, logged_texts):
 async def test_the_dialled_node_must_be_the_one_that_is_meant(nodes, logged_texts):
     a, b = nodes.start("a"), nodes.start("b")
     a.network.set_peers({"c": address_of(b.peer_port)})
-    await logged(logged_texts, "No connection to server c", "is for b, not for c")
-    await logged(logged_texts, "No TLS with", "does not accept the names in our certificate")
+    await logged(logged_texts, "No connection to node c", "is for b, not for c")
+    await logged(logged_texts, "TLS with", "does not accept the names in our certificate")
 
 
 async def test_a_right_certificate_does_not_stand_for_the_data_directory(nodes):
@@ -121,12 +121,14 @@ async def test_a_right_certificate_does_not_stand_for_the_data_directory(nodes):
 
 
 async def test_plaintext_and_tls_name_each_other(nodes, logged_texts):
-    node = await refused_by_name(nodes, logged_texts, None, "b", "takes TLS alone")
-    assert "TLS alone" in str(await ask(await nodes.connect(node.client_port, None), "Status"))
+    node = await refused_by_name(nodes, logged_texts, None, "b", "port requires TLS")
+    assert "port requires TLS" in str(
+        await ask(await nodes.connect(node.client_port, None), "Status")
+    )
     plain = nodes.start("p", tls=None)
     with pytest.raises(NotAppended, match="does that port speak TLS"):
         await nodes.dial(plain, "admin/x")
-    await logged(logged_texts, "it speaks TLS; [tls] is missing here")
+    await logged(logged_texts, "it uses TLS, but this node has no [tls] section")
 
 
 async def test_plaintext_is_tried_only_if_it_is_allowed_and_never_with_a_token(nodes):
@@ -265,7 +267,7 @@ async def test_a_unix_socket_is_private_and_needs_no_certificate(nodes):
 
 
 def test_an_ssl_endpoint_does_not_pass_for_mutual_tls(nodes):
-    with pytest.raises(BadConfiguration, match=r"asks nobody for a certificate.*\[tls\]"):
+    with pytest.raises(BadConfiguration, match=r"does not require a certificate.*\[tls\]"):
         nodes.start("a", tls=None, client_endpoint="ssl:0:interface=127.0.0.1")
     with pytest.raises(BadConfiguration, match="does not go with"):
         nodes.start("a", http_endpoint="ssl:0:interface=127.0.0.1")

@@ -68,7 +68,7 @@ async def test_a_key_that_others_may_read_is_refused(nodes, mode):
 
 async def test_changed_files_are_found_and_an_end_is_announced(nodes, monkeypatch, logged_texts):
     """sc-U8."""
-    monkeypatch.setattr(node_side, "LOOK_SECONDS", 0.02)
+    monkeypatch.setattr(node_side, "CHECK_INTERVAL_SECONDS", 0.02)
     node = await nodes.alone()
     before = await nodes.dial(node, "reader/x")
     assert not node.status()["tls"]["expires_soon"]

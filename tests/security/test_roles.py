@@ -154,7 +154,7 @@ async def test_the_certificate_of_a_removed_member_is_no_admin(nodes, logged_tex
     await leader.set_configuration([nodes.member(leader)], SECONDS, replace=True)
     assert isinstance(await ask(direct, "Status"), Unauthorized)
     assert isinstance(await ask(passing, "Status", caller="admin/x"), NotAppended)
-    with pytest.raises(PeerRefused, match="no member"):
+    with pytest.raises(PeerRefused, match="not a member"):
         await nodes.dial(leader, name)
 
 

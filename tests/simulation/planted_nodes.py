@@ -228,9 +228,11 @@ def a_lost_connection_is_not_dialled_again(patch: pytest.MonkeyPatch) -> None:
     """After a reset two servers never speak again."""
     from raft.transport.peer.outgoing import PeerLink
 
-    later = PeerLink._later
+    later = PeerLink._redial_later
     patch.setattr(
-        PeerLink, "_later", lambda link, reason: None if " lost" in reason else later(link, reason)
+        PeerLink,
+        "_redial_later",
+        lambda link, reason: None if " lost" in reason else later(link, reason),
     )
 
 

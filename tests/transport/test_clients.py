@@ -628,7 +628,7 @@ async def test_an_answer_that_makes_no_sense_is_an_unknown_outcome(
         server.flush()
     else:
         here.service.held[0](answer)
-    with pytest.raises(errors.OutcomeUnknown, match="makes no sense"):
+    with pytest.raises(errors.OutcomeUnknown, match="is malformed"):
         await wait
     await client.lost
 

@@ -133,7 +133,7 @@ def test_a_printed_address_can_be_pasted_back() -> None:
     "address", ["tcp:x", "tcp:10.0.0.1:7001", "tcp:70000", "nonsense", "gopher:a:b"]
 )
 def test_what_cannot_be_listened_on_is_refused(address: str) -> None:
-    with pytest.raises(BadConfiguration, match="no usable address"):
+    with pytest.raises(BadConfiguration, match="not a valid address"):
         server_endpoint(MemoryReactor(), address)
 
 

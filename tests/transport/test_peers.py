@@ -171,7 +171,7 @@ async def test_set_peers_adds_drops_and_follows_a_changed_address(nodes: Any, un
     assert a.network.send("b", m.TimeoutNow(1))
     await until(lambda: moved.received)
     assert not b.received
-    with pytest.raises(BadConfiguration, match="'nonsense' is no usable address"):
+    with pytest.raises(BadConfiguration, match="'nonsense' is not a valid address"):
         a.network.set_peers({"b": "nonsense"})
     assert a.network.is_connected("b")
 
@@ -182,7 +182,7 @@ async def test_a_name_that_does_not_resolve_is_tried_again(nodes: Any, until: An
     a, b = await nodes("a"), await nodes("b")
     a.network.set_peers({"b": "unix:/nowhere/at/all"})
     (link,) = a.network._links.values()
-    await until(lambda: link._pauses.failures >= 2)
+    await until(lambda: link._backoff.failures >= 2)
     await a.reach(b)
 
 
@@ -193,8 +193,8 @@ async def test_a_peer_that_dials_is_dialled_at_once(nodes: Any, until: Any) -> N
     b = await nodes("b")
     a.network.set_peers({"b": "unix:/nowhere/at/all"})
     (link,) = a.network._links.values()
-    link._pauses.first_seconds = 3600.0
-    await until(lambda: link._pauses.failures)
+    link._backoff.first_seconds = 3600.0
+    await until(lambda: link._backoff.failures)
     link.address = b.address
     b.network.set_peers({"a": a.address})
     await until(lambda: a.network.is_connected("b"))
@@ -223,12 +223,12 @@ async def test_a_new_connection_of_a_server_ends_its_old_one(nodes: Any, until: 
         (evolve(HANDSHAKE, cluster_id=""), "", None),
         (evolve(HANDSHAKE, target="a"), "", None),
         (HANDSHAKE, "b", None),
-        (evolve(HANDSHAKE, version=2), "", "upgrade this server"),
+        (evolve(HANDSHAKE, version=2), "", "upgrade this node"),
         (evolve(HANDSHAKE, cluster_id="other"), "", "belongs to cluster other, this server to cl"),
         (evolve(HANDSHAKE, target="z"), "", "means to reach server z, this is a"),
         (evolve(HANDSHAKE, role="client"), "", "for peers, not for clients"),
-        (evolve(HANDSHAKE, server_id=""), "", "no server id"),
-        (evolve(HANDSHAKE, server_id="a"), "", "as this server does"),
+        (evolve(HANDSHAKE, server_id=""), "", "no node id"),
+        (evolve(HANDSHAKE, server_id="a"), "", "this node's own id"),
         (HANDSHAKE, "c", "it is server b, not c"),
     ],
 )
@@ -667,7 +667,7 @@ async def test_records_past_the_limit_are_refused_by_name(nodes: Any, until: Any
         ("c", "c+1", "this server's cluster c was recovered as c+1 without it"),
         ("c+1", "c", "its cluster c was recovered as c+1 without it"),
         ("c+1", "c+2", "cluster c was recovered as c+1 and as c+2"),
-        ("c+1", "d+1", "it belongs to cluster d+1, this server to c+1"),
+        ("c+1", "d+1", "it belongs to cluster d+1, this node to c+1"),
         ("c+1", "c+1", None),
         ("c+1", "", None),
     ],

@@ -10,7 +10,7 @@ from twisted.internet.testing import StringTransport
 
 from raft.errors import Overloaded, Timeout
 from raft.transport.boxes import encode_box
-from raft.transport.client.protocol import REST_SECONDS, ClientConnection
+from raft.transport.client.protocol import BACKOFF_SECONDS, ClientConnection
 
 
 class Line:
@@ -111,7 +111,7 @@ def test_a_node_that_refuses_a_write_as_too_much_is_left_alone_for_a_moment(line
     # What changes nothing is asked all the same.
     line.connection.read_batch([b"\x01"], 3000).addErrback(lambda _: None)
     assert line.connection.outstanding == 1
-    line.clock.advance(2 * REST_SECONDS)
+    line.clock.advance(2 * BACKOFF_SECONDS)
     assert write() == []
     assert line.connection.outstanding == 2
 

@@ -239,7 +239,9 @@ def test_a_snapshot_whose_members_are_behind_its_end_is_refused() -> None:
         if is_right:
             assert wire.decode(box)[0] == message
         else:
-            with pytest.raises(wire.BadMessage, match=r"up to 5 has members of 6"):
+            with pytest.raises(
+                wire.BadMessage, match=r"entry 5 has the configuration of the later entry 6"
+            ):
                 wire.decode(box)
 
 
@@ -253,7 +255,7 @@ def test_a_digest_of_another_length_is_refused(digest: bytes) -> None:
 
 def test_an_unknown_message_is_refused() -> None:
     """sc-U3."""
-    with pytest.raises(wire.BadMessage, match="no message is called b'Nonsense'"):
+    with pytest.raises(wire.BadMessage, match="unknown message type b'Nonsense'"):
         wire.decode({b"_command": b"Nonsense"})
 
 

@@ -313,7 +313,7 @@ class WriteAheadLog:
             raise StorageDamaged(
                 path,
                 0,
-                (f"the snapshot has term {meta.term}, but its log entry has term {term}; {REMEDY}"),
+                (f"the snapshot says term {meta.term}, the log term {term}; {REMEDY}"),
             )
 
     def _report_saved(self, ticket: int) -> None:

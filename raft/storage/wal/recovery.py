@@ -46,7 +46,7 @@ from raft.storage.wal.writer import LogWriter
 _HEADER = Struct("<IIQQQB")
 REMEDY = (
     "an acknowledged part of the log may be lost: restore the data directory, or remove this "
-    "node from the cluster and add it again with an empty directory"
+    "server from the cluster and add it again with an empty directory"
 )
 
 

@@ -111,7 +111,7 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
     """
     remedy = "restore the file, or remove this node and add it again with an empty directory"
     if len(content) < HEADER.size:
-        raise StorageDamaged(path, 0, f"the segment is truncated within its header; {remedy}")
+        raise StorageDamaged(path, 0, f"the segment is cut short within its header; {remedy}")
     magic, version, checksum, segment_id, found_number, owner, least = HEADER.unpack_from(content)
     if magic != MAGIC or crc32(content[16 : HEADER.size], crc32(content[:12])) != checksum:
         raise StorageDamaged(path, 0, f"the segment's header is damaged; {remedy}")
@@ -124,10 +124,7 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
         raise StorageDamaged(
             path,
             0,
-            (
-                f"the file is named as segment {number}, but its header says {found_number}; "
-                f"{remedy}"
-            ),
+            (f"the file's name says segment {number}, its header {found_number}; {remedy}"),
         )
     if incarnation and owner and owner != incarnation:
         raise StorageDamaged(
@@ -135,7 +132,7 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
         )
     if size_bytes < least:
         raise StorageDamaged(
-            path, size_bytes, f"the segment is truncated: it had {least} bytes; {remedy}"
+            path, size_bytes, f"the segment is cut short: it had {least} bytes; {remedy}"
         )
     return int(segment_id)
 

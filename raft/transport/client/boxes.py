@@ -31,12 +31,13 @@ from raft.transport.boxes import (
 )
 
 ANSWER_BYTES: Final = 64 << 20
-"""The largest response that a client takes."""
+"""The largest response that a client accepts."""
 
 ANSWER_SHARE: Final = 0.95
-"""The node's share of the time left.
+"""The fraction of a request's remaining time that is sent to the node as its timeout.
 
-The rest is for its response: "too late, and not appended" is worth more than no response.
+The rest lets the response arrive. A reply that says "timed out, and not appended" is more useful
+than no reply, which leaves the outcome unknown.
 """
 
 CHANGING_REQUESTS: Final = frozenset(
@@ -53,12 +54,12 @@ INTEGER_KEYS: Final = frozenset(
 
 
 class Results(list[Result]):
-    """The results of a batch, and the state that they belong to, if that was asked for.
+    """The results of a batch, with the index and age of the state if those were requested.
 
     Attributes:
-        last_index: of the last command written, or the last entry that was applied; 0 if the
-            node did not say.
-        age_seconds: of a read, for how long the node has not known its state to be current.
+        last_index: the index of the last command written or, for a read, of the last entry applied;
+            0 if the node did not report it.
+        age_seconds: for a read, how long ago the node last knew its state to be current.
     """
 
     last_index = 0
@@ -77,14 +78,14 @@ def request_box(name: str, arguments: Mapping[str, object]) -> bytes:
 
 
 def response_values(box: Box) -> dict[str, Any]:
-    """Return the values of a response that is no batch; raise `BadValue` for a bad integer."""
+    """Decode the values of a non-batch response; raise `BadValue` for a malformed integer."""
     values: dict[str, Any] = {}
     for key, value in box.items():
         name = key.decode("ascii", "replace")
         if name in TEXT_KEYS:
             values[name] = value.decode("utf-8", "replace")
         elif name in INTEGER_KEYS:
-            values[name] = _whole(value)
+            values[name] = _parse_integer(value)
         elif "." not in name:
             values[name] = gather(box, key)
     return values
@@ -106,10 +107,10 @@ def hello_box(cluster_id: str, pairs: Sequence[tuple[bytes, bytes]] = ()) -> byt
 
 
 def check_hello(version: int, their_cluster: str, cluster_id: str) -> None:
-    """Raise `PeerRefused` unless a client of `cluster_id` may use the node that answered so."""
+    """Raise `PeerRefused` if a node's protocol version or cluster does not suit this client."""
     if version > PROTOCOL_VERSION:
         raise PeerRefused(
-            f"the node speaks version {version} of the protocol and this client only "
+            f"the node speaks version {version} of the protocol, but this client supports only "
             f"{PROTOCOL_VERSION}: upgrade the client"
         )
     if cluster_id and their_cluster and cluster_id != their_cluster:
@@ -122,7 +123,7 @@ def node_timeout_ms(seconds: float) -> int:
 
 
 def read_pairs(terms: ReadTerms) -> bytes:
-    """Return the pairs of a `Read` that state its terms."""
+    """Encode the consistency options of a `Read` as key-value pairs."""
     pairs = pair(b"min_index", b"%d" % terms.min_index)
     if terms.consistency:
         pairs += pair(b"consistency", terms.consistency.encode())
@@ -133,7 +134,7 @@ def read_pairs(terms: ReadTerms) -> bytes:
 
 
 def session_pairs(session: SessionCall) -> bytes:
-    """Return the pairs of a `Write` that place its commands in a session."""
+    """Encode the session id and sequence numbers of a `Write` as key-value pairs."""
     return b"%b%b%b" % (
         pair(b"session", session.id),
         pair(b"first_sequence", b"%d" % session.sequence),
@@ -142,12 +143,12 @@ def session_pairs(session: SessionCall) -> bytes:
 
 
 def opened_session(answer: dict[str, Any]) -> OpenedSession:
-    """Return the session that an answer names."""
+    """Return the session that an `OpenSession` response describes."""
     session, results = answer["session"], answer["results"]
     if len(session) != SESSION_BYTES or results < 1:
-        raise NotAppended("the answer makes no sense: it names no session")
+        raise NotAppended("the response is malformed: it names no session")
     if not 0 < answer["timeout_us"] < NUMBER_END:
-        raise NotAppended("the answer makes no sense: its session lasts for no time there is")
+        raise NotAppended("the response is malformed: the session timeout is out of range")
     seconds = answer["timeout_us"] / 1_000_000
     return OpenedSession(session, seconds, results, answer["results_bytes"])
 
@@ -158,9 +159,9 @@ def results_in(box: Box, count: int) -> Results:
     if len(results) != count:
         raise BadValue(f"{len(results)} results for {count} items")
     if index := box.get(b"index"):
-        results.last_index = _whole(index)
+        results.last_index = _parse_integer(index)
         age_ms = box.get(b"age_ms")
-        results.age_seconds = math.inf if age_ms is None else _whole(age_ms) / 1000
+        results.age_seconds = math.inf if age_ms is None else _parse_integer(age_ms) / 1000
     return results
 
 
@@ -169,15 +170,15 @@ def one_result(box: Box) -> Results:
     return results_in(box, 1)
 
 
-def _whole(text: bytes) -> int:
-    """Return a number of an answer; a huge one would not even be a number of seconds."""
+def _parse_integer(text: bytes) -> int:
+    """Parse a non-negative integer of at most 19 digits, so that it converts to a float."""
     if not text.isdigit() or len(text) > 19:
-        raise BadValue(f"{text[:40]!r} is no whole number")
+        raise BadValue(f"{text[:40]!r} is not a non-negative integer")
     return int(text)
 
 
 def error_in(box: Box) -> RaftError:
-    """Return the error that a box stands for."""
+    """Return the `RaftError` that an AMP error box describes."""
     code = box.get(b"_error_code", b"").decode("utf-8", "replace")
     description = box.get(b"_error_description", b"")
     if box.get(b"_error_code") == b"UNHANDLED":

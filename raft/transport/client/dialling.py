@@ -1,4 +1,4 @@
-"""Connecting to a node: dial, greet, and accept only a node of the right cluster."""
+"""Connecting a client to a node: dial, perform the handshake, and verify the cluster id."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from raft.transport.tls.client_side import TlsDialler
 from raft.transport.tls.session import TlsSession
 
 Early = Callable[[ClientConnection], object] | None
-"""Asks the questions that leave together with the greeting."""
+"""A callback that sends requests together with the handshake, to save a round trip."""
 
 
 def dial(
@@ -38,16 +38,16 @@ def dial(
     tls: TlsDialler | None = None,
     early: Early = None,
 ) -> Deferred[ClientConnection]:
-    """Connect to a node and greet it; cancelling gives up.
+    """Connect to a node and perform the handshake. Cancel the Deferred to abort.
 
-    `address` is an endpoint string or `host:port`. A node of another cluster than `cluster_id`
-    (if it is not empty) refuses. `tls` counts for TCP addresses only.
+    `address` is an endpoint string or `host:port`. If `cluster_id` is not empty, a node of another
+    cluster refuses the connection. `tls` applies only to TCP addresses.
 
     Raises:
         PeerRefused: the node belongs to another cluster or speaks another version; or one side
             does not accept the other's certificate.
-        NotAppended: it cannot be reached within `timeout_seconds`.
-        BadConfiguration: `address` is none.
+        NotAppended: the node cannot be reached within `timeout_seconds`.
+        BadConfiguration: `address` is not a valid address.
     """
     dialled = Deferred.fromCoroutine(
         _dial(reactor, address, timeout_seconds, cluster_id, tls, early)
@@ -83,7 +83,9 @@ async def _dial(
             if not (session.was_hung_up and tls.allow_plaintext):
                 raise
     elif parsed.kind != "unix":
-        raise BadConfiguration(f"{address!r} would not use the credentials; write HOST:PORT")
+        raise BadConfiguration(
+            f"TLS credentials cannot be used with the address {address!r}; write HOST:PORT"
+        )
     return await connect(None, tls.handshake_pairs)
 
 
@@ -104,8 +106,8 @@ async def _connect(
     try:
         await _cancellable(endpoint.connect(factory))
     except (defer.CancelledError, ConnectingCancelledError) as error:
-        # Twisted's own error would mean a node that cannot be reached: the next one would be
-        # dialled.
+        # Report cancellation as such. Twisted's own error would look like an unreachable node, and
+        # the caller would dial the next one.
         raise defer.CancelledError from error
     except Exception as error:
         raise cannot_connect(address, error) from error
@@ -123,7 +125,7 @@ async def _connect(
 
 
 def _cancellable(attempt: Deferred[Any]) -> Deferred[Any]:
-    """Let `attempt` fail with `CancelledError` when it is cancelled.
+    """Wrap `attempt` so that cancelling it always fails with `CancelledError`.
 
     Twisted 24.11 reports a cancelled name lookup as a name that does not exist.
     """
@@ -146,7 +148,7 @@ async def perform_handshake(
     pairs: Sequence[tuple[bytes, bytes]] = (),
     early: Early = None,
 ) -> Handshake:
-    """Greet the other end; raise `PeerRefused` if it is not the right node."""
+    """Send `Hello` and return the node's reply; raise `PeerRefused` if the node does not fit."""
     answered = connection.ask([hello_box(cluster_id, pairs)], read_handshake, False, seconds)
     if early is not None:
         early(connection)

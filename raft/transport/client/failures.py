@@ -17,7 +17,7 @@ def cannot_connect(address: str, cause: BaseException | str) -> NotAppended:
 
 
 def connect_timed_out(address: str, seconds: float) -> NotAppended:
-    """Return the error of a connect, or a handshake, that did not end in time."""
+    """Return the error for a connection attempt or handshake that timed out."""
     return cannot_connect(address, f"no answer within {round(seconds, 2):g} s")
 
 
@@ -28,7 +28,7 @@ def connection_lost(cause: BaseException | str) -> str:
 
 
 def handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bool) -> RaftError:
-    """Return the error of a connection that was made, and failed with `error` in its handshake."""
+    """Return the error for a connection whose handshake failed with `error`."""
     if isinstance(error, PeerRefused):
         return PeerRefused(plain_address(address), *error.args)
     cause = cause_of(error).removeprefix(f"{_LOST}: ")
@@ -36,7 +36,7 @@ def handshake_failed(address: str, error: NotAppended | PeerRefused, has_tls: bo
         cause = "it closed the connection during the handshake"
     if ";" not in cause:
         hint = "does it use TLS" if has_tls else "does it require TLS"
-        cause += f"; is this the port for clients, and {hint}?"
+        cause += f"; is this the client port, and {hint}?"
     return cannot_connect(address, cause)
 
 
@@ -46,14 +46,14 @@ def plain_address(address: str) -> str:
 
 
 def network_cause(cause: BaseException | str) -> str:
-    """Return the operating system's words for an error of a socket or of Twisted."""
+    """Return the operating system's description of a socket error or a Twisted error."""
     if isinstance(cause, str):
         return cause
     if isinstance(cause, socket.gaierror) or type(cause).__name__ == "DNSLookupError":
         return "the host name does not resolve"
     if isinstance(cause, TimeoutError) or type(cause).__name__ == "TimeoutError":
         return "timed out"
-    # The numbers in a subclass from `ssl` are OpenSSL's own.
+    # In the exceptions of `ssl`, `errno` is an OpenSSL code and not an OS error number.
     number = getattr(cause, "errno" if type(cause).__module__ == "builtins" else "osError", None)
     if isinstance(number, int) and number in errno.errorcode:
         text = os.strerror(number)

@@ -56,17 +56,17 @@ from raft.transport.handshake import Handshake
 from raft.transport.overload import is_too_much
 from raft.transport.wire import BadMessage
 
-QUESTION_BYTES: Final = 4 << 20
-"""The largest batch asked in one box, unless the node takes larger commands."""
+REQUEST_BYTES: Final = 4 << 20
+"""The largest batch that is sent in one box, unless the node accepts larger commands."""
 QUEUE_BYTES: Final = 64 << 20
-"""The most bytes that may wait to be sent: above it, questions are refused as `Overloaded`."""
+"""The limit of the send queue in bytes. Beyond it, requests fail with `Overloaded`."""
 GRACE_SECONDS: Final = 0.5
-"""The wait for an answer after a batch's own timeout: the node should report that itself."""
+"""How long the client waits beyond a batch's timeout, so that the node can report it first."""
 UNACKNOWLEDGED_SECONDS: Final = 10.0
-REST_SECONDS: Final = 0.25
-"""After a node refused a write as too much, no other is sent for this time, or up to twice as long.
+BACKOFF_SECONDS: Final = 0.25
+"""The backoff after a node rejects a write as overloaded. Jitter makes it up to twice as long.
 
-The node needs its time for the writes that it has, and refusals would cost it more.
+The node needs its time for the writes that it has accepted, and each rejection costs time too.
 """
 
 _WRITE: Final = pair(b"_command", b"Write")
@@ -75,17 +75,17 @@ _WAIT: Final = pair(b"_command", b"Wait")
 
 
 def response_in(command: type[Question], box: Box) -> dict[str, Any]:
-    """Return the values of an answer, by the declaration of its question."""
+    """Parse a response box according to the declaration of `command`."""
     values: dict[str, Any] = command.parseResponse(amp.AmpBox(box), None)  # type: ignore[no-untyped-call]
     return values
 
 
 @define
-class _Asked:
-    """A question without an answer yet.
+class _PendingRequest:
+    """A request that is waiting for its response.
 
-    `begins` is the place of its box in the stream of all posted bytes: once more than that was
-    written, it may have been sent.
+    `begins` is the offset of its box in the connection's output stream. Once more bytes than that
+    have been written, the node may have received the request.
     """
 
     answered: Deferred[Any]
@@ -98,25 +98,25 @@ class _Asked:
 
 
 class ClientConnection(BoxConnection):
-    """A connection to one node. Questions of one turn leave in one write.
+    """A client's connection to one node. The requests of one reactor turn are sent in one write.
 
-    All errors are `RaftError`s. A connection that breaks ends what was written with
-    `OutcomeUnknown` if it might have been sent and `NotAppended` if not; questions that
-    change nothing always end with `NotAppended`.
+    All errors are `RaftError`s. When the connection breaks, a write fails with `OutcomeUnknown` if
+    it may have been sent, and with `NotAppended` otherwise. Requests that change nothing always
+    fail with `NotAppended`.
 
     Attributes:
-        greeting: the node's greeting in the handshake; None if there was none.
-        lost: fires with a text when the connection is gone; never fails.
-        connected: whether questions can be asked, as `is_open`.
-        rests: whether no write is sent for a moment after one was refused as too much. False if
-            many clients share the connection: they rest themselves, each by its own timeout.
+        handshake: the node's reply to `Hello`, or None if there was no handshake.
+        lost: fires with the reason when the connection is lost; it never fails.
+        connected: whether requests can be sent, like `is_open`.
+        rests: whether the connection backs off from writes after the node reported overload. It is
+            False if many clients share the connection, because each backs off by itself.
     """
 
     rests = True
     caller_pair = b""
-    """Names the caller in each box, on a connection that passes questions on."""
+    """The encoded `caller` key that is added to each box, if the connection forwards requests."""
     gathers = False
-    """Set while questions are asked and `flush` follows at once."""
+    """True while the caller queues several requests and will call `flush` itself."""
 
     def __init__(self, reactor: Any) -> None:
         """Wait for a transport; `dial` makes and connects it."""
@@ -125,40 +125,40 @@ class ClientConnection(BoxConnection):
         self.handshake: Handshake | None = None
         self.lost: Deferred[str] = Deferred()
         self._reactor = reactor
-        self._asked: dict[bytes, _Asked] = {}
+        self._asked: dict[bytes, _PendingRequest] = {}
         self.early: dict[type[Question], Deferred[Any]] = {}
-        """Questions that left with the greeting: the next `call` of each gets that answer."""
+        """Requests that were sent with the handshake. The next `call` of each gets its response."""
         self._count = 0
         self._flush_call: Any = None
         self._timer: Any = None
         self._timer_at = math.inf
-        self._rests_until = 0.0
-        # The pair of the last timeout: as a rule a client has only one.
+        self._backoff_until = 0.0
+        # The last timeout and its encoded pair, cached because a client usually has only one.
         self._limit: tuple[int | None, bytes] = None, b""
 
     @property
     def outstanding(self) -> int:
-        """The number of questions without an answer."""
+        """The number of requests in flight."""
         return len(self._asked)
 
     def connectionMade(self) -> None:
-        """Let the kernel find a node that lost its power: it acknowledges nothing."""
+        """Set a TCP timeout, so that the kernel detects a node whose host has lost power."""
         super().connectionMade()
         self.give_up_unacknowledged(UNACKNOWLEDGED_SECONDS)
 
-    # -- Asking ----------------------------------------------------------------------------
+    # -- Requests --------------------------------------------------------------------------
 
     def call(
         self, command: type[Question], timeout_seconds: float = 5.0, **arguments: Any
     ) -> Deferred[dict[str, Any]]:
-        """Ask any question of `raft.transport.commands`, by its declaration.
+        """Send any request that `raft.transport.commands` declares; fire with its response.
 
-        After `timeout_seconds`, or when cancelled, the question is forgotten: a late answer
-        is dropped. After the timeout it fails with `Timeout`; cancelling does not undo it.
+        After `timeout_seconds` the request fails with `Timeout`. A response that arrives after the
+        timeout, or after cancellation, is dropped. Cancelling does not undo the request.
 
         Raises:
             BadCommand: the arguments do not fit the declaration.
-            RaftError: the node's answer.
+            RaftError: the node responded with an error.
         """
         if command in self.early:
             return self.early.pop(command)
@@ -183,15 +183,15 @@ class ClientConnection(BoxConnection):
     ) -> Deferred[Results]:
         """Write encoded commands; fires with a result or a `RaftError` for each, in order.
 
-        They are appended in the order of all writes on this connection. `timeout_ms` is
-        the time in which the node may append them. `with_index` asks for the `last_index`.
-        With `session` they have the numbers from `session.sequence` on, and may be sent
-        again with the same ones.
+        Writes on one connection are appended in the order in which they were sent. The node may
+        append them within `timeout_ms`. `with_index` requests `last_index` in the results. With
+        `session`, the commands are numbered from `session.sequence` on, and may be retried with the
+        same numbers.
 
         Raises:
-            OutcomeUnknown: the connection broke, or the answer made no sense.
-            Timeout: there was no answer in time; the outcome is unknown.
-            RaftError: the node's answer to the whole batch, `NotLeader` above all.
+            OutcomeUnknown: the connection broke, or the response was malformed.
+            Timeout: no response arrived in time, so the outcome is unknown.
+            RaftError: the node rejected the whole batch, most often with `NotLeader`.
         """
         word = pair(b"with_index", b"True") if with_index else b""
         if session is not None:
@@ -201,8 +201,8 @@ class ClientConnection(BoxConnection):
     def open_session(self, nonce: bytes, timeout_ms: int) -> Deferred[OpenedSession]:
         """Open a session; `nonce` is 8 random bytes.
 
-        Asking again is safe: it opens another session, and the unused one expires.
-        Fails as `call` does, and with `NotLeader` above all.
+        Retrying is safe: it opens another session, and the unused one expires. It fails as `call`
+        does, most often with `NotLeader`.
         """
         asked = self.call(
             commands.OpenSession,
@@ -213,17 +213,17 @@ class ClientConnection(BoxConnection):
         return asked.addCallback(opened_session)
 
     def keep_sessions(self, sessions: Sequence[bytes], timeout_ms: int) -> Deferred[list[bool]]:
-        """Keep sessions that are not used; fires with whether each of them is there.
+        """Keep idle sessions alive; fire with a list that says whether each one exists.
 
-        At most 1,000 of them. Asking again is safe.
+        A request may name at most 1,000 sessions. Retrying is safe.
         """
-        return self._ask_of_sessions(commands.KeepSessions, sessions, timeout_ms)
+        return self._request_for_sessions(commands.KeepSessions, sessions, timeout_ms)
 
     def close_sessions(self, sessions: Sequence[bytes], timeout_ms: int) -> Deferred[list[bool]]:
-        """End sessions; fires with whether each of them was there. Asking again is safe."""
-        return self._ask_of_sessions(commands.CloseSessions, sessions, timeout_ms)
+        """Close sessions; fire with a list that says whether each existed. Retrying is safe."""
+        return self._request_for_sessions(commands.CloseSessions, sessions, timeout_ms)
 
-    def _ask_of_sessions(
+    def _request_for_sessions(
         self, request: type[Question], sessions: Sequence[bytes], timeout_ms: int
     ) -> Deferred[list[bool]]:
         count = len(sessions)
@@ -232,9 +232,11 @@ class ClientConnection(BoxConnection):
             try:
                 present = unpack_present(answer["present"])
             except BadValue as error:
-                raise NotAppended(f"the answer makes no sense: {error}") from error
+                raise NotAppended(f"the response is malformed: {error}") from error
             if len(present) != count:
-                raise NotAppended(f"the node told of {len(present)} sessions, not of {count}")
+                raise NotAppended(
+                    f"the node reported on {len(present)} sessions instead of {count}"
+                )
             return present
 
         asked = self.call(
@@ -250,24 +252,25 @@ class ClientConnection(BoxConnection):
     ) -> Deferred[Results]:
         """Read encoded queries; fires with a result or a `RaftError` for each, in order.
 
-        With `terms` the results also tell their state.
+        With `terms`, the results also carry the index and age of the state that was read.
 
         Raises:
             NotAppended: the connection broke; reading again is safe.
-            Timeout: there was no answer in time.
-            RaftError: the node's answer to the whole batch.
+            Timeout: no response arrived in time.
+            RaftError: the node rejected the whole batch.
         """
         word = read_pairs(terms) if terms is not None else b""
         return self._batch(_READ, b"queries", queries, timeout_ms, word)
 
     def wait(self, query: bytes, timeout_ms: int, min_index: int = 0) -> Deferred[Results]:
-        """Let the node hold an encoded query until it has an answer; fails as `read_batch` does."""
-        if len(query) > QUESTION_BYTES:
-            return defer.fail(CommandTooLarge(len(query), QUESTION_BYTES))
+        """Send a query that the node holds until it has a result; fails as `read_batch` does."""
+        if len(query) > REQUEST_BYTES:
+            return defer.fail(CommandTooLarge(len(query), REQUEST_BYTES))
         head = _WAIT + pair(b"timeout_ms", b"%d" % timeout_ms)
         if min_index:
             head += pair(b"min_index", b"%d" % min_index)
-        # Whole seconds: each time that the timer fires, it looks at all of thousands of questions.
+        # Round up to whole seconds, because each firing of the timer scans all pending requests,
+        # and there can be thousands.
         now = self._reactor.seconds()
         seconds = math.ceil(now + timeout_ms / 1000 + 2 * GRACE_SECONDS) - now
         return self.ask(cut_box(head, b"query", query), one_result, False, seconds)
@@ -275,14 +278,14 @@ class ClientConnection(BoxConnection):
     def _batch(
         self, head: bytes, key: bytes, items: Sequence[bytes], timeout_ms: int, word: bytes
     ) -> Deferred[Results]:
-        if head is _WRITE and self._rests_until and self._is_resting():
-            return defer.fail(Overloaded("the node has just refused a write as too much"))
+        if head is _WRITE and self._backoff_until and self._is_backing_off():
+            return defer.fail(Overloaded("backing off, because the node has just rejected a write"))
         packed = pack_commands(items)
-        if len(packed) > QUESTION_BYTES + 16:
-            # A node that does not tell its limit is of an older release.
-            told = self.handshake.command_bytes if self.handshake is not None else 0
-            if len(packed) > max(told, QUESTION_BYTES) + 16:
-                return defer.fail(CommandTooLarge(len(packed), told or QUESTION_BYTES))
+        if len(packed) > REQUEST_BYTES + 16:
+            # A node of an older release does not report its limit.
+            node_limit = self.handshake.command_bytes if self.handshake is not None else 0
+            if len(packed) > max(node_limit, REQUEST_BYTES) + 16:
+                return defer.fail(CommandTooLarge(len(packed), node_limit or REQUEST_BYTES))
         count = len(items)
         if timeout_ms != self._limit[0]:
             self._limit = timeout_ms, pair(b"timeout_ms", b"%d" % timeout_ms)
@@ -303,25 +306,27 @@ class ClientConnection(BoxConnection):
         timeout_seconds: float,
         writes: bool = False,
     ) -> Deferred[Any]:
-        """Send the box `body`, without its tag; fires with the result of `read` for the answer.
+        """Tag and send the box `body`; fire with the result of calling `read` on the response.
 
-        The box comes in pieces, as `cut_box` makes them.
+        `body` is a list of chunks, as `cut_box` returns it.
 
-        `changes` tells whether the outcome is unknown without an answer, `writes` whether
-        these are commands, of which there may be too many.
+        `changes` means that the outcome is unknown if no response arrives. `writes` means that the
+        box holds commands, so an `Overloaded` response starts a backoff.
         """
         if not self.is_open:
             return defer.fail(NotAppended("the connection is closed"))
         size_bytes = len(body[0]) if len(body) == 1 else sum(map(len, body))
         if is_too_much(self.queued_bytes, size_bytes, QUEUE_BYTES):
-            return defer.fail(Overloaded("the node does not take what this client sends"))
+            return defer.fail(
+                Overloaded("the send queue is full, because the node reads too slowly")
+            )
         self._count += 1
         tag = b"%x" % self._count
         answered: Deferred[Any] = Deferred(lambda _: self._drop(tag))
         begins = self.written_bytes + self.queued_bytes
         now = self._reactor.seconds()
         deadline = now + timeout_seconds
-        self._asked[tag] = _Asked(
+        self._asked[tag] = _PendingRequest(
             answered, read, changes, begins, deadline, timeout_seconds, writes
         )
         if deadline < self._timer_at:
@@ -337,10 +342,10 @@ class ClientConnection(BoxConnection):
         self._flush_call = None
         self.flush()
 
-    # -- Answers ---------------------------------------------------------------------------
+    # -- Responses -------------------------------------------------------------------------
 
     def box_received(self, box: Box) -> None:
-        """Take one answer; drop it if its question is forgotten."""
+        """Deliver a response, or drop it if its request has timed out or been cancelled."""
         tag = box.get(b"_answer")
         if tag is not None:
             asked = self._asked.pop(tag, None)
@@ -349,29 +354,29 @@ class ClientConnection(BoxConnection):
             return
         tag = box.get(b"_error")
         if tag is None:
-            raise BadMessage("a box that is no answer")
+            raise BadMessage("received a box that is not a response")
         asked = self._asked.pop(tag, None)
         if asked is not None:
             error = error_in(box)
             if asked.writes and self.rests and isinstance(error, Overloaded):
-                self._rest()
+                self._back_off()
             asked.answered.errback(error)
 
-    def _rest(self) -> None:
-        # Each connection rests for another time, or their writes would come back as one wave.
-        seconds = REST_SECONDS * (1 + self._count % 8 / 8)
-        self._rests_until = self._reactor.seconds() + seconds
+    def _back_off(self) -> None:
+        # Vary the backoff between connections, so that their retries do not arrive together.
+        seconds = BACKOFF_SECONDS * (1 + self._count % 8 / 8)
+        self._backoff_until = self._reactor.seconds() + seconds
 
-    def _is_resting(self) -> bool:
-        return bool(self._reactor.seconds() < self._rests_until)
+    def _is_backing_off(self) -> bool:
+        return bool(self._reactor.seconds() < self._backoff_until)
 
-    def _answer(self, asked: _Asked, box: Box) -> None:
+    def _answer(self, asked: _PendingRequest, box: Box) -> None:
         try:
             value = asked.read(box)
         except (KeyError, ValueError, TypeError) as error:
             kind = OutcomeUnknown if asked.changes else NotAppended
-            asked.answered.errback(kind(f"the answer makes no sense: {error}"))
-            raise BadMessage(f"an answer that makes no sense: {error}") from error
+            asked.answered.errback(kind(f"the response is malformed: {error}"))
+            raise BadMessage(f"received an invalid response: {error}") from error
         asked.answered.callback(value)
 
     def _drop(self, tag: bytes) -> None:
@@ -380,7 +385,7 @@ class ClientConnection(BoxConnection):
     # -- Time ------------------------------------------------------------------------------
 
     def _arm(self, deadline: float, now: float) -> None:
-        """Let the only timer fire at `deadline`."""
+        """Schedule the connection's single timer for `deadline`."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = deadline
@@ -388,12 +393,12 @@ class ClientConnection(BoxConnection):
         self._timer = self._reactor.callLater(max(0.0, deadline - now), self._expire)
 
     def _expire(self) -> None:
-        """End the questions that are due; most are answered long before, and need no timer."""
+        """Fail the requests whose deadline has passed, and schedule the timer for the next one."""
         now = self._reactor.seconds()
         self._timer, self._timer_at = None, math.inf
         for tag, asked in list(self._asked.items()):
             if asked.deadline <= now and self._asked.pop(tag, None) is not None:
-                # If the transport takes nothing, the question is written once it does again.
+                # A request that is still queued will be sent later, so it may yet take effect.
                 text = f"the node did not answer within {round(asked.timeout_seconds, 2):g} s"
                 asked.answered.errback(Timeout(asked.changes, text))
         nearest = min((asked.deadline for asked in self._asked.values()), default=math.inf)
@@ -403,7 +408,7 @@ class ClientConnection(BoxConnection):
     # -- Ending ----------------------------------------------------------------------------
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """End all questions, then fire `lost`."""
+        """Fail all pending requests, then fire `lost`."""
         super().connectionLost(reason)
         self.connected = 0
         if self._flush_call is not None:
@@ -423,12 +428,12 @@ class ClientConnection(BoxConnection):
         self.lost.callback(text)
 
     def close(self) -> None:
-        """Close the connection; all open questions fail."""
+        """Close the connection. All pending requests fail."""
         if not self.is_open:
             return
         self.finish("closed by this side")
         if self.is_paused:
-            # The other side reads nothing: there is nothing to wait for.
+            # The node is not reading, so a graceful close would never finish.
             self._abort()
         self.is_open = False
         self.connected = 0

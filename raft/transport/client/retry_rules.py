@@ -1,8 +1,9 @@
-"""Retry rules: what an error says of the copy that was sent, and whether to send another.
+"""Retry rules: what an error implies about one attempt of a command, and whether to retry.
 
-Within a session any command may be sent again: it takes effect once. An error may be the command's
-answer, or the copy is certainly not in the log, or it may be in it. These differ because a session
-that is gone takes its memory with it, and a caller at its timeout wants to know the outcome.
+Within a session any command may be retried, because it is applied exactly once. An error is either
+the command's final result, or means that the attempt is certainly not in the log, or that it may
+be. The last two differ because an expired session can no longer detect duplicates, and because a
+caller whose timeout expires needs to know whether the command may have been applied.
 """
 
 from __future__ import annotations
@@ -25,20 +26,20 @@ from raft.errors import (
 
 
 class Meaning(Enum):
-    """The fate of a session's command after an error."""
+    """What an error implies for a command that was sent in a session."""
 
     FINAL = auto()
-    """The error is the command's answer."""
+    """The error is the command's final result."""
     AGAIN = auto()
-    """This copy is certainly not in the log; send it again."""
+    """This attempt is certainly not in the log; retry."""
     DOUBT = auto()
-    """This copy may be in the log; send it again."""
+    """This attempt may be in the log; retry."""
     ENDED = auto()
-    """The session is gone; this copy was not executed."""
+    """The session has expired, and this attempt was not applied."""
 
 
 def meaning(error: BaseException) -> Meaning:
-    """Return the meaning of `error`; an unforeseen one promises nothing."""
+    """Classify `error`. An unexpected error counts as an unknown outcome."""
     match error:
         case SessionExpired():
             return Meaning.ENDED
@@ -53,9 +54,9 @@ def meaning(error: BaseException) -> Meaning:
 
 
 def outcome(error: BaseException, in_doubt: bool) -> BaseException:
-    """Return the error of the commands in a box that was refused as a whole.
+    """Return the error to report for commands whose whole batch was rejected with `error`.
 
-    If the box was sent before, its commands may have been carried out then.
+    If `in_doubt`, an earlier attempt may have been applied, so the outcome is unknown.
     """
     if not in_doubt:
         return error
@@ -67,14 +68,14 @@ def outcome(error: BaseException, in_doubt: bool) -> BaseException:
 
 
 def final_error(error: RaftError, in_doubt: bool) -> BaseException | None:
-    """Return the outcome of a session's command after `error`; None if it is to be sent again.
+    """Return the error to report for a session's command, or None if it should be retried.
 
-    `in_doubt` says whether an earlier copy may be in the log. The outcome `SessionExpired` means
-    that no copy was applied, so the command may take a number of the next session.
+    `in_doubt` says whether an earlier attempt may be in the log. A result of `SessionExpired` means
+    that no attempt was applied, so the command may be sent again in a new session.
     """
     if meaning(error) in (Meaning.AGAIN, Meaning.DOUBT):
         return None
-    # These come from the state machine or the session's memory, so they hold for every copy.
+    # These come from the state machine or the session table, so they hold for every attempt.
     if isinstance(error, CommandError | CommandFailed | StaleSequence | ResultDropped):
         return error
     return outcome(error, in_doubt)

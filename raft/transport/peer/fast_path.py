@@ -1,7 +1,8 @@
-"""The fast path for a read that holds one steady-state message: one expression parses it.
+"""The fast path that parses a socket read of one steady-state message with a single regex.
 
-These are the boxes of `wire.cut_append` and of an acknowledgement, with their keys in our order.
-All other bytes go to the parser of boxes, which makes the same messages of these.
+It matches an `AppendEntries` as `wire.cut_append` encodes it, and a successful result, with the
+keys in the order that this library writes. All other input goes to the general box parser, which
+would produce the same messages.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ _match_result: Final = re.compile(
 
 
 def lone_message(octets: bytes) -> tuple[AppendEntries | AppendEntriesResult, bytes] | None:
-    """Return the message and its records if `octets` are one such box, and nothing else."""
+    """Return the message and its records if `octets` are exactly one such box, or else None."""
     if found := _match_result(octets):
         term, match, sequence, last = map(int, found.group(1, 2, 3, 4))
         promise = float(found[5] or 0)

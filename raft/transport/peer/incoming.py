@@ -42,7 +42,7 @@ class Assembly:
     term: int = 0
     sequence: int = 0
     _content: bytearray = field(factory=bytearray)
-    """All of it in one piece: a peer that cuts its message into crumbs costs no more than that."""
+    """One buffer for all fragments, so that many tiny ones use no more memory than a large one."""
 
     @property
     def size_bytes(self) -> int:
@@ -50,7 +50,7 @@ class Assembly:
         return len(self._content)
 
     def add(self, fragment: wire.Fragment, limit_bytes: int) -> None:
-        """Add the next fragment; raise `BadMessage` if it does not follow or is too much."""
+        """Append a fragment; raise `BadMessage` if it is out of order or exceeds the limit."""
         if fragment.offset_bytes == 0:
             self.clear()
             self.term, self.sequence = fragment.term, fragment.sequence
@@ -62,28 +62,28 @@ class Assembly:
                 f"{self.size_bytes} bytes of message {self.sequence}"
             )
         if self.size_bytes + len(fragment.chunk) > limit_bytes:
-            raise wire.BadMessage(f"fragments of more than {limit_bytes} bytes")
+            raise wire.BadMessage(f"the fragments of a message exceed {limit_bytes} bytes")
         self._content += fragment.chunk
 
     def take(self, box: Box) -> bytes:
-        """Return the fragments before the rest in `box`, and forget them."""
+        """Return and clear the fragments that precede the final `box` of their message."""
         if (box.get(b"term"), box.get(b"sequence")) != (
             b"%d" % self.term,
             b"%d" % self.sequence,
         ):
-            raise wire.BadMessage("fragments of another message came before")
+            raise wire.BadMessage("the preceding fragments belong to another message")
         before = bytes(self._content)
         self.clear()
         return before
 
     def clear(self) -> None:
-        """Drop all."""
+        """Discard the fragments received so far."""
         self._content = bytearray()
 
 
 @frozen
 class IncomingHooks:
-    """The network's part in an incoming connection."""
+    """The callbacks and limits that the peer network gives to each incoming connection."""
 
     identity: Callable[[], Identity]
     handshake_received: Callable[[Incoming], object]
@@ -93,18 +93,18 @@ class IncomingHooks:
 
 
 class Incoming(BoxConnection):
-    """Takes nothing before the greeting, and then knows the sender of each message.
+    """A connection that a peer dialled. It requires a handshake, and then receives messages.
 
     Attributes:
-        speaker: the peer's id once it has greeted, else empty.
-        greeting: the peer's, once it was let in.
+        speaker: the peer's id after the handshake, and empty before.
+        handshake: the peer's handshake, once it has been accepted.
         keepalive_received: called with the peer's id at each of its keepalives.
     """
 
     def __init__(
         self, hooks: IncomingHooks, counters: Counters, tls: NodeTls | None = None
     ) -> None:
-        """Wait for the greeting."""
+        """Wait for the peer's handshake."""
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.handshake: Handshake | None = None
         self.keepalive_received: Callable[[str], object] = lambda _sender: None
@@ -117,7 +117,7 @@ class Incoming(BoxConnection):
             self.expect_tls(tls.peer_session, tls.turns)
 
     def dataReceived(self, data: bytes) -> None:
-        """Hand a lone ordinary message on at once; parse everything else."""
+        """Deliver a single steady-state message on the fast path; parse anything else normally."""
         is_plain = self.has_handshake and self.parser.is_between_boxes and not self._reads_much
         if is_plain and (lone := lone_message(data)):
             self._receive_alone(self.speaker, *lone, None)
@@ -125,12 +125,14 @@ class Incoming(BoxConnection):
             super().dataReceived(data)
 
     def box_received(self, box: Box) -> None:
-        """Hand a message on, with its sender; a fragment counts as contact."""
+        """Deliver a message with its sender's id. A fragment counts as contact with the sender."""
         if not self.has_handshake:
             self._handle_handshake(box)
             return
         if b"_ask" in box:
-            raise wire.BadMessage("a question where only messages are taken")
+            raise wire.BadMessage(
+                "received a request, but the peer port accepts only one-way messages"
+            )
         command = box.get(b"_command")
         if command == b"AppendFragment" and b"keepalive" not in box:
             fragment = wire.decode_fragment(box)
@@ -152,18 +154,19 @@ class Incoming(BoxConnection):
     def _handle_handshake(self, box: Box) -> None:
         ask = box.get(b"_ask", b"")
         if box.get(b"_command") != b"Hello" or not ask:
-            raise wire.BadMessage("something else than a greeting came first")
+            raise wire.BadMessage("the first message was not a handshake")
         handshake = read_handshake(box)
-        # First of all: the hooks act on what a greeting says, even if they refuse it.
-        if (unproven := self._unproven(handshake)) is not None:
+        # Authenticate first, because the hooks act on a handshake even when they reject it.
+        if (unproven := self._authentication_failure(handshake)) is not None:
             self._refuse(ask, handshake, unproven, False)
             return
-        objected = rejection_reason(self._hooks.identity(), handshake, "peer")
-        if objected is not None:
+        mismatch = rejection_reason(self._hooks.identity(), handshake, "peer")
+        if mismatch is not None:
             self._hooks.events.foreign_node_refused(handshake)
-        reason = objected or self._hooks.handshakes.rejection(handshake)
+        reason = mismatch or self._hooks.handshakes.rejection(handshake)
         if reason is not None:
-            # Tell it also if another cluster's id came from a line that was edited in its file.
+            # Report a stale directory even if the cluster ids differ, which may only be due to an
+            # edit of the peer's configuration file.
             self._refuse(ask, handshake, reason, self._hooks.handshakes.is_outlived(handshake))
             return
         self.has_handshake = True
@@ -175,8 +178,8 @@ class Incoming(BoxConnection):
         self.flush()
         self._hooks.handshake_received(self)
 
-    def _unproven(self, handshake: Handshake) -> str | None:
-        """Return why the speaker may be another than it says, or None [SECURITY 5]."""
+    def _authentication_failure(self, handshake: Handshake) -> str | None:
+        """Return why the peer's claimed id is not authenticated, or None [SECURITY 5]."""
         node_tls = self._node_tls
         if node_tls is None:
             return None

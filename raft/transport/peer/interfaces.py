@@ -13,52 +13,55 @@ class IHandshakePolicy(Interface):
     """Decides what a node says in a handshake, and whom it accepts."""
 
     def describe(identity: Identity) -> Identity:
-        """Return `identity` with the node's present term and standing."""
+        """Return `identity` updated with the node's current term and membership."""
 
     def rejection(handshake: Handshake) -> str | None:
-        """Return why a peer whose cluster and version fit is refused; None accepts it."""
+        """Return why to reject a peer of the right cluster and version, or None to accept it."""
 
     def excluded_index(handshake: Handshake) -> int:
         """Return the index of the committed configuration without that peer, or 0."""
 
     def is_outlived(handshake: Handshake) -> bool:
-        """Tell whether a refused peer is to learn that its cluster lives without it."""
+        """Return whether a rejected peer should be told that its data directory is stale."""
 
     def is_member(id: str) -> bool:
-        """Tell whether a server is a member. Others make room when connections are scarce."""
+        """Return whether `id` is a member.
+
+        At the connection limit, non-members are closed first.
+        """
 
 
 class IPeerEvents(Interface):
-    """Takes what happens on the peer network. No method may raise."""
+    """Receives the events of the peer network. No method may raise."""
 
     def receive(sender: str, message: Message, records: bytes, chunk: SnapshotChunk | None) -> None:
-        """Take a message. The entries of an AppendEntries are in `records`, not yet verified."""
+        """Handle a message. The entries of an AppendEntries are in `records`, not yet verified."""
 
     def receive_alone(
         sender: str, message: Message, records: bytes, chunk: SnapshotChunk | None
     ) -> None:
-        """Take a steady-state message that was read alone: the fast path of `receive`."""
+        """Handle a steady-state message that was read alone. This is the fast path of `receive`."""
 
     def fragment_received(sender: str, term: int) -> None:
-        """Take a part of a message that is still arriving; it counts as hearing that leader."""
+        """Handle a fragment of an incomplete message. It counts as contact with that leader."""
 
     def digest_received(sender: str, digest: StateDigest) -> None:
-        """Take the digest of another node's state."""
+        """Handle the digest of another node's state."""
 
     def report_received(sender: str, content: bytes) -> None:
-        """Take another node's report of its health."""
+        """Handle another node's health report."""
 
     def connected(peer: str) -> None:
-        """Learn that messages can be sent to a peer."""
+        """Handle a new connection over which messages can be sent to `peer`."""
 
     def disconnected(peer: str) -> None:
-        """Learn that they no longer can; the last ones may be lost."""
+        """Handle the loss of the connection to `peer`. The last messages sent may be lost."""
 
     def down(peer: str) -> None:
-        """Learn that a peer has no connection left, and that its host refuses a new one."""
+        """Handle a peer that is down: it has no connection left, and its host refuses new ones."""
 
     def foreign_node_refused(handshake: Handshake) -> None:
-        """Learn that a node of another cluster was refused."""
+        """Handle the rejection of a node whose cluster, protocol version or id does not match."""
 
     def outlived(peer: str) -> None:
-        """Learn from a peer that this node's cluster lives without it."""
+        """Handle a peer's report that this node's data directory is stale."""

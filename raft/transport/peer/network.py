@@ -1,8 +1,8 @@
 """The peer network: one connection to every other node, and the messages from theirs.
 
-Each server dials each peer and sends all its messages, requests and results, over the
-connection that it dialled; the others' messages arrive over the connections that they dialled. So a
-connection carries one direction, and only its sender opens and closes it.
+Each node dials every peer, and sends all its messages, both requests and results, over the
+connection that it dialled. It receives messages over the connections that its peers dialled. So
+each connection carries messages in one direction, and the sender is responsible for opening it.
 """
 
 from __future__ import annotations
@@ -36,21 +36,22 @@ __all__ = ["Handshake", "Identity", "PeerLimits", "PeerNetwork", "SnapshotChunk"
 
 @frozen
 class PeerLimits:
-    """Bounds of the traffic between servers; times in seconds, sizes in bytes.
+    """Limits on the traffic between nodes. Times are in seconds, and sizes in bytes.
 
     Attributes:
-        message_bytes: the largest records of one AppendEntries, in all its fragments.
+        message_bytes: the maximum size of the records of one AppendEntries, over all its fragments.
         queue_bytes: the most bytes that may wait for one peer before messages to it are dropped.
-        connect_seconds: how long a connect may take, with the look-up of the name.
-        handshake_seconds: how long the handshake may take, on either side. A peer may lose its
-            power between the question and its answer.
+        connect_seconds: how long a connect may take, including name resolution.
+        handshake_seconds: how long the handshake may take, on either side. A peer may lose power
+            between the request and its response.
         box_seconds: how long one box may take to arrive.
-        stall_seconds: after this time without a byte taken, a connection is closed.
-        unacknowledged_seconds: the same without an acknowledgement by the other computer.
+        stall_seconds: a connection is closed if the peer reads nothing for this long.
+        unacknowledged_seconds: a connection is closed if the peer's host sends no TCP
+            acknowledgement for this long.
         redial_seconds: the longest wait between two dials.
-        unauthenticated: connections that may wait for their handshake at one time; the
-            oldest goes when one more arrives.
-        connections: accepted connections in all.
+        unauthenticated: how many connections may wait for their handshake at once. The oldest is
+            closed when another arrives.
+        connections: the maximum number of incoming connections.
     """
 
     message_bytes: int = 16 << 20
@@ -66,17 +67,17 @@ class PeerLimits:
 
     @property
     def tick_seconds(self) -> float:
-        """The interval of the checks: a part of the shortest time limit."""
+        """The interval between timeout checks, a fraction of the shortest timeout."""
         return min(1.0, min(self.handshake_seconds, self.box_seconds, self.stall_seconds) / 4)
 
 
 class PeerNetwork:
-    """All connections of one server with its peers.
+    """All connections between one node and its peers.
 
     Everything is called in the reactor's thread.
 
     Attributes:
-        identity: this server's identity; replace it when the cluster id becomes known.
+        identity: this node's identity; replace it when the cluster id becomes known.
         counters: the events so far.
         stalled: lets another thread send while the reactor's thread is blocked.
     """
@@ -94,7 +95,7 @@ class PeerNetwork:
         limits: PeerLimits | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        """Connect to no server yet; `rng` draws the jitter of reconnections."""
+        """Create the network without any connections. `rng` provides the jitter of redials."""
         self.identity = identity
         self.counters = Counters()
         self.limits = limits or PeerLimits()
@@ -105,7 +106,7 @@ class PeerNetwork:
         self.stalled = StalledWrites(self._links)
         self._flush_call: Any = None
         self.gathers = False
-        """Whether `flush` follows at once: more is being sent."""
+        """True while the caller queues several messages and will call `flush` itself."""
         self._incoming: dict[Incoming, str] = {}
         """Accepted connections, the oldest first, and the host of each."""
         self._outgoing: dict[Outgoing, None] = {}
@@ -115,19 +116,19 @@ class PeerNetwork:
         self._sweep = Sweep(reactor, self._tick_seconds, self._tick)
 
     def secure(self, tls: NodeTls) -> None:
-        """Listen and dial with `tls`; call it before either."""
+        """Use `tls` for all connections. Call this before listening or dialling."""
         self._tls = tls
         tls.reviews.append(lambda: tls.review_peers([*self._incoming, *self._outgoing]))
 
     def attach(self, *, handshakes: IHandshakePolicy, events: IPeerEvents) -> None:
-        """Take the collaborators, which may need the network to exist; call it before all else."""
+        """Set the collaborators, which may be created after the network. Call this first."""
         self._handshakes, self._events = handshakes, events
         size_bytes = self.limits.message_bytes
         self._hooks = IncomingHooks(
-            self._speaking, self._handshake_received, handshakes, events, size_bytes
+            self._current_identity, self._handshake_received, handshakes, events, size_bytes
         )
 
-    def _speaking(self) -> Identity:
+    def _current_identity(self) -> Identity:
         return self._handshakes.describe(self.identity)
 
     # -- Sending ---------------------------------------------------------------------------
@@ -135,10 +136,10 @@ class PeerNetwork:
     def set_peers(self, addresses: Mapping[str, str]) -> None:
         """Keep connections to exactly these peers, by id; dial again if an address changed.
 
-        This server's own id is left out.
+        This node's own id is ignored.
 
         Raises:
-            BadConfiguration: an address is none; nothing was changed.
+            BadConfiguration: an address is invalid. Nothing has been changed.
         """
         wanted = {
             peer: address for peer, address in addresses.items() if peer != self.identity.server_id
@@ -178,7 +179,7 @@ class PeerNetwork:
     ) -> bool:
         """Send `message` at the end of this turn, or at `flush`.
 
-        Returns False, and drops it, if `peer` is not connected or too much waits for it.
+        Returns False and drops the message if `peer` is not connected or its queue is full.
 
         Raises:
             BadConfiguration: `records` or the chunk is larger than any receiver would take.
@@ -203,12 +204,12 @@ class PeerNetwork:
         return True
 
     def send_digest(self, peer: str, digest: StateDigest) -> bool:
-        """Send `digest` as `send` would; return False if `peer` compares none, or others."""
+        """Send `digest` as `send` would; return False if `peer` does not use the same format."""
         own = self.identity.digests
         return self._post(peer, lambda to, said: said.digests == own and to.send_digest(digest))
 
     def send_report(self, peer: str, content: bytes) -> bool:
-        """Send a `Report` as `send` would; return False if `peer` takes and sends none."""
+        """Send a `Report` as `send` would; return False if `peer` does not support reports."""
         return self._post(peer, lambda to, said: said.reports and to.send_report(content))
 
     def _post(self, peer: str, post: Callable[[Outgoing, Handshake], bool]) -> bool:
@@ -228,7 +229,7 @@ class PeerNetwork:
         self.gathers = False
         call, self._flush_call = self._flush_call, None
         if call is not None:
-            # It would cost the reactor a turn without any work.
+            # Otherwise the scheduled flush would cost an empty reactor turn.
             call.cancel()
         dirty = self._dirty
         if dirty:
@@ -241,31 +242,31 @@ class PeerNetwork:
         self.flush()
 
     def is_connected(self, peer: str) -> bool:
-        """Tell whether the handshake with `peer` is done and messages can be sent."""
+        """Return whether the handshake with `peer` is done and messages can be sent."""
         link = self._links.get(peer)
         return link is not None and link.ready is not None
 
     def handshake_of(self, peer: str) -> Handshake | None:
-        """Return the greeting of `peer` on the present connection; None without one."""
+        """Return the handshake response of `peer`, or None if it is not connected."""
         link = self._links.get(peer)
         connection = link.ready if link is not None else None
         return connection.answer if connection is not None else None
 
     def refusal_of(self, peer: str) -> str:
-        """Return why this node or `peer` refused their last connection, or nothing."""
+        """Return why this node or `peer` refused their last connection, or an empty string."""
         link = self._links.get(peer)
         return link.refusal if link is not None else ""
 
     def redial(self, peer: str) -> None:
-        """Dial `peer` again, to find out which server answers at its address."""
+        """Reconnect to `peer`, to find out which node is now at its address."""
         link = self._links.get(peer)
         if link is not None and link.ready is not None:
-            link.ready.abandon("it is dialled anew: somebody else says that it is this server")
+            link.ready.abandon("reconnecting, because another process claims to be this peer")
 
     def _open_connection(self, link: PeerLink) -> Outgoing:
         connection = Outgoing(
             link.peer,
-            self._speaking,
+            self._current_identity,
             self._handshakes.rejection,
             lambda: self._outgoing_opened(connection),
             lambda: self._outgoing_handshake_received(link, connection),
@@ -288,7 +289,7 @@ class PeerNetwork:
         self.counters.connected += 1
         link.handshake_received()
         self.counters.log.tell(
-            "Connected to server {peer} at {address}",
+            "Connected to node {peer} at {address}",
             link.peer,
             peer=link.peer,
             address=link.address,
@@ -309,7 +310,7 @@ class PeerNetwork:
         """Accept peers on `address`, an endpoint string.
 
         Raises:
-            BadConfiguration: `address` is none. The Deferred fails if the port is taken.
+            BadConfiguration: `address` is invalid. The Deferred fails if the port is in use.
         """
         endpoint = server_endpoint(self._reactor, address, private=self._tls is not None)
         return endpoint.listen(_IncomingFactory(self)).addCallback(self._listening)
@@ -322,13 +323,14 @@ class PeerNetwork:
 
     def admit(self, host: str = "") -> Incoming | None:
         """Return the protocol for one more connection from `host`, or None to close it."""
-        self._make_room()
+        self._evict_if_full()
         if self._stopped or len(self._incoming) >= self.limits.connections:
             self.counters.refused += 1
             return None
         connection = Incoming(self._hooks, self.counters, self._tls)
         self._incoming[connection] = host
-        # The connection to a busy peer may time out. The next must wait when its call returns.
+        # The connection to a busy peer may time out. Redial at each keepalive, so that a new
+        # connection is waiting when the peer's slow call returns.
         connection.keepalive_received = self._hurry
         self.counters.accepted += 1
         connection.closed.addCallback(self._incoming_lost, connection)
@@ -336,40 +338,40 @@ class PeerNetwork:
         self._sweep.wake()
         return connection
 
-    def _make_room(self) -> None:
-        """Close a connection if there is no place for one more.
+    def _evict_if_full(self) -> None:
+        """Close one connection if a limit has been reached, so that another can be accepted.
 
-        Members must not be kept out: not by silent connections, of which the oldest one of the
-        host with the most goes, and not by servers that are no members.
+        Members must not be locked out. So this closes the oldest unauthenticated connection from
+        the host that has the most, or else a connection from a node that is not a member.
         """
         if (
             oldest := surplus_unauthenticated(self._incoming, self.limits.unauthenticated)
         ) is not None:
-            self._send_away(oldest, "too many connections without a handshake")
+            self._evict(oldest, "too many connections without a handshake")
         elif len(self._incoming) >= self.limits.connections:
             for each in self._incoming:
                 if (each.has_handshake or each.is_proven) and not self._handshakes.is_member(
                     each.speaker
                 ):
-                    self._send_away(each, "too many connections, and it is no member")
+                    self._evict(each, "too many connections, and it is not a member")
                     return
 
-    def _send_away(self, connection: Incoming, reason: str) -> None:
+    def _evict(self, connection: Incoming, reason: str) -> None:
         self.counters.refused += 1
         connection.abandon(reason)
         self._incoming.pop(connection, None)
 
     def _handshake_received(self, connection: Incoming) -> None:
-        # Bytes of a connection that its sender has given up must not mix with the new one's.
+        # Messages on a connection that its sender has abandoned must not mix with the new ones.
         for other in list(self._incoming):
             if other is not connection and other.speaker == connection.speaker:
-                other.finish("the same server has dialled again")
+                other.finish("the same node has connected again")
                 other._abort()
-        # A server that dials is up: a cluster that starts need not sit out its pauses.
+        # A node that dials is up, so skip the backoff. This makes a cluster start faster.
         self._hurry(connection.speaker)
 
     def _hurry(self, peer: str) -> None:
-        """Dial `peer` at once if the next dial waits, because it is known to be up."""
+        """Skip the redial backoff for `peer`, which is known to be up."""
         if peer in self._links:
             self._links[peer].hurry()
 
@@ -387,23 +389,23 @@ class PeerNetwork:
             self._events.down(peer)
 
     def refuse(self, sender: str, reason: str) -> None:
-        """Close the connection of `sender`, because of a wrong message; it may dial again."""
+        """Close the connection from `sender` after an invalid message. It may dial again."""
         for connection in list(self._incoming):
             if connection.speaker == sender:
                 self.counters.malformed += 1
                 connection.abandon(reason)
 
     def dismiss(self, is_outsider: Callable[[str], bool], reason: str) -> None:
-        """Close the connections of outsiders: when they dial again, they are told so."""
+        """Close incoming connections from non-members, so that their next handshake tells them."""
         for connection in list(self._incoming):
             if connection.has_handshake and is_outsider(connection.speaker):
                 connection.finish(reason)
 
     def review(self, check_handshake: Callable[[Handshake], str | None]) -> None:
-        """Close connections with servers that would not be let in again.
+        """Close connections to nodes whose handshake would now be rejected.
 
-        `check_handshake` returns the rejection reason, or None. The other demands on a greeting are
-        checked as well: this server's own identity may have changed.
+        `check_handshake` returns the rejection reason, or None. The standard handshake checks are
+        repeated too, because this node's own identity may have changed.
         """
         for incoming in list(self._incoming):
             if incoming.handshake is not None and incoming.is_open:
@@ -426,22 +428,22 @@ class PeerNetwork:
             self.counters.refused += 1
             connection.abandon(reason)
 
-    # -- Time and end ----------------------------------------------------------------------
+    # -- Timeouts and shutdown -------------------------------------------------------------
 
     def _tick(self) -> bool:
         limits = self.limits
-        perform_handshake, box, stall = (
+        handshake, box, stall = (
             math.ceil(seconds / self._tick_seconds)
             for seconds in (limits.handshake_seconds, limits.box_seconds, limits.stall_seconds)
         )
         for connection in [*self._incoming, *self._outgoing]:
-            connection.tick(perform_handshake, box, stall)
+            connection.tick(handshake, box, stall)
         return any(each.needs_ticks for each in (*self._incoming, *self._outgoing))
 
     def stop(self) -> Deferred[None]:
         """Close ports and connections, dial no more; fires when all are closed.
 
-        Messages are still written, for at most a second.
+        Queued messages are still written, for at most a second.
         """
         self._stopped = True
         self.flush()
@@ -455,7 +457,7 @@ class PeerNetwork:
         waits: list[Deferred[Any]] = [maybeDeferred(port.stopListening) for port in self._ports]
         self._ports.clear()
         made = [each for each in [*self._outgoing, *self._incoming] if each.transport is not None]
-        waits.append(finish_all(self._reactor, made, "this server stops"))
+        waits.append(finish_all(self._reactor, made, "this node is stopping"))
         return DeferredList(waits).addCallback(lambda _: None)
 
 

@@ -1,10 +1,10 @@
-"""Outgoing peer connections, and the messages that wait for them.
+"""Outgoing peer connections: their send queues, and redialling with backoff.
 
-Records too large for one box are cut into fragments. They and the chunks of snapshots are
-the bulk, written piece by piece as the transport drains: everything else overtakes it,
-heartbeats too. A heartbeat that builds on the records still under way would be refused, and make
-the leader start again. So it is sent with the entry before those records instead, which is as true
-and which the follower has.
+Records that are too large for one box are split into fragments. Fragments and snapshot chunks are
+bulk data, which is written one box at a time as the transport drains. All other messages overtake
+it, including heartbeats. A heartbeat whose previous entry is among the records still in flight
+would be rejected, and make the leader send them again. So such a heartbeat is rewritten to name the
+entry before those records, which is equally valid and which the follower has.
 """
 
 from __future__ import annotations
@@ -44,26 +44,26 @@ from raft.transport.handshake import (
     encode_handshake,
     read_handshake,
     rejection_reason,
-    tells_outlived,
+    reports_outlived,
 )
 from raft.transport.tls.node_side import NodeTls
 
 FRAGMENT_BYTES: Final = 256 << 10
-"""The size of a fragment of large records: a heartbeat may have to wait for one."""
+"""The size of a fragment of large records. A heartbeat may be delayed by one fragment."""
 WHOLE_BYTES: Final = (1 << 20) + (2 << 10)
-"""Records up to this size travel in one box: those of a value of 1 MiB do."""
+"""Records up to this size are sent in one box. It is enough for a value of 1 MiB."""
 BOX_OVERHEAD_BYTES: Final = 512
-"""The approximate size of a box without its records, for the bound of the queue."""
+"""The approximate size of a box without its records, which counts towards the queue limit."""
 SEND_BYTES: Final = 1 << 20
-"""The most bytes that the transport gives to its socket in a turn; by itself it is 128 KiB.
+"""The most bytes that the transport writes to its socket per turn. Twisted's default is 128 KiB.
 
-A leader that reads a thousand clients takes long turns: with less, its followers would starve.
+A leader with a thousand clients has long turns, and a lower limit would starve its followers.
 """
 
 
 @define
 class _Ordered:
-    """A message whose records must arrive before later ones; sent up to `offset`."""
+    """A queued AppendEntries that later ones must not overtake. `offset` bytes have been sent."""
 
     message: AppendEntries
     records: bytes
@@ -71,11 +71,11 @@ class _Ordered:
 
 
 class Outgoing(BoxConnection):
-    """A dialled connection: greets, then only sends.
+    """A connection that this node dialled. After the handshake it only sends.
 
     Attributes:
-        answer: the other side's greeting, once it has accepted ours.
-        is_refused: whether either side has refused the other's greeting.
+        answer: the peer's handshake response, once both sides have accepted.
+        is_refused: whether either side has rejected the other's handshake.
     """
 
     def __init__(
@@ -89,17 +89,17 @@ class Outgoing(BoxConnection):
         queue_bytes: int,
         outlived: Callable[[], object] = lambda: None,
     ) -> None:
-        """Greet as `identity()` once connected.
+        """Prepare to send a handshake with `identity()` once connected.
 
-        `opened` is called when the connection stands, `handshake_received` when `peer` has accepted the
-        greeting, `outlived` when it says that its cluster lives without this server.
+        `opened` is called when the connection is made, `handshake_received` when the handshake has
+        succeeded, and `outlived` when `peer` reports that this node's data directory is stale.
         """
         super().__init__(BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS), counters)
         self.answer: Handshake | None = None
         self.is_refused = False
         self.speaker = self._peer = peer
         self._identity = identity
-        self._judge = check_handshake
+        self._check_peer = check_handshake
         self._opened = opened
         self._handshake_received = handshake_received
         self._outlived = outlived
@@ -109,7 +109,7 @@ class Outgoing(BoxConnection):
         self._bulk_bytes = 0
 
     def connectionMade(self) -> None:
-        """Greet the peer."""
+        """Send the handshake."""
         super().connectionMade()
         self.transport.SEND_LIMIT = SEND_BYTES
         self._opened()
@@ -117,21 +117,21 @@ class Outgoing(BoxConnection):
         self.flush()
 
     def box_received(self, box: Box) -> None:
-        """Take the answer to the greeting; no other box comes this way."""
+        """Handle the handshake response, which is the only box that this connection receives."""
         if self.has_handshake:
-            raise wire.BadMessage("a box on a connection that only sends")
+            raise wire.BadMessage("received a box on a send-only connection")
         if b"_error" in box:
-            if tells_outlived(box):
+            if reports_outlived(box):
                 self._outlived()
             error = error_from_description("ERROR", box.get(b"_error_description", b""))
             said = "".join(each if each.isprintable() else "?" for each in cause_of(error)[:500])
             self._refuse(f"refused by the other side: {said}")
             return
         if box.get(b"_answer") != b"1":
-            raise wire.BadMessage("something else than the answer to the greeting")
+            raise wire.BadMessage("the first message was not a handshake response")
         answer = read_handshake(box)
         identity = self._identity()
-        reason = rejection_reason(identity, answer, "peer", self._peer) or self._judge(answer)
+        reason = rejection_reason(identity, answer, "peer", self._peer) or self._check_peer(answer)
         if reason is not None:
             self._refuse(f"refused: {reason}")
             return
@@ -145,7 +145,7 @@ class Outgoing(BoxConnection):
         self.abandon(reason)
 
     def send(self, message: Message, records: bytes, chunk: wire.SnapshotChunk | None) -> bool:
-        """Queue `message`; return False before the greeting, or if the queue is at its bound."""
+        """Queue `message`; return False if the handshake is not done or the queue is full."""
         if not (self.has_handshake and self.is_open):
             return False
         size_bytes = len(records) + (len(chunk.chunk) if chunk is not None else 0)
@@ -176,13 +176,13 @@ class Outgoing(BoxConnection):
         return wire.encode_keepalive(keepalive, first.message.sequence, first.offset)
 
     def send_report(self, content: bytes) -> bool:
-        """Queue a `Report`. One without room is dropped and counts as sent: another follows."""
+        """Queue a `Report`. If it does not fit, drop it and still return True: another follows."""
         if self.queued_bytes + len(content) < self._limit_bytes and len(content) <= VALUE_BYTES:
             self.post(wire.encode_report(content))
         return True
 
     def send_digest(self, digest: wire.StateDigest) -> bool:
-        """Queue `digest`; return False if the bound of the queue is passed."""
+        """Queue `digest`; return False if the queue is full."""
         if self.queued_bytes + BOX_OVERHEAD_BYTES > self._limit_bytes:
             return False
         self.post(wire.encode_digest(digest))
@@ -210,14 +210,14 @@ class Outgoing(BoxConnection):
         )
 
     def flush(self) -> None:
-        """Write the queue, then the bulk, piece by piece, while the transport takes it."""
+        """Write the queue, and then bulk data one box at a time, until the transport pauses."""
         super().flush()
         while (self._ordered or self._chunks) and not self.is_paused and self.is_open:
             self.transport.write(self._next_fragment() if self._ordered else self._next_chunk())
 
     @property
     def can_flush_while_stalled(self) -> bool:
-        """Whether it is a socket of the reactor's, with no TLS or with the node's own."""
+        """Whether `flush_while_stalled` works: on an open socket, plain or with the node's TLS."""
         transport = self.transport
         if not (isinstance(transport, tcp.Connection) and can_send_buffered(transport)):
             return False
@@ -225,10 +225,11 @@ class Outgoing(BoxConnection):
         return bool(is_open and (self._fast_path is not None or not transport.TLS))
 
     def flush_while_stalled(self) -> bool:
-        """Write the transport's buffer and the queue from another thread; tell if all has left.
+        """Write buffered and queued bytes from another thread; return whether all were sent.
 
-        The reactor's thread must be blocked until this returns, and must call `resume_writing`
-        later. Both may end in the middle of a box, so nothing can overtake them. The bulk waits.
+        The reactor thread must be blocked until this returns, and must call `resume_writing` later.
+        The transport's buffer and the queue may each end in the middle of a box, so nothing may
+        overtake them. Bulk data is not sent.
         """
         is_drained = send_buffered(self.transport)
         while is_drained and self._queue:
@@ -239,13 +240,13 @@ class Outgoing(BoxConnection):
             try:
                 octets = octets if self._fast_path is None else self._fast_path.encrypt(octets)
             except SSL.Error:
-                # The next write of the reactor's thread fails too, and ends the connection.
+                # The reactor thread's next write will fail too, and close the connection.
                 return True
             is_drained = send_buffered(self.transport, octets)
         return is_drained
 
     def resume_writing(self) -> None:
-        """Let the reactor send what `flush_while_stalled` has left."""
+        """Have the reactor send whatever `flush_while_stalled` left unsent."""
         if self.is_open:
             self.transport.startWriting()
             self.flush()
@@ -288,7 +289,7 @@ PROBE_INTERVAL_SECONDS: Final = 0.5
 
 @define
 class RedialBackoff:
-    """The pauses before the next dial: growing, jittered, capped; in seconds."""
+    """Exponential backoff between dials, with jitter and an upper limit."""
 
     rng: random.Random
     first_seconds: float = 0.05
@@ -296,14 +297,14 @@ class RedialBackoff:
     failures: int = 0
 
     def next(self) -> float:
-        """Return the next pause and count a failure."""
+        """Count a failure, and return the delay in seconds before the next dial."""
         wait = min(self.most_seconds, self.first_seconds * 1.7 ** min(self.failures, 16))
         self.failures += 1
         return wait * self.rng.uniform(0.5, 1.0)
 
 
 class PeerLink:
-    """Keeps one peer dialled at one address, until it is stopped.
+    """Keeps a connection open to one peer at one address, and redials until it is stopped.
 
     Attributes:
         refusal: why either side refused the last connection, or empty.
@@ -318,7 +319,7 @@ class PeerLink:
         address: str,
         open_connection: Callable[[PeerLink], Outgoing],
         connect_seconds: float,
-        pauses: RedialBackoff,
+        backoff: RedialBackoff,
         log: RateLimitedLog,
         tls: NodeTls | None = None,
     ) -> None:
@@ -329,14 +330,14 @@ class PeerLink:
         self._reactor = reactor
         self._open_connection = open_connection
         self._connect_seconds = connect_seconds
-        self._pauses = pauses
+        self._backoff = backoff
         self._log = log
         self._tls = tls
         self._was_hung_up = False
         self._attempt: Deferred[Any] | None = None
         self._retry: Any = None
         self._stopped = False
-        self._told = self.refusal = ""
+        self._logged_reason = self.refusal = ""
         self.is_port_closed = False
         self.refused: Callable[[], object] = bool
         self._reached = address
@@ -364,7 +365,7 @@ class PeerLink:
             endpoint = client_endpoint(self._reactor, address, self._connect_seconds)
             self._secure(connection)
         except BadConfiguration as wrong:
-            self._later(str(wrong))
+            self._redial_later(str(wrong))
             return
         factory = Factory.forProtocol(lambda: connection)
         factory.noisy = False
@@ -375,22 +376,22 @@ class PeerLink:
         attempt.addCallbacks(self._connected, self._failed)
 
     def _secure(self, connection: Outgoing) -> None:
-        """Dial with TLS; on the way to it, try plaintext once after the peer has hung up."""
+        """Set up TLS. With `allow_plaintext`, try plaintext once after the peer hung up on TLS."""
         was_hung_up, self._was_hung_up = self._was_hung_up, False
         tls, address = self._tls, parse_dial(self.address)
         if tls is None or address.kind == "unix" or (was_hung_up and tls.allow_plaintext):
             return
         if address.kind not in ("tcp", "tcp6"):
-            raise BadConfiguration("with [tls], an address is HOST:PORT or unix:PATH")
+            raise BadConfiguration("with [tls], a peer address must be HOST:PORT or unix:PATH")
         connection.tls = tls.session_to(address.host, self.peer)
 
     def handshake_received(self) -> None:
-        """Note that the handshake is done: the next failure counts as the first."""
-        self._pauses.failures = self._probes_left = 0
-        self._told = self.refusal = ""
+        """Reset the backoff after a successful handshake."""
+        self._backoff.failures = self._probes_left = 0
+        self._logged_reason = self.refusal = ""
 
     def hurry(self) -> None:
-        """Dial at once, if the next dial waits: the peer is known to be up."""
+        """Skip the remaining backoff and dial now, because the peer is known to be up."""
         if self._retry is not None:
             self._retry.cancel()
             self.start()
@@ -412,9 +413,9 @@ class PeerLink:
             if self.is_port_closed and not was_closed:
                 self.refused()
             if failure.check(defer.TimeoutError, defer.CancelledError):
-                self._later(f"no connection within {self._connect_seconds} s")
+                self._redial_later(f"no connection within {self._connect_seconds} s")
             else:
-                self._later(failure.getErrorMessage())
+                self._redial_later(failure.getErrorMessage())
 
     def _lost(self, text: str, connection: Outgoing) -> str:
         if self.connection is connection:
@@ -427,18 +428,18 @@ class PeerLink:
                 self._probes_left, self._probed_at = PROBES, now
             elif self._probes_left:
                 self._probes_left = 0 if is_refused else self._probes_left - 1
-            self._later(text)
+            self._redial_later(text)
         return text
 
-    def _later(self, reason: str) -> None:
+    def _redial_later(self, reason: str) -> None:
         if self._stopped:
             return
-        wait = (PROBES - self._probes_left) * 0.002 if self._probes_left else self._pauses.next()
-        # The same trouble again and again is one line, not one for each attempt.
-        if reason != self._told:
-            self._told = reason
+        wait = (PROBES - self._probes_left) * 0.002 if self._probes_left else self._backoff.next()
+        # Log a repeated failure once, and not for each attempt.
+        if reason != self._logged_reason:
+            self._logged_reason = reason
             self._log.tell(
-                "No connection to server {peer} at {address} ({reason}); trying again",
+                "No connection to node {peer} at {address} ({reason}); trying again",
                 self.peer,
                 peer=self.peer,
                 address=self.address,

@@ -12,7 +12,7 @@ from raft.transport.peer.outgoing import Outgoing, PeerLink
 
 @define(eq=False)
 class StalledWrites:
-    """Uses the connections that exist, and drops what a peer cannot be sent.
+    """Sends over existing peer connections, and drops messages for peers that have no usable one.
 
     The caller must ensure that the reactor's thread uses no connection during `send`, `report` and
     `flush`, and that it calls `end` before it does so again.
@@ -28,7 +28,7 @@ class StalledWrites:
             self._waiting.add(connection)
 
     def report(self, content: bytes) -> None:
-        """Queue a `Report` for all peers that take reports."""
+        """Queue a `Report` for all peers that support reports."""
         for connection in map(self._usable, self.links):
             if connection is not None and connection.answer and connection.answer.reports:
                 connection.send_report(content)
@@ -39,7 +39,7 @@ class StalledWrites:
         return connection if connection and connection.can_flush_while_stalled else None
 
     def flush(self) -> bool:
-        """Write what the sockets take; return whether bytes still wait."""
+        """Write as much as the sockets accept; return whether any bytes remain unsent."""
         self._waiting = {each for each in self._waiting if not each.flush_while_stalled()}
         return bool(self._waiting)
 

@@ -1,7 +1,8 @@
-"""Authorization of clients on a node with TLS: who asks, and with which role [SECURITY 25].
+"""Authentication and authorization of clients on a node with TLS [SECURITY 25].
 
-Every box passes `AuthorizingServer.box_received`, and needs the role that its command declares. A
-member that passes questions on names the caller in each box, and the leader judges it again.
+Every box passes through `AuthorizingServer.box_received`, which requires the role that its command
+declares. A member that forwards requests names the original caller in each box, and the leader
+authorizes that caller again.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ _ALLOWED: Final = {
 
 
 class AuthorizingServer(ClientServer):
-    """Takes small boxes only, and answers none, until it knows the client.
+    """A client connection that serves no request, and no large box, before authentication.
 
-    A client without a name is an admin. It exists at a UNIX socket, and with `allow_plaintext`.
+    An anonymous client is an admin. That is only possible on a Unix socket, or with
+    `allow_plaintext`.
     """
 
     def __init__(self, node_tls: NodeTls, *arguments: Any, **named: Any) -> None:
@@ -46,15 +48,15 @@ class AuthorizingServer(ClientServer):
         self._token_hash = ""
         self._forwards = False
         self._unchecked: frozenset[bytes] = frozenset()
-        """Commands that need no further look."""
+        """Commands that this client's role allows, and which need no check per request."""
 
     def channel_known(self) -> None:
-        """Let a known client begin with a large box: it need not greet."""
+        """Raise the box limits if the client is already authenticated, as `Hello` is optional."""
         if self._rejection_reason() is None:
             self.parser.limit_bytes, self.parser.limit_keys = self._known_limits
 
     def _rejection_reason(self) -> str | None:
-        """Find the client's name, or return why it may not be here at this moment."""
+        """Identify the client; return why it must be rejected, or None."""
         if self.is_plaintext and not self._node_tls.allow_plaintext:
             return PLAINTEXT
         if self.tls is not None or self._token_hash:
@@ -65,23 +67,23 @@ class AuthorizingServer(ClientServer):
         return None
 
     def review(self) -> None:
-        """Close the connection if its certificate, token or name counts no longer."""
+        """Close the connection if its certificate, token or name is no longer accepted."""
         if self.has_handshake and self.is_open:
             former, reason = self._name, self._rejection_reason()
             if reason is not None or self._name != former:
-                self.abandon(reason or "the access file gives it another name")
+                self.abandon(reason or "the access file now maps it to another name")
 
     def box_received(self, box: Box) -> None:
-        """Pass a question on if its caller may ask it."""
+        """Dispatch a request if its caller is authorized to send it."""
         command = box.get(b"_command", b"")
-        if (command in self._unchecked and b"caller" not in box) or self._judge(command, box):
+        if (command in self._unchecked and b"caller" not in box) or self._authorize(command, box):
             super().box_received(box)
 
-    def _judge(self, command: bytes, box: Box) -> bool:
+    def _authorize(self, command: bytes, box: Box) -> bool:
         ask = box.get(b"_ask")
         if not ask or len(ask) > TAG_BYTES:
-            raise BadMessage("a box that is no question")
-        if not self.has_handshake and not self._let_in(ask, box):
+            raise BadMessage("received a box that is not a request")
+        if not self.has_handshake and not self._authenticate(ask, box):
             return False
         if command == b"Hello":
             return True
@@ -101,8 +103,8 @@ class AuthorizingServer(ClientServer):
             self._serve(caller)
         return True
 
-    def _let_in(self, ask: bytes, box: Box) -> bool:
-        """Judge the client at its first box."""
+    def _authenticate(self, ask: bytes, box: Box) -> bool:
+        """Authenticate the client at its first box; return whether it is accepted."""
         if b"token" in box:
             self._token_hash = hashed(box[b"token"])
         if (reason := self._rejection_reason()) is not None:
@@ -127,28 +129,28 @@ class AuthorizingServer(ClientServer):
         self._service = service.on_behalf_of(caller, self._node_tls) if is_client else service
 
     def _caller(self, box: Box) -> Principal | None:
-        """Return who asks; raise a RaftError if that cannot be believed."""
+        """Return the caller of a request; raise a RaftError if that identity is not accepted."""
         node_tls, named = self._node_tls, box.get(b"caller")
         if self._name is not None and (
             rejection_reason := node_tls.caller_rejection_reason(self._name)
         ):
-            # The clients of a removed node are not at fault: they may ask another one.
+            # The clients of a removed node are not at fault, and may retry on another node.
             raise (
                 NotAppended(rejection_reason) if self._forwards else Unauthorized(rejection_reason)
             )
         if not self._forwards:
             if named is not None:
-                raise Unauthorized("only a member that passes questions on may name a caller")
+                raise Unauthorized("only a member that forwards requests may name a caller")
             return self._name
         try:
             caller = Principal.named(node_tls.principal.cluster, (named or b"").decode())
         except ValueError:
-            raise Unauthorized("a question that is passed on must name its caller") from None
+            raise Unauthorized("a forwarded request must name its caller") from None
         if rejection_reason := node_tls.denial(caller):
             raise Unauthorized(rejection_reason)
         return caller
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Count no longer."""
+        """Remove the connection from the set of plaintext connections."""
         self._node_tls.plaintext.discard(self)
         super().connectionLost(reason)

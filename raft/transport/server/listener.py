@@ -1,6 +1,7 @@
-"""The listener for clients: it admits them, and writes their answers at the end of a turn.
+"""The client listener: it accepts connections, and flushes their responses after each turn.
 
-Answers of one turn leave in one write for each connection. `requests` serves one connection.
+The responses of one turn are sent in one write per connection. `protocol` serves a single
+connection.
 """
 
 from __future__ import annotations
@@ -32,28 +33,28 @@ from raft.transport.unauthenticated import pace_accepts, surplus_unauthenticated
 __all__ = ["OTHER_FILES", "ClientLimits", "ClientListener", "most_connections"]
 
 OTHER_FILES: Final = 512
-"""What a node may have open besides the connections of clients."""
+"""The file descriptors that are reserved for everything other than client connections."""
 FD_SETSIZE: Final = 1024
 """select(2) cannot watch descriptors from this number on."""
 
 
 def most_connections(reactor: Any, wanted: int) -> int:
-    """Return how many of `wanted` clients `reactor` can watch beside the node's other sockets.
+    """Return `wanted`, reduced to the number of client connections that `reactor` can handle.
 
-    Past its limit the select reactor drops every new connection, also those of peers and probes.
+    Beyond its limit the select reactor drops every new connection, even those of peers and probes.
     """
     real = reactor.reactor if isinstance(reactor, MonotonicReactor) else reactor
     return min(wanted, FD_SETSIZE - OTHER_FILES) if isinstance(real, SelectReactor) else wanted
 
 
 class ClientListener:
-    """Accepts clients and hands their questions to an `IClientService`.
+    """Accepts client connections, and passes their requests to an `IClientService`.
 
     Attributes:
-        identity: this server's identity; replace it when the cluster id becomes known.
+        identity: this node's identity; replace it when the cluster id becomes known.
         counters: the events so far.
-        reading: the time in which clients are read; `flush` begins it again.
-        unflushed: the connections with answers for the next `flush`.
+        reading: the time budget for reading from clients, which `flush` resets.
+        unflushed: the connections that have responses for the next `flush`.
     """
 
     log = Logger()
@@ -67,9 +68,9 @@ class ClientListener:
         told: Callable[[Identity], Identity] = lambda identity: identity,
         tls: NodeTls | None = None,
     ) -> None:
-        """Serve `service`, an `IClientService`; clients are greeted with `told(identity)`."""
+        """Serve `service`, an `IClientService`. Handshakes are answered with `told(identity)`."""
         self.identity = identity
-        self._told = told
+        self._describe = told
         self.counters = Counters()
         self.limits = limits or ClientLimits()
         most = most_connections(reactor, self.limits.connections)
@@ -93,14 +94,14 @@ class ClientListener:
             tls.reviews.append(self._review)
 
     def follow(self, turns: NodeTurns) -> None:
-        """Let questions reach `turns` at once; each of them ends with `flush`."""
+        """Run the node's turn directly after requests are read. Each turn must call `flush`."""
         self.reading.node = turns
 
     def listen(self, address: str) -> Deferred[IListeningPort]:
         """Accept clients on `address`, an endpoint string; may be called several times.
 
         Raises:
-            BadConfiguration: `address` is none. The Deferred fails if the port is taken.
+            BadConfiguration: `address` is invalid. The Deferred fails if the port is in use.
         """
         endpoint = server_endpoint(self._reactor, address, private=self._tls is not None)
         return endpoint.listen(_ClientFactory(self)).addCallback(self._listening)
@@ -112,7 +113,7 @@ class ClientListener:
                 "with --reactor=kqueue (macOS, BSD) or --reactor=epoll (Linux)",
                 most=self.limits.connections,
             )
-        # A client that makes way for a new one keeps its descriptor until the next turn.
+        # A connection that is closed to admit a new one keeps its descriptor until the next turn.
         if self._tls is not None or self._is_capped:
             pace_accepts(port)
         self._ports.append(port)
@@ -129,7 +130,7 @@ class ClientListener:
         if len(self._unauthenticated) >= limits.unauthenticated:
             self._limit_unauthenticated()
         if len(self._connections) >= limits.connections:
-            self._make_room()
+            self._evict_if_full()
         if (
             self._stopped
             or len(self._connections) >= limits.connections
@@ -140,7 +141,7 @@ class ClientListener:
         make = ClientServer if self._tls is None else partial(AuthorizingServer, self._tls)
         connection = make(
             self.service,
-            lambda: self._told(self.identity),
+            lambda: self._describe(self.identity),
             limits,
             self.counters,
             self._answered,
@@ -169,11 +170,11 @@ class ClientListener:
         for connection in list(self._connections):
             connection.review()
 
-    def _make_room(self) -> None:
-        # Clients that have not asked anything yet must not keep others out.
+    def _evict_if_full(self) -> None:
+        # Connections that have not sent a request yet must not lock other clients out.
         silent = next((each for each in self._connections if not each.has_handshake), None)
         if silent is not None:
-            silent.abandon("too many connections, and this one has asked nothing yet")
+            silent.abandon("too many connections, and this one has not sent a request yet")
             self._forget(silent)
 
     def _lost(self, text: str, connection: ClientServer) -> str:
@@ -196,11 +197,11 @@ class ClientListener:
         self.unflushed[connection] = None
 
     def flush(self) -> None:
-        """Write the answers given in this turn: one `transport.write` for each connection."""
+        """Write the responses of this turn, with one write per connection."""
         self.reading.ended()
         call, self._flush_call = self._flush_call, None
         if call is not None:
-            # It would cost the reactor a turn without any work.
+            # Otherwise the scheduled flush would cost an empty reactor turn.
             call.cancel()
         dirty = self.unflushed
         if dirty:
@@ -222,7 +223,7 @@ class ClientListener:
         return any(each.needs_ticks for each in self._connections)
 
     def stop_listening(self) -> Deferred[None]:
-        """Accept no more connections; those that are open go on."""
+        """Stop accepting connections. Open connections stay open."""
         waits = [maybeDeferred(port.stopListening) for port in self._ports]
         self._ports.clear()
         return DeferredList(waits).addCallback(lambda _: None)
@@ -237,7 +238,7 @@ class ClientListener:
             self._flush_call.cancel()
             self._flush_call = None
         made = [each for each in self._connections if each.transport is not None]
-        waits = [self.stop_listening(), finish_all(self._reactor, made, "this server stops")]
+        waits = [self.stop_listening(), finish_all(self._reactor, made, "this node is stopping")]
         return DeferredList(waits).addCallback(lambda _: None)
 
 

@@ -1,9 +1,9 @@
 """The node's protocol on one client connection: requests and their responses.
 
-Batches of writes and reads are the hot path: parsed and dispatched by hand, handed to
-the service whole, and answered by one callback with bytes that are packed already. The rare
-questions go by their declaration in `commands`. A node stops reading from a client that sends
-faster than it is answered, or does not read its answers, until that changes.
+Batches of writes and reads are the hot path. They are parsed and dispatched by hand, passed to the
+service whole, and answered through one callback with bytes that are already encoded. Less frequent
+requests are parsed according to their declarations in `commands`. The node stops reading from a
+client while it sends requests faster than they are answered, or does not read its responses.
 """
 
 from __future__ import annotations
@@ -49,33 +49,35 @@ from raft.transport.server.turns import ReadingTurns, ThrottledConnection
 from raft.transport.wire import BadMessage
 
 LONGEST_TIMEOUT_MS: Final = 86_400_000
-"""A question may wait for a day at most."""
+"""The longest timeout that a request may specify: one day."""
 TAG_BYTES: Final = 64
-"""The longest tag (`_ask`) of a question."""
+"""The longest tag (`_ask`) of a request."""
 FIRST_ANSWER_BYTES: Final = 256 << 10
-"""The room that is kept for the answer to a read, until a connection's answers are known."""
+"""The assumed size of a read's response, until the connection has seen actual responses."""
 LEAST_ANSWER_BYTES: Final = 64 << 10
-"""The least room that is kept for one: the next answer may be larger than all before it."""
+"""The lower bound of that estimate, because the next response may be larger than all before."""
 
 
 @frozen
 class ClientLimits:
-    """Bounds of the cost of clients; times in seconds, sizes in bytes.
+    """Limits on the resources that clients may use. Times are in seconds, and sizes in bytes.
 
     Attributes:
-        box_bytes: the largest question.
-        in_flight_bytes: questions of one connection without an answer. Above it the node reads no
-            more from the connection.
-        in_flight: the same as a number of boxes.
-        queue_bytes: answers that one connection has not read. Above it the node closes it; for
-            answers to writes only once the client has stopped reading for a second or two.
-            Reads wait while their answers might take more than half of it.
-        first_seconds: how long a connection may take to its first question.
-        stall_seconds: how long a box may take to arrive, or an answer to be taken.
-        connections: connections in all.
-        connections_of_address: connections from one address.
-        timeout_seconds: the timeout of a question that names none.
-        unauthenticated: with TLS, connections that have not proved a name yet; the oldest goes.
+        box_bytes: the largest request.
+        in_flight_bytes: the total size of one connection's unanswered requests, at which the node
+            stops reading from it.
+        in_flight: the same limit as a number of requests.
+        queue_bytes: the size of one connection's unread responses, above which the node closes it.
+            If they are responses to writes, it does so only once the client has stopped reading for
+            a second or two. Reads are deferred while their responses might fill more than half of
+            it.
+        first_seconds: how long a connection may take to send its first request.
+        stall_seconds: how long a box may take to arrive, or a response to be read.
+        connections: the maximum number of connections.
+        connections_of_address: the maximum number of connections from one IP address.
+        timeout_seconds: the timeout of a request that specifies none.
+        unauthenticated: with TLS, how many connections may be unauthenticated at once. The oldest
+            is closed when another arrives.
     """
 
     box_bytes: int = (4 << 20) + (64 << 10)
@@ -102,7 +104,7 @@ class ClientServer(ThrottledConnection):
         answered: Callable[[ClientServer], object],
         turns: ReadingTurns,
     ) -> None:
-        """Hand questions to `service`, an `IClientService`, as `turns` has time.
+        """Pass requests to `service`, an `IClientService`, within the time budget `turns`.
 
         `answered` is called when there is something to `flush` at the end of the turn.
         """
@@ -119,25 +121,29 @@ class ClientServer(ThrottledConnection):
         self._held_reads: deque[tuple[Box, int]] = deque()
         self._open_reads = 0
         self._result_bytes = 0
-        """At least those of `queued_bytes` that are answers to writes."""
+        """An upper bound on how many of `queued_bytes` are responses to writes."""
         self._answer_bytes = FIRST_ANSWER_BYTES
-        # As a rule a client has only one timeout, which need not be read again in each box.
+        # The last timeout, raw and parsed. It is cached because a client usually has only one.
         self._last_timeout = b"0", 0.0
 
-    # -- Questions -------------------------------------------------------------------------
+    # -- Requests --------------------------------------------------------------------------
 
     def box_received(self, box: Box) -> None:
-        """Dispatch one question; anything else is malformed."""
+        """Dispatch one request. Any other box is malformed."""
         command = box.get(b"_command")
         ask = box.get(b"_ask")
         if command is None or not ask or len(ask) > TAG_BYTES:
-            raise BadMessage("a box that is no question")
+            raise BadMessage("received a box that is not a request")
         self.counters.connected += not self.has_handshake
         self.has_handshake = True
         if command == b"Write":
             self._batch(ask, box, b"commands")
         elif command == b"Read":
-            if self._held_reads or self.is_paused or (self._open_reads and not self._has_room()):
+            if (
+                self._held_reads
+                or self.is_paused
+                or (self._open_reads and not self._has_capacity())
+            ):
                 self._hold(box)
             else:
                 self._batch(ask, box, b"queries")
@@ -150,10 +156,10 @@ class ClientServer(ThrottledConnection):
             if request is None:
                 self._refuse_unknown(ask, command)
             else:
-                # A client that waits for an answer asks for the leader only to probe this node.
+                # A client with a pending request asks for the leader only to probe this node.
                 is_idle = not (self._in_flight or self._has_waited)
                 self.counters.leader_searches += is_idle and request is commands.Leader
-                self._ask_rarely(ask, box, request)
+                self._dispatch_declared(ask, box, request)
 
     def _batch(self, ask: bytes, box: Box, key: bytes) -> None:
         try:
@@ -188,7 +194,7 @@ class ClientServer(ThrottledConnection):
             answer(None)
 
     def _wait(self, ask: bytes, box: Box) -> None:
-        """Hand on a query that waits. It is not in flight: it must not stop the reading."""
+        """Dispatch a `Wait`. It does not count as in flight, so that it cannot pause reading."""
         self._has_waited = True
 
         def answer(outcome: bytes | Stated | RaftError) -> None:
@@ -200,10 +206,12 @@ class ClientServer(ThrottledConnection):
 
         try:
             if not IWaitService.providedBy(self._service):
-                raise Refused("this node holds no queries")
+                raise Refused("this node does not support waiting queries")
             query, min_index = gather(box, b"query"), box.get(b"min_index", b"0")
             seconds = self._timeout_seconds(box)
-            self._service.wait_for(bytes(query), seconds, _whole(b"min_index", min_index), answer)
+            self._service.wait_for(
+                bytes(query), seconds, _parse_integer(b"min_index", min_index), answer
+            )
         except (KeyError, BadValue) as error:
             answer(BadCommand(f"Wait: {_text(error)}"))
         except RaftError as error:
@@ -257,10 +265,10 @@ class ClientServer(ThrottledConnection):
             self.refuse(ask, reason)
 
     def review(self) -> None:
-        """Close the connection if its client may be here no longer; without TLS all may."""
+        """Close the connection if its client has lost access. Without TLS this does nothing."""
 
     def refuse(self, ask: bytes, reason: str) -> None:
-        """Answer the question `ask` with `reason`, and close."""
+        """Reject the request tagged `ask` with `reason`, and close the connection."""
         self.counters.refused += 1
         self.counters.log.warn(
             "Refused the client at {peer}: {reason}", peer=self.peer_text(), reason=reason
@@ -273,13 +281,13 @@ class ClientServer(ThrottledConnection):
         name = command[:40].decode("utf-8", "replace")
         self._answer(_error_box(ask, amp.UNHANDLED_ERROR_CODE, f"Unhandled Command: {name}"))
 
-    # -- Rare questions --------------------------------------------------------------------
+    # -- Infrequent requests ---------------------------------------------------------------
 
-    def _ask_rarely(self, ask: bytes, box: Box, request: type[Question]) -> None:
+    def _dispatch_declared(self, ask: bytes, box: Box, request: type[Question]) -> None:
         self._began(0)
         asked = maybeDeferred(self._respond, request, box)
-        asked.addCallback(self._answer_rarely, request, ask)
-        asked.addErrback(self._fail_rarely, ask, box)
+        asked.addCallback(self._answer_declared, request, ask)
+        asked.addErrback(self._fail_declared, ask, box)
         asked.addBoth(lambda _: self._ended(0))
 
     def _respond(self, request: type[Question], box: Box) -> Any:
@@ -291,11 +299,11 @@ class ClientServer(ThrottledConnection):
             raise BadCommand(f"{request.__name__}: {error}") from error
         return request.ask(self._service, arguments, timeout_seconds)
 
-    def _answer_rarely(self, answer: Any, request: type[Question], ask: bytes) -> None:
+    def _answer_declared(self, answer: Any, request: type[Question], ask: bytes) -> None:
         box = request.makeResponse(request.response_of(answer), None)  # type: ignore[no-untyped-call]
         self._answer(encode_box([(b"_answer", ask), *box.items()]))
 
-    def _fail_rarely(self, failure: Failure, ask: bytes, box: Box) -> None:
+    def _fail_declared(self, failure: Failure, ask: bytes, box: Box) -> None:
         if failure.check(RaftError):
             self._answer_error(ask, failure.value)
             return
@@ -304,19 +312,19 @@ class ClientServer(ThrottledConnection):
 
     def _log_failure(self, box: Box, failure: Failure | None = None) -> None:
         self.counters.log.failure(
-            "The service failed at {command}",
+            "Unexpected error while handling a {command} request",
             failure or Failure(),
             command=box[b"_command"].decode("utf-8", "replace"),
         )
 
-    # -- Answers ---------------------------------------------------------------------------
+    # -- Responses -------------------------------------------------------------------------
 
     def _answer_error(self, ask: bytes, error: Any) -> None:
         if isinstance(error, RaftError):
             self.counters.errors[error.code] += 1
             self._answer(_error_box(ask, error.code.encode(), describe_error(error).decode()))
         else:
-            # The text of an unforeseen exception may hold secrets: it stays here.
+            # The text of an unexpected exception may contain secrets, so it is not sent.
             self._answer(_error_box(ask, b"ERROR", '{"message": "the node failed at this"}'))
 
     def _answer(self, box: bytes, is_of_write: bool = False) -> None:
@@ -334,18 +342,18 @@ class ClientServer(ThrottledConnection):
         self._answered(self)
 
     def tick(self, handshake_ticks: int, box_ticks: int, stall_ticks: int) -> None:
-        """Also close a connection with too many answers, if none was taken for a whole tick."""
+        """Also close the connection if its queue is over the limit and unread for a whole tick."""
         super().tick(handshake_ticks, box_ticks, stall_ticks)
         if self.is_open and self._ticks_paused > 1 and self.queued_bytes > self._limits.queue_bytes:
             self._drop_unread()
 
     def _drop_unread(self) -> None:
-        self._stalled(f"it has not taken {self.queued_bytes} bytes of answers")
+        self._stalled(f"it has left {self.queued_bytes} bytes of responses unread")
 
-    # -- Pressure --------------------------------------------------------------------------
+    # -- Backpressure ----------------------------------------------------------------------
 
-    def _has_room(self) -> bool:
-        """Tell whether one more read may begin: a small one can have a large answer."""
+    def _has_capacity(self) -> bool:
+        """Return whether the queue has capacity for the expected response to one more read."""
         expected_bytes = self.queued_bytes + self._open_reads * self._answer_bytes
         return not self._open_reads or expected_bytes < self._limits.queue_bytes // 2
 
@@ -355,8 +363,8 @@ class ClientServer(ThrottledConnection):
         self._began(size_bytes)
 
     def catch_up(self) -> None:
-        """Begin the reads that have waited for room, then parse what has waited for time."""
-        while self._held_reads and self.is_open and not self.is_paused and self._has_room():
+        """Start reads that were deferred for capacity, then parse bytes deferred for time."""
+        while self._held_reads and self.is_open and not self.is_paused and self._has_capacity():
             box, size_bytes = self._held_reads.popleft()
             self._batch(box[b"_ask"], box, b"queries")
             self._ended(size_bytes)
@@ -377,7 +385,7 @@ class ClientServer(ThrottledConnection):
             self.regulate()
 
     def regulate(self) -> None:
-        """Read while nothing waits, the client takes its answers, and the bounds are kept."""
+        """Pause or resume reading, depending on unparsed bytes, unread responses and limits."""
         limits = self._limits
         full = (
             self.is_paused
@@ -393,12 +401,12 @@ class ClientServer(ThrottledConnection):
                 self.transport.resumeProducing()
 
     def pauseProducing(self) -> None:
-        """Read no more questions: the client does not take its answers."""
+        """Stop reading requests, because the client is not reading its responses."""
         super().pauseProducing()
         self.regulate()
 
     def resumeProducing(self) -> None:
-        """Read again: the client takes its answers."""
+        """Resume reading requests, because the client is reading its responses again."""
         super().resumeProducing()
         if self._held_reads:
             self._turns.wait(self)
@@ -406,26 +414,28 @@ class ClientServer(ThrottledConnection):
 
 
 def _terms(box: Box) -> tuple[ReadTerms, bool]:
-    """Return the terms of a read, and whether its answer must tell the index and age."""
+    """Return a read's consistency options, and whether to respond with the index and age."""
     word, index, age_ms = box.get(b"consistency"), box.get(b"min_index"), box.get(b"max_age_ms")
     if word is None and index is None and age_ms is None:
         return PLAIN_TERMS, False
-    age = None if age_ms is None else _whole(b"max_age_ms", age_ms) / 1000
+    age = None if age_ms is None else _parse_integer(b"max_age_ms", age_ms) / 1000
     text = "" if word is None else word.decode("utf-8", "replace")
-    return ReadTerms(text, _whole(b"min_index", index or b"0"), age), True
+    return ReadTerms(text, _parse_integer(b"min_index", index or b"0"), age), True
 
 
 def _session(box: Box) -> SessionCall:
-    """Return the place of a write's commands in their session; raise if a part is missing."""
+    """Return the session and sequence numbers of a write; raise KeyError if one is missing."""
     sequence, low_mark = box[b"first_sequence"], box[b"low_mark"]
     return SessionCall(
-        box[b"session"], _whole(b"first_sequence", sequence), _whole(b"low_mark", low_mark)
+        box[b"session"],
+        _parse_integer(b"first_sequence", sequence),
+        _parse_integer(b"low_mark", low_mark),
     )
 
 
-def _whole(name: bytes, text: bytes) -> int:
+def _parse_integer(name: bytes, text: bytes) -> int:
     if not text.isdigit() or len(text) > 19:
-        raise BadValue(f"{name.decode()} is {text[:40]!r}, not a whole number")
+        raise BadValue(f"{name.decode()} is {text[:40]!r}, not a non-negative integer")
     return int(text)
 
 
@@ -434,11 +444,11 @@ def _text(error: Exception) -> str:
 
 
 def _statement(stated: Stated) -> bytes:
-    """Return the pairs with the index and the age of an answer's state."""
+    """Encode the index and the age of the state that a response reflects."""
     index = pair(b"index", b"%d" % stated.index)
     if stated.age_seconds == math.inf:
         return index
-    # Rounded up: the state is never younger than the answer says.
+    # Round up, so that the response never understates the age.
     return index + pair(b"age_ms", b"%d" % math.ceil(stated.age_seconds * 1000))
 
 

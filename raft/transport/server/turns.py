@@ -1,11 +1,12 @@
 """The time budget for reading from clients before a node takes its turn.
 
-A reactor reads every socket that has bytes before it does anything else. If a thousand clients ask
-at once, that is one turn of a second, in which no heartbeat leaves: the followers elect another
-leader because this one is popular [RULES E7]. So reading has a time. Bytes that arrive later in the
-same turn wait unparsed, and their connection reads no more until it has had its turn; the kernel's
-buffers, and then the clients, hold the rest. To pause all other connections at that moment would
-cost two system calls for each, and the first to be resumed would always be served first.
+A reactor reads every ready socket before it does anything else. If a thousand clients send at once,
+that can make one turn last a second, during which no heartbeat is sent. The followers would then
+elect another leader merely because this one is busy [RULES E7]. So reading has a time budget. Bytes
+that arrive after it is spent are kept unparsed, and their connection stops reading until they have
+been parsed; the rest waits in the kernel's buffers and in the clients. Pausing all other
+connections at that moment instead would cost two system calls each, and the first to be resumed
+would always be served first.
 """
 
 from __future__ import annotations
@@ -17,29 +18,29 @@ from raft.transport.boxes import BoxParser
 from raft.transport.connection import BoxConnection, Counters
 
 READ_SECONDS: Final = 0.03
-"""Half a heartbeat of the default timings, and a tenth of an election timeout."""
+"""The budget per turn: half a default heartbeat interval, or a tenth of an election timeout."""
 
 
 class NodeTurns(Protocol):
-    """What a listener knows of the turns of its node: see `raft.node.context.TurnQueue`."""
+    """The listener's view of its node's turn scheduling; see `raft.node.context.TurnQueue`."""
 
     is_due: bool
     is_held: bool
     is_taking: bool
 
     def release(self) -> None:
-        """Take the turn that has become due, at once or later."""
+        """End the hold, and run or schedule the turn if one has become due."""
 
 
 class Waiter(Protocol):
-    """Something that waits for time in a later turn."""
+    """A connection with work that has been deferred to a later turn."""
 
     def catch_up(self) -> None:
-        """Do the work that has waited."""
+        """Do the deferred work."""
 
 
 class ReadingTurns:
-    """Tells connections whether there is time to parse, and calls the waiting ones, in order."""
+    """Tracks the reading budget of each turn, and resumes deferred connections in order."""
 
     def __init__(self, reactor: Any, seconds: float = READ_SECONDS) -> None:
         """Give each turn `seconds` of the reactor's time."""
@@ -51,7 +52,7 @@ class ReadingTurns:
         self._call: Any = None
 
     def has_time(self) -> bool:
-        """Tell whether more may be parsed in this turn."""
+        """Return whether this turn's budget allows more parsing."""
         if self.end is None:
             self.end = self._reactor.seconds() + self._seconds
             return True
@@ -64,7 +65,7 @@ class ReadingTurns:
             self._call = self._reactor.callLater(0, self._next)
 
     def ended(self) -> None:
-        """Begin the time again: the node has taken its turn."""
+        """Reset the budget, because the node has taken its turn."""
         self.end = None
 
     def stop(self) -> None:
@@ -84,7 +85,7 @@ class ReadingTurns:
 
 
 class ThrottledConnection(BoxConnection):
-    """A connection that is parsed while there is time for it."""
+    """A connection that parses its input only while the turn's reading budget lasts."""
 
     def __init__(self, parser: BoxParser, counters: Counters, turns: ReadingTurns) -> None:
         """Wait for a transport."""
@@ -120,7 +121,7 @@ class ThrottledConnection(BoxConnection):
         self.regulate()
 
     def catch_up(self) -> None:
-        """Parse the bytes that came when there was no time."""
+        """Parse the bytes that arrived after an earlier turn's budget was spent."""
         late, self._late = self._late, []
         if self.is_open:
             super().dataReceived(b"".join(late))

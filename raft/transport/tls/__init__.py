@@ -1,1 +1,1 @@
-"""Mutual TLS by Twisted and OpenSSL: contexts, handshakes, and the names that they prove."""
+"""Mutual TLS with Twisted and OpenSSL: contexts, handshakes, and peer identities."""

@@ -1,4 +1,4 @@
-"""Why a handshake failed, in words that name the remedy."""
+"""Explanations of failed TLS handshakes, with their remedies."""
 
 from __future__ import annotations
 
@@ -9,31 +9,33 @@ from OpenSSL import SSL
 
 from raft.security.certificates import CertificateFacts, moment
 
-HUNG_UP: Final = "it hung up during the handshake of TLS; does that port speak TLS?"
+HUNG_UP: Final = "it hung up during the TLS handshake; does that port speak TLS?"
 PLAINTEXT: Final = (
-    "the connection is plaintext, and this port takes TLS alone; connect with a certificate"
+    "the connection is plaintext, but this port requires TLS; connect with a certificate"
 )
-NO_CERTIFICATE: Final = "it shows no certificate"
+NO_CERTIFICATE: Final = "it presented no certificate"
 
 _NOT_YET: Final = 9
 _EXPIRED: Final = 10
 _X509: Final = {
     **dict.fromkeys(
         (2, 7, 18, 19, 20, 21),
-        "is from an unknown authority; check the file of authorities, and that its intermediates "
-        "follow the certificate",
+        "is from an unknown authority; check the file of trusted CAs, and that any intermediate "
+        "certificates follow the certificate in its file",
     ),
-    26: "is not made for this purpose; a node needs serverAuth and clientAuth, a client clientAuth",
+    26: (
+        "is not valid for this purpose; a node needs serverAuth and clientAuth, a client clientAuth"
+    ),
 }
 _REASONS: Final = {
     "peer did not return a certificate": NO_CERTIFICATE,
     "unsupported protocol": "its version of TLS is too old; see tls.minimum",
-    "wrong version number": "it answers with something else than TLS; check the port",
+    "wrong version number": "its response is not TLS; check the port",
     "certificate required": "it requires a certificate, and we have none",
     "unknown ca": "it says that our certificate is from an unknown authority",
     "certificate expired": "it says that our certificate has expired; renew it",
     "bad certificate": "it says that our certificate is bad or not valid yet; compare the clocks",
-    "unsupported certificate": "it says that our certificate is not made for this purpose",
+    "unsupported certificate": "it says that our certificate is not valid for this purpose",
     "protocol version": "it does not speak our version of TLS",
     "internal error": "it does not accept the names in our certificate",
 }
@@ -41,14 +43,15 @@ _REASONS: Final = {
 
 def verification_cause(error: int, depth: int, certificate: CertificateFacts) -> str:
     """Explain the error number of OpenSSL about the certificate at `depth` of a chain."""
-    which = "the authority of its certificate" if depth else "its certificate"
-    clock = f"this clock says {moment(time.time())}"
+    which = "the CA of its certificate" if depth else "its certificate"
+    clock = f"the local clock says {moment(time.time())}"
     if error == _EXPIRED:
         return f"{which} expired at {moment(certificate.ends_at)}, and {clock}; renew it"
     if error == _NOT_YET:
         return (
-            f"{which} is not valid yet, but from {moment(certificate.begins_at)}, and {clock}; "
-            "compare the clocks"
+            f"{which} is not valid yet, only from {moment(certificate.begins_at)}, "
+            f"and {clock}; compare "
+            "the clocks"
         )
     return "its certificate " + _X509.get(error, f"does not verify (X509 error {error})")
 

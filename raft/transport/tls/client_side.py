@@ -1,4 +1,4 @@
-"""A client's TLS: its files, its token, and its check of a node's name."""
+"""TLS for clients: credentials, access tokens, and verification of a node's identity."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class TlsDialler(Protocol):
 
     Attributes:
         allow_plaintext: whether a node that speaks no TLS is dialled again without it.
-        handshake_pairs: further pairs of the `Hello`.
+        handshake_pairs: additional key-value pairs for the `Hello`.
     """
 
     allow_plaintext: bool
@@ -40,14 +40,14 @@ class ClientTls:
     def __init__(self, files: Credentials, token: str = "", allow_plaintext: bool = False) -> None:
         """Read the files; raise BadConfiguration if one of them is wrong."""
         self.handshake_pairs = [(b"token", checked_token(token).encode())] if token else []
-        # Anybody on the way can make a handshake fail, and would then be sent the token.
+        # An attacker on the path could make TLS fail, and then read the token in plaintext.
         self.allow_plaintext = allow_plaintext and not token
         self._files = files
         self._nodes = NodeCheck()
-        self._marks = self._present_marks()
+        self._marks = self._current_marks()
         self._read()
 
-    def _present_marks(self) -> list[object]:
+    def _current_marks(self) -> list[object]:
         files = self._files
         return change_marks(files.certificate, files.key, files.authorities_file)
 
@@ -59,25 +59,31 @@ class ClientTls:
 
     def session_to(self, host: str) -> TlsSession:
         """See `TlsDialler`; files that have changed are read again first."""
-        if (marks := self._present_marks()) != self._marks:
+        if (marks := self._current_marks()) != self._marks:
             self._marks = marks
             try:
                 self._read()
             except BadConfiguration as error:
-                _log.warn("The client keeps its former certificate: {error}", error=error)
-        return TlsSession(self._context, partial(self._judge, host))
+                _log.warn(
+                    "The client could not reload its TLS files, and keeps its former "
+                    "certificate: {error}",
+                    error=error,
+                )
+        return TlsSession(self._context, partial(self._check_peer, host))
 
-    def _judge(self, host: str, certificate: CertificateFacts) -> str | None:
+    def _check_peer(self, host: str, certificate: CertificateFacts) -> str | None:
         der = partial(certificate.parsed.public_bytes, Encoding.DER)
         return self._nodes.rejection_reason(certificate.principal, host, der)
 
 
 def client_tls(files: object, token: str = "", allow_plaintext: bool = False) -> ClientTls | None:
-    """Return the TLS for a client's arguments, or None; raise BadConfiguration for wrong ones."""
+    """Return the `ClientTls` for a client's arguments, or None; raise BadConfiguration if bad."""
     if isinstance(files, Credentials):
         return ClientTls(files, token, allow_plaintext)
     if files is not None:
-        raise BadConfiguration(f"tls is a {type(files).__name__}; give raft.Credentials(FILE)")
+        raise BadConfiguration(f"tls is a {type(files).__name__}; pass raft.Credentials(FILE)")
     if token:
-        raise BadConfiguration("a token travels under TLS only; name the authorities too")
+        raise BadConfiguration(
+            "a token is only sent over TLS; also specify the trusted CAs (authorities)"
+        )
     return None

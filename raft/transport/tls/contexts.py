@@ -1,4 +1,4 @@
-"""From files to OpenSSL's contexts."""
+"""Loading of credential files, and creation of OpenSSL contexts from them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _OLD_CIPHERS: Final = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 
 @frozen(repr=False)
 class LoadedCredentials:
-    """The content of the files of `Credentials` at one moment; `path` is the certificate's."""
+    """The parsed contents of the files of `Credentials`. `path` is the certificate's file."""
 
     path: str
     chain: list[CertificateFacts]
@@ -30,13 +30,13 @@ class LoadedCredentials:
 
     @classmethod
     def read(cls, files: Credentials) -> LoadedCredentials:
-        """Read all files; raise a BadConfiguration that names the wrong one."""
+        """Read all files; raise a BadConfiguration that names the file if one is invalid."""
         chain = read_certificates(files.certificate) if files.certificate else []
         key = read_key(files.key_file, chain[0]) if chain else None
         return cls(files.certificate, chain, key, read_certificates(files.authorities_file))
 
     def context(self, more: Iterable[CertificateFacts] = (), minimum: str = "1.3") -> SSL.Context:
-        """Return a context that trusts the authorities and `more`, and no root of the system."""
+        """Return a context that trusts the configured CAs and `more`, but no system root."""
         context = SSL.Context(SSL.TLS_METHOD)
         context.set_min_proto_version(_VERSIONS[minimum])
         context.set_cipher_list(_OLD_CIPHERS)
@@ -46,7 +46,7 @@ class LoadedCredentials:
         context.set_session_id(b"raft")
         context.set_mode(SSL.MODE_RELEASE_BUFFERS)
         store: Any = context.get_cert_store()
-        # An intermediate CA in the file is trusted by itself: its root may sign far more.
+        # Trust an intermediate CA in the file without its root, which may sign far more.
         store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
         try:
             for root in (*self.authorities, *more):
@@ -61,10 +61,10 @@ class LoadedCredentials:
         return context
 
     def proven_chain(self) -> list[CertificateFacts]:
-        """Shake hands with ourselves, as two nodes would; return the chain up to a trusted CA.
+        """Verify the certificate by an in-memory handshake; return its chain up to a trusted CA.
 
         Raises:
-            BadConfiguration: a node with the same authorities would refuse this certificate.
+            BadConfiguration: a node that trusts the same CAs would reject this certificate.
         """
         context = self.context()
         sides = TlsSession(context), TlsSession(context)

@@ -1,8 +1,9 @@
 """The fast path for reading and writing under TLS, once the handshake is done.
 
-Twisted's layer gathers writes until the next turn of the reactor, and the socket waits one more.
-After each read it asks OpenSSL twice more, and each "nothing" is an exception. Here the ordinary
-case goes straight to OpenSSL's connection. Handshakes, errors and the end stay with the layer.
+Twisted's TLS layer buffers writes until the next reactor turn, and the socket waits for one more.
+After each read it calls OpenSSL twice more, and each empty result is an exception. In the steady
+state this module uses the OpenSSL connection directly. Handshakes, errors and shutdown remain with
+Twisted's layer.
 """
 
 from __future__ import annotations
@@ -20,22 +21,22 @@ RECORD_BYTES: Final = 1 << 14
 ADDED_BYTES: Final = 22
 """What TLS 1.3 adds to the plaintext of a record, its header of 5 bytes included."""
 PORTION_BYTES: Final = 4 * RECORD_BYTES
-"""So much is encrypted at a time: OpenSSL's buffer keeps its largest size."""
-_ROOM_BYTES: Final = PORTION_BYTES * 3 // 2
-"""Holds an encrypted portion, even if the other side has asked for tiny records."""
+"""How much is encrypted at a time. It is limited because OpenSSL's buffer never shrinks."""
+_BUFFER_BYTES: Final = PORTION_BYTES * 3 // 2
+"""A buffer size that fits one encrypted portion, even if the peer negotiated tiny records."""
 
 
 class TlsFastPath:
-    """Stands in for `dataReceived` and `write` of the TLS layer on a TCP transport."""
+    """Replaces `dataReceived` and `write` of Twisted's TLS layer on a TCP transport."""
 
     def __init__(self, transport: Any, protocol: Any) -> None:
-        """Give plaintext to `protocol` from here on; `can_bypass_tls` must hold."""
+        """Deliver decrypted bytes to `protocol` from now on. `can_bypass_tls` must be true."""
         self._transport = transport
         self._protocol = protocol
         self._layer = layer = transport.protocol
         self._tls: SSL.Connection = layer.getHandle()
         layer.dataReceived = self._received
-        # Bytes that waited in the layer would be overtaken.
+        # Redirect the layer's writes too, or bytes buffered in it would be overtaken.
         layer.write = lambda octets: self.write_chunks([octets])
 
     def _received(self, octets: bytes) -> None:
@@ -60,7 +61,7 @@ class TlsFastPath:
             end_tls(self._layer, failure)
 
     def write_chunks(self, chunks: list[Piece]) -> None:
-        """Encrypt `chunks`, and give them to the socket at once if nothing waits before them."""
+        """Encrypt `chunks`, and write them directly to the socket if nothing is buffered."""
         layer, transport, tls = self._layer, self._transport, self._tls
         plain = b"".join(chunks)
         if layer.disconnecting or transport.disconnecting or not transport.connected or not plain:
@@ -68,7 +69,7 @@ class TlsFastPath:
         try:
             if len(plain) <= PORTION_BYTES:
                 tls.sendall(plain)
-                octets = tls.bio_read(_ROOM_BYTES)
+                octets = tls.bio_read(_BUFFER_BYTES)
             else:
                 octets = self.encrypt(plain)
         except SSL.Error:
@@ -84,9 +85,9 @@ class TlsFastPath:
             layer.transport.write(octets)
 
     def encrypt(self, plain: bytes) -> bytes:
-        """Return the records of `plain`, which must be the next bytes that the socket gets."""
+        """Encrypt `plain` into TLS records, which must be the next bytes sent on the socket."""
         records = []
         for at in range(0, len(plain), PORTION_BYTES):
             self._tls.sendall(plain[at : at + PORTION_BYTES])
-            records.append(self._tls.bio_read(_ROOM_BYTES))
+            records.append(self._tls.bio_read(_BUFFER_BYTES))
         return b"".join(records)

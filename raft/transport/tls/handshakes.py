@@ -1,7 +1,7 @@
-"""The time in which a node shakes hands.
+"""A time budget for the TLS handshakes that a node accepts.
 
-A handshake costs a millisecond, and anybody may ask for one. A thousand at once would keep a leader
-from its heartbeats for longer than an election timeout [SECURITY 12].
+A handshake costs a millisecond, and anybody may start one. A thousand at once would delay a
+leader's heartbeats for longer than an election timeout [SECURITY 12].
 """
 
 from __future__ import annotations
@@ -10,18 +10,19 @@ from collections.abc import Callable
 from typing import Any, Final
 
 SHARE: Final = 0.5
-"""The part of all time that handshakes may take."""
+"""The fraction of the reactor's time that handshakes may use."""
 STRETCH_SECONDS: Final = 0.002
-"""How long they may take without a break."""
+"""How long handshakes may run without a break."""
 BUSY_STRETCH_SECONDS: Final = 0.015
-"""The same after a long turn: a busy node must let new clients in, too."""
+"""The same limit after a long turn. It is higher so that a busy node still admits new clients."""
 
 
 class HandshakeTurns:
-    """Runs steps of handshakes in slices of time, the newest first.
+    """Runs the steps of TLS handshakes in time slices, newest first.
 
-    In a storm the oldest has given up by its turn, and a member would wait until the storm ends.
-    The second step of a handshake goes before all others: the work of its first must not be lost.
+    In a flood of connections, the oldest would have timed out before its turn, and a member would
+    have to wait until the flood ends. The second step of a handshake has priority over all others,
+    so that the work of its first step is not wasted.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -34,12 +35,12 @@ class HandshakeTurns:
         self._call: Any = None
 
     def take(self, owner: object, step: Callable[[], object], is_urgent: bool = False) -> None:
-        """Run `step` when there is time; an owner has one step at most."""
+        """Run `step` when the budget allows. Each owner has at most one pending step."""
         self._waiting[owner] = step
         if is_urgent:
             self._urgent[owner] = None
         if self._call is None:
-            self._go_on_after(0)
+            self._schedule(0)
 
     def forget(self, owner: object) -> None:
         """Drop the step of a connection that is lost."""
@@ -49,7 +50,7 @@ class HandshakeTurns:
             self._call.cancel()
             self._call = None
 
-    def _go_on_after(self, seconds: float) -> None:
+    def _schedule(self, seconds: float) -> None:
         self._due = self._reactor.seconds() + seconds
         self._call = self._reactor.callLater(seconds, self._next)
 
@@ -70,4 +71,4 @@ class HandshakeTurns:
         finally:
             if self._waiting and self._call is None:
                 owed = -self._credit / SHARE - (seconds() - now)
-                self._go_on_after(max(0.001, owed))
+                self._schedule(max(0.001, owed))

@@ -1,4 +1,4 @@
-"""A node's TLS: its files, read again when they change, and the names that it believes."""
+"""TLS for a node: its credentials, their reloading, and the authentication of peers and clients."""
 
 from __future__ import annotations
 
@@ -27,16 +27,18 @@ from raft.transport.tls.session import TlsSession
 
 _log = Logger()
 
-LOOK_SECONDS: Final = 10.0
-"""How often the files are looked at, and the connections judged again."""
+CHECK_INTERVAL_SECONDS: Final = 10.0
+"""How often the files are checked for changes, and open connections are authenticated again."""
 WARNING_SECONDS: Final = 86_400.0
 
 
 @frozen
 class NodeContexts:
-    """All that a node's files said at one moment; it is replaced as a whole.
+    """The TLS contexts and access rules loaded from a node's files.
 
-    `first_to_end` is the certificate in the node's chain with the earliest end. `hosts` are the DNS
+    A reload replaces them together.
+
+    `first_to_end` is the certificate in the node's chain that expires first. `hosts` are the DNS
     names and IP addresses of its own certificate.
     """
 
@@ -49,7 +51,7 @@ class NodeContexts:
 
     @classmethod
     def read(cls, files: NodeCredentials, id: str, cluster: str = "") -> NodeContexts:
-        """Read and check the files of node `id`; raise a BadConfiguration that names one."""
+        """Load the files of node `id`; raise a BadConfiguration that names an invalid one."""
         loaded = LoadedCredentials.read(files)
         own = loaded.chain[0]
         cluster = cluster or files.cluster or (own.principal.cluster if own.principal else "")
@@ -71,7 +73,7 @@ class NodeContexts:
 
 
 def _remedy(files: NodeCredentials, own: CertificateFacts, cluster: str, id: str) -> str:
-    """Say how the node `id` gets its name, with the cluster's own CA or with another."""
+    """Explain how to give node `id` its identity, with the cluster's CA or an external one."""
     uri = Principal(cluster or "CLUSTER", "peer", id).uri
     issue = f"get one with the URI {uri}, as `raft certs issue DIRECTORY peer/{id}` makes it"
     if own.principal is not None:
@@ -85,12 +87,12 @@ def _remedy(files: NodeCredentials, own: CertificateFacts, cluster: str, id: str
 
 
 class NodeTls:
-    """The TLS of all ports and dials of one node; the `TlsDialler` of its forwarder.
+    """The TLS state of one node, for all its ports and dials. It is also its forwarder's dialler.
 
     Attributes:
-        reviews: called when open connections must be judged again.
-        unauthorized: the questions that were refused, by command.
-        plaintext: the open connections of clients without TLS, UNIX sockets apart.
+        reviews: callbacks that authenticate the open connections again.
+        unauthorized: the number of unauthorized requests, by command.
+        plaintext: the open client connections without TLS, other than those on Unix sockets.
     """
 
     def __init__(
@@ -111,7 +113,7 @@ class NodeTls:
         self._reactor = reactor
         self._files = files
         self._is_member = is_member
-        self._marks = self._present_marks()
+        self._marks = self._current_marks()
         self._contexts = NodeContexts.read(files, id)
         if self._contexts.access.is_blank:
             _log.warn(
@@ -128,10 +130,10 @@ class NodeTls:
     # -- Files -----------------------------------------------------------------------------
 
     def watch(self) -> None:
-        """Look at the files and the dates, now and until `stop`."""
-        self._call = self._reactor.callLater(LOOK_SECONDS, self.watch)
-        # A certificate that was not valid yet becomes so without a change of its file.
-        if self._error or self._present_marks() != self._marks:
+        """Check for changed files and expiring certificates, now and periodically until `stop`."""
+        self._call = self._reactor.callLater(CHECK_INTERVAL_SECONDS, self.watch)
+        # Retry after an error, because a certificate can become valid while its file is unchanged.
+        if self._error or self._current_marks() != self._marks:
             self.reload()
         else:
             self._review()
@@ -139,45 +141,51 @@ class NodeTls:
         if first.ends_soon(now) and abs(now - self._warned_at) >= WARNING_SECONDS:
             self._warned_at = now
             _log.warn(
-                "{path} is valid until {end} only; renew it at its CA, or with `raft certs renew`",
+                "{path} expires at {end}; renew it at its CA, or with `raft certs renew`",
                 path=self._files.certificate,
                 end=moment(first.ends_at),
             )
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop the periodic checks."""
         if self._call is not None:
             self._call.cancel()
             self._call = None
 
     def reload(self) -> None:
-        """Use the files' present content for new connections; keep the former if it is wrong."""
-        id, former, self._marks = self.principal.id, self._marks, self._present_marks()
+        """Reload the files for new connections. If they are invalid, keep the previous contents."""
+        id, former, self._marks = self.principal.id, self._marks, self._current_marks()
         try:
             contexts = NodeContexts.read(self._files, id, self.principal.cluster)
             self._contexts.access.check_successor(contexts.access, self._files.access)
         except BadConfiguration as error:
             if not self._error or former != self._marks:
-                _log.warn("{id} keeps its former files of TLS: {error}", id=id, error=error)
+                _log.warn(
+                    "{id} could not reload its TLS files and keeps the previous ones: {error}",
+                    id=id,
+                    error=error,
+                )
             self._error = str(error)
         else:
             self._contexts, self._error = contexts, ""
             self._reloads += 1
             end = moment(self._contexts.first_to_end.ends_at)
-            _log.info("{id} has read its files of TLS again; valid until {end}", id=id, end=end)
+            _log.info(
+                "{id} reloaded its TLS certificates; they are valid until {end}", id=id, end=end
+            )
         self._review()
 
     def _review(self) -> None:
         for review in self.reviews:
             review()
 
-    def _present_marks(self) -> list[object]:
+    def _current_marks(self) -> list[object]:
         files = self._files
         own = files.certificate, files.key, files.authorities_file
         return change_marks(*own, files.client_authorities, files.access)
 
     def has_expired(self) -> bool:
-        """Tell whether the node's certificate, or that of its CA, has expired."""
+        """Return whether the node's certificate, or that of its CA, has expired."""
         return self._contexts.first_to_end.ends_at <= time.time()
 
     def status(self) -> dict[str, object]:
@@ -198,17 +206,17 @@ class NodeTls:
     # -- Sessions --------------------------------------------------------------------------
 
     def session_to(self, host: str, peer: str = "") -> TlsSession:
-        """Return the session with which to dial `peer`, or any node; the host proves nothing."""
+        """Return a session for dialling `peer`, or any node if it is empty. `host` is ignored."""
         return TlsSession(
             self._contexts.peers, lambda shown: self.peer_rejection_reason(shown, peer)
         )
 
     def peer_session(self) -> TlsSession:
-        """Return a session of the port for peers. It judges names later, to answer in words."""
+        """Return a session for the peer port. Names are checked in `Hello`, to explain refusals."""
         return TlsSession(self._contexts.peers)
 
     def client_session(self, for_anybody: bool = False) -> TlsSession:
-        """Return a session of the port for clients; with tokens, a certificate is optional."""
+        """Return a session for the client port. With tokens, a certificate is optional."""
         is_optional = for_anybody or bool(self._contexts.access.tokens)
         return TlsSession(self._contexts.clients, needs_certificate=not is_optional)
 
@@ -220,14 +228,14 @@ class NodeTls:
         return self._contexts.hosts
 
     def peer_rejection_reason(self, certificate: CertificateFacts | None, id: str) -> str | None:
-        """Return why the holder of `certificate` may not be the node `id`, or None."""
+        """Return why `certificate` does not authenticate its holder as node `id`, or None."""
         if certificate is None:
             return NO_CERTIFICATE
         found = self._contexts.access.holder(certificate)
         return node_rejection_reason(found, self.principal.cluster, id) or self.denial(found)
 
     def review_peers(self, connections: Iterable[BoxConnection]) -> None:
-        """Close the connections with nodes that the access file has shut out since."""
+        """Close connections to nodes that the access file no longer accepts."""
         for each in connections:
             is_known = each.is_open and each.has_handshake
             certificate = each.tls.certificate if each.tls and is_known else None
@@ -235,10 +243,10 @@ class NodeTls:
                 each.abandon(reason)
 
     def identify(self, session: TlsSession | None, token_hash: str = "") -> Principal:
-        """Return the name of a client: that of its token if it gave one, else its certificate's.
+        """Return a client's identity: from its token if it sent one, else from its certificate.
 
         Raises:
-            Unauthorized: it has no name that counts here at this moment.
+            Unauthorized: the client has no identity that this node currently accepts.
         """
         access, certificate = self._contexts.access, session.certificate if session else None
         if token_hash:
@@ -251,7 +259,8 @@ class NodeTls:
             found = access.holder(certificate)
             if found is None or found.cluster != self.principal.cluster:
                 raise Unauthorized(node_rejection_reason(found, self.principal.cluster))
-            # Connections between nodes live on: a cluster must not stop at midnight.
+            # Open connections between nodes outlive their certificates, so that expiry does not
+            # stop a running cluster.
             if found.role != "peer" and certificate.ends_at < time.time():
                 raise Unauthorized(f"its certificate expired at {moment(certificate.ends_at)}")
         if rejection_reason := self.caller_rejection_reason(found):
@@ -259,17 +268,17 @@ class NodeTls:
         return found
 
     def caller_rejection_reason(self, caller: Principal) -> str | None:
-        """Return why a proven name does not count at the port for clients, or None."""
+        """Return why an authenticated caller may not use the client port, or None."""
         if caller.role == "peer" and caller != self.principal and not self._is_member(caller.id):
-            return f"{caller.id} is no member of the cluster; use the certificate of an admin"
+            return f"{caller.id} is not a member of the cluster; use an admin's certificate"
         return self.denial(caller)
 
     def denial(self, found: Principal | None) -> str | None:
-        """Return a reason if the access file shuts `found` out, or None."""
+        """Return a reason if the access file denies `found`, or None."""
         is_denied = found in self._contexts.access.denied
         return f"{found} is denied by the access file" if is_denied else None
 
     def note_refusal(self, command: str, error: RaftError) -> None:
-        """Count and log that a caller may not ask `command`."""
+        """Count and log an unauthorized `command` request."""
         self.unauthorized[command] += 1
         self._refusals.warn("Refused {command}: {reason}", command=command, reason=error.args[0])

@@ -1,7 +1,7 @@
-"""TLS on one connection: its handshake, the certificate that it proved, or why it failed.
+"""TLS on one connection: the handshake, and the verified certificate or the cause of failure.
 
-TLS starts on the TCP transport, and wraps no factory. So one port can take TLS and plaintext, and
-socket options, pauses and admission work as without it.
+TLS is started on the TCP transport instead of wrapping a factory. So one port can accept both TLS
+and plaintext, and socket options, flow control and connection limits work as they do without TLS.
 """
 
 from __future__ import annotations
@@ -25,34 +25,35 @@ from raft.transport.tls.causes import HUNG_UP, alert_cause, verification_cause
 from raft.transport.tls.handshakes import HandshakeTurns
 
 FIRST_BYTE: Final = b"\x16"
-"""TLS begins with this; AMP begins with 0, and HTTP with a letter."""
+"""The first byte of a TLS connection. AMP begins with 0, and HTTP with a letter."""
 HANDSHAKE_BYTES: Final = 64 << 10
-"""A stranger that has sent more than this, and has not finished its handshake, is cut off."""
+"""A connection that sends more than this without completing its TLS handshake is aborted."""
 
 
 @implementer(IOpenSSLServerConnectionCreator, IOpenSSLClientConnectionCreator)
 class TlsSession:
-    """One side of one connection.
+    """One side's TLS state for one connection.
 
     Attributes:
-        chain: the other side's certificate, then its authorities. Believe it once `is_done`.
-        is_done: whether the handshake has ended well.
+        chain: the other side's certificate, followed by its CAs. Trust it only once `is_done`.
+        is_done: whether the handshake has succeeded.
         refusal: why either side refused the other, or empty.
-        was_hung_up: whether the dialled side left the handshake silently, as a plaintext port does.
+        was_hung_up: whether the dialled side closed the connection during the handshake without an
+            alert, as a plaintext port does.
     """
 
     def __init__(
         self,
         context: SSL.Context,
-        judge: Callable[[CertificateFacts], str | None] = lambda _: None,
+        check: Callable[[CertificateFacts], str | None] = lambda _: None,
         needs_certificate: bool = True,
     ) -> None:
-        """Begin nothing; `judge` may refuse a verified certificate within the handshake."""
+        """Create the session. `check` may reject a verified certificate by returning a reason."""
         self.chain: list[CertificateFacts] = []
         self.is_done = self.was_hung_up = False
         self.refusal = ""
         self._context = context
-        self._judge = judge
+        self._check_peer = check
         self._mode = SSL.VERIFY_PEER | (SSL.VERIFY_FAIL_IF_NO_PEER_CERT if needs_certificate else 0)
         self._turns: HandshakeTurns | None = None
         self._layer: Any = None
@@ -65,7 +66,7 @@ class TlsSession:
 
     @property
     def is_accepted(self) -> bool:
-        """Whether the other side has dialled."""
+        """Whether this is an incoming connection."""
         return self._turns is not None
 
     def serverConnectionForTLS(self, tlsProtocol: object) -> SSL.Connection:
@@ -78,7 +79,7 @@ class TlsSession:
     clientConnectionForTLS = serverConnectionForTLS
 
     def _verify(self, _: object, shown: Any, error: int, depth: int, is_valid: int) -> bool:
-        """Judge one certificate of the chain; the root comes first."""
+        """Check one certificate of the chain. OpenSSL passes the root first."""
         try:
             certificate = CertificateFacts.of(shown.to_cryptography())
         except (ValueError, x509.InvalidVersion):
@@ -88,17 +89,19 @@ class TlsSession:
         if not is_valid:
             self.refusal = verification_cause(error, depth, certificate)
         elif depth == 0:
-            self.refusal = self.refusal or self._judge(certificate) or ""
+            self.refusal = self.refusal or self._check_peer(certificate) or ""
         return not self.refusal
 
     def accept(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
-        """Take bytes of a stranger's handshake when `turns` has time; read no more until then."""
+        """Process incoming handshake bytes when `turns` allows, and pause reading until then."""
         self._turns = turns
         transport.pauseProducing()
         self._steps += 1
-        turns.take(self, partial(self._shake, transport, turns, octets), self._steps == 2)
+        turns.take(
+            self, partial(self._run_handshake_step, transport, turns, octets), self._steps == 2
+        )
 
-    def _shake(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
+    def _run_handshake_step(self, transport: Any, turns: HandshakeTurns, octets: bytes) -> None:
         if transport.disconnecting or is_aborting(transport):
             return
         transport.resumeProducing()
@@ -112,12 +115,12 @@ class TlsSession:
             transport.abortConnection()
 
     def completed(self) -> None:
-        """Note that the handshake is done: further bytes wait for no turn."""
+        """Record that the handshake is done, so that further bytes bypass the time budget."""
         self.is_done = True
         vars(self._layer).pop("dataReceived", None)
 
     def lost(self, reason: Failure, by_this_side: bool = False) -> str:
-        """Let go of the connection; return why TLS ended it, or nothing."""
+        """Release the connection; return the TLS error that ended it, or an empty string."""
         layer, self._layer = self._layer, None
         if layer is not None:
             # These would keep OpenSSL's buffers until the garbage collector comes.
