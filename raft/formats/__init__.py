@@ -1,5 +1,6 @@
-"""Bytes that disk, wire and backups share: records, the starts of a directory, backup files.
+"""Binary formats that disk, wire and backups share: records, start histories and backup files.
 
-In come values of the core; out go bytes, and back. Nothing here opens a file or a socket. What is
-written stays readable: each format has a version and golden bytes in the tests.
+These modules convert the core's values to bytes and back. Only `backup_file` and `partial_files`
+open files, and none opens a socket. Whatever was written stays readable: each format has a version,
+and golden bytes in the tests.
 """

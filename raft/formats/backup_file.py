@@ -1,7 +1,7 @@
 r"""Backup files: a cluster's state at one index, with a checksum over all of it.
 
-A backup is written under a temporary name, synced, renamed, and its directory is synced: under
-its own name it is whole. Layout, little-endian:
+A backup is written under a temporary name, fsynced and renamed, and then its directory is fsynced.
+So it is always complete under its final name. Layout, little-endian:
 
     magic     8 bytes  b"RAFTBAK\n"
     version   u32      of the format
@@ -21,9 +21,9 @@ Meta has these keys; a reader ignores others:
     cluster_id       of the cluster
     index, term      of the last applied entry
     time_us          the cluster's time there, in microseconds
-    machine          what the state machine calls itself
+    machine          the state machine's name
     machine_version  its version
-    server_id        the node that gave the backup
+    server_id        the node that provided the backup
     taken_at         by that node's clock, in seconds since 1970
 """
 
@@ -59,17 +59,17 @@ _Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class BackupMeta(msgspec.Struct, frozen=True):
-    """What a backup says of itself.
+    """The metadata in the header of a backup.
 
     Attributes:
-        cluster_id: of the cluster that it was taken from; empty if there was none.
+        cluster_id: the id of the cluster that it was taken from; empty if there was none.
         index: the last entry that the state has applied.
-        term: of that entry.
+        term: the term of that entry.
         time_us: the cluster's time as of that entry, in microseconds.
-        machine: the state machine's name; empty for a machine without one.
+        machine: the state machine's name; empty if it has none.
         machine_version: the state machine's version.
-        server_id: of the node that gave it.
-        taken_at: by that node's wall clock, in seconds since 1970.
+        server_id: the id of the node that provided the backup.
+        taken_at: when it was taken, by that node's wall clock, in seconds since 1970.
     """
 
     cluster_id: str
@@ -86,15 +86,15 @@ _decode_meta = msgspec.msgpack.Decoder(BackupMeta).decode
 
 
 def encode_meta(meta: BackupMeta) -> bytes:
-    """Return the bytes of `meta`, as they stand in a backup's header."""
+    """Encode `meta` for a backup's header."""
     return msgspec.msgpack.encode(meta)
 
 
 def decode_meta(content: bytes) -> BackupMeta:
-    """Return the meta in `content`.
+    """Decode the metadata of a backup.
 
     Raises:
-        BadBackup: it is none.
+        BadBackup: `content` is malformed.
     """
     try:
         return _decode_meta(content)
@@ -104,14 +104,14 @@ def decode_meta(content: bytes) -> BackupMeta:
 
 @frozen
 class Backup:
-    """A backup file that was read to its end and found whole.
+    """A backup file that was read to its end and found intact.
 
     Attributes:
-        path: of the file.
-        meta: what it says of itself.
-        size_bytes: of the content.
+        path: the file's path.
+        meta: the metadata in its header.
+        size_bytes: the size of the content.
         digest: SHA-256 of meta and content.
-        key_id: the name of the key that encrypts it; empty if it is plain.
+        key_id: the id of the key that encrypts it; empty if it is not encrypted.
     """
 
     path: str
@@ -126,8 +126,8 @@ class BackupWriter:
     """One backup file that is being written; `open`, any number of `write`, then `commit`.
 
     Attributes:
-        path: the name that it gets in the end.
-        size_bytes: of the content so far.
+        path: the file's final path.
+        size_bytes: the size of the content written so far.
         digest: SHA-256 of meta and content, once committed.
     """
 
@@ -143,11 +143,11 @@ class BackupWriter:
 
     @classmethod
     def open(cls, path: str, meta_bytes: bytes, keys: Keyring = NO_KEYS) -> BackupWriter:
-        """Begin a file beside `path`, readable by its owner alone, and encrypted if `keys` do so.
+        """Create a private temporary file beside `path`, encrypted if `keys` say so.
 
         Raises:
-            BadConfiguration: there is a file of that name already.
-            OSError: it cannot be made.
+            BadConfiguration: `path` already exists.
+            OSError: the file cannot be created.
         """
         path = os.path.abspath(path)
         temporary, fd = open_partial(path)
@@ -185,7 +185,7 @@ class BackupWriter:
         """Make the file durable under its name: sync, rename, sync the directory.
 
         Raises:
-            BadConfiguration: there is a file of that name by now.
+            BadConfiguration: a file with the final name has appeared meanwhile.
             OSError: it cannot be written.
         """
         self.digest = self._hash.digest()
@@ -206,9 +206,9 @@ class BackupWriter:
 
 
 def _footer(checksum: int, count: int, size_bytes: int, digest: bytes, by: ChunkCipher) -> bytes:
-    # With the digest of encrypted content, a thief could confirm a guess at it.
-    told = b"" if by.cipher else digest
-    footer = FOOTER.pack(0, checksum, count, size_bytes + count * by.added_bytes, told)
+    # The digest of the plaintext would let a thief confirm a guess at the encrypted content.
+    stored_digest = b"" if by.cipher else digest
+    footer = FOOTER.pack(0, checksum, count, size_bytes + count * by.added_bytes, stored_digest)
     return footer + crc32(footer).to_bytes(4, "little")
 
 
@@ -230,10 +230,10 @@ class BackupReader:
 
     @classmethod
     def open(cls, path: str, keys: Keyring = NO_KEYS) -> BackupReader:
-        """Open the file and read what it says of itself.
+        """Open the file and read its metadata.
 
         Raises:
-            BadBackup: it is no backup, damaged, or of a later format; names file and offset.
+            BadBackup: the file is not a backup, is damaged, or has a newer format.
             BadConfiguration: it is encrypted with a key that is not among `keys`.
             OSError: it cannot be read.
         """
@@ -241,11 +241,11 @@ class BackupReader:
         try:
             head = file.read(HEADER.size)
             if len(head) < HEADER.size or head[:8] != MAGIC:
-                raise BadBackup(f"{path} is no backup: it does not begin as one")
+                raise BadBackup(f"{path} is not a backup: it has no backup header")
             _, version, checksum, length = HEADER.unpack(head)
             if version & ~ENCRYPTED > FORMAT_VERSION:
                 raise BadBackup(
-                    f"{path} has backup format {version}, this program knows up to "
+                    f"{path} has backup format {version}, but this release supports only up to "
                     f"{FORMAT_VERSION}: use the newer version that wrote it"
                 )
             meta_bytes = file.read(min(length, MOST_META_BYTES))
@@ -261,7 +261,7 @@ class BackupReader:
 
     @property
     def key_id(self) -> str:
-        """The name of the key that encrypts it; empty if it is plain."""
+        """The id of the key that encrypts the file; empty if it is not encrypted."""
         return self._cipher.cipher.key_id if self._cipher.cipher else ""
 
     def __enter__(self) -> BackupReader:
@@ -274,7 +274,7 @@ class BackupReader:
         """Yield the content; `size_bytes` and `digest` are known after the last chunk.
 
         Raises:
-            BadBackup: what comes next is damaged; names file and offset.
+            BadBackup: the next chunk is damaged. The message names the file and the offset.
         """
         file, checksum, count = self._file, self._checksum, 0
         digest = hashlib.sha256(self.meta_bytes)
@@ -304,17 +304,17 @@ class BackupReader:
 
 
 def chunks(reader: BackupReader, size_bytes: int) -> Iterator[bytes]:
-    """Yield the content in pieces of at most `size_bytes`; raise as `BackupReader.chunks`."""
+    """Yield the content in chunks of at most `size_bytes`; raise as `BackupReader.chunks`."""
     for chunk in reader.chunks():
         for start in range(0, len(chunk), size_bytes):
             yield chunk[start : start + size_bytes]
 
 
 def verify(path: str, keys: Keyring = NO_KEYS) -> Backup:
-    """Read a whole backup file and return what it is.
+    """Read and verify a whole backup file, and return its description.
 
     Raises:
-        BadBackup: it is no backup, or damaged; names file and offset.
+        BadBackup: the file is not a backup, or is damaged.
         OSError: it cannot be read.
     """
     with BackupReader.open(path, keys) as reader:
@@ -325,7 +325,7 @@ def verify(path: str, keys: Keyring = NO_KEYS) -> Backup:
 
 @contextlib.contextmanager
 def _naming(path: str) -> Iterator[None]:
-    """Add the file's name to an error of the disk."""
+    """Add `path` to any OSError that the block raises."""
     try:
         yield
     except OSError as error:
@@ -341,11 +341,11 @@ def _authentic(path: str, offset: int) -> Iterator[None]:
 
 
 def _open_regular(path: str) -> BinaryIO:
-    """Open a regular file: any other may never end, or give its content only once."""
+    """Open a regular file. Other kinds may never end, or may be readable only once."""
     fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     if not stat.S_ISREG(os.fstat(fd).st_mode):
         os.close(fd)
-        raise BadBackup(f"{path} is no regular file: copy the backup to one first")
+        raise BadBackup(f"{path} is not a regular file: copy the backup to one first")
     return os.fdopen(fd, "rb")
 
 

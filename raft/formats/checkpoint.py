@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Checkpoint(NamedTuple):
-    """What applying the log up to `last_index` has led to; see `raft.replica.digest`."""
+    """The digests after applying the log up to `last_index`; see `raft.replica.digest`."""
 
     last_index: int
     term: int
@@ -17,7 +17,7 @@ class Checkpoint(NamedTuple):
     effects: bytes
 
     def contradicts(self, other: Checkpoint) -> bool:
-        """Tell whether two checkpoints of one entry show that the states differ."""
+        """Return whether two checkpoints of one entry show that the states differ."""
         return (self.origin == other.origin and self.digest != other.digest) or (
             self.effects_origin == other.effects_origin and self.effects != other.effects
         )

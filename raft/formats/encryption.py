@@ -1,19 +1,20 @@
 """Encrypted segments, snapshots and backups: AES-256-GCM, with a key for each file.
 
-Such a file has 256 added to its version, so older programs refuse it. It has a key note:
+An encrypted file has 256 added to its format version, so older releases refuse it. It contains a
+key note, which identifies its key:
 
     key id    8 bytes   the beginning of HMAC-SHA-256 of b"raft key id" under the operator's key
     salt      16 bytes  random; the file's key is HKDF-SHA-256 of the operator's, with this salt and
                         the file's magic as its info
     checksum  u32       CRC-32 of both
 
-An encrypted piece is a nonce of 12 bytes, the ciphertext, and a tag of 16 bytes. Its number (u64)
-is the associated data. Lengths and checksums count the encrypted bytes.
+An encrypted chunk is a nonce of 12 bytes, the ciphertext, and a tag of 16 bytes. The chunk's number
+(u64) is the associated data. Lengths and checksums refer to the encrypted bytes.
 
-- In a segment the note follows the header. The body of a frame is a piece with the frame's
-  sequence as its number; an empty body stays empty.
-- In a snapshot or backup, meta is the note and piece 0. The chunks are the pieces from 1 on, and an
-  empty piece ends them. The SHA-256 in the footer of a backup is zeros.
+- In a segment, the key note follows the header. The body of a frame is one chunk, with the frame's
+  sequence as its number. An empty body stays empty.
+- In a snapshot or backup, meta consists of the key note and chunk 0. The data chunks are numbered
+  from 1, and an empty chunk ends them. The SHA-256 in the footer of a backup is all zeros.
 """
 
 from __future__ import annotations
@@ -40,17 +41,17 @@ ADDED_BYTES: Final = NONCE_BYTES + 16
 
 
 class NotAuthentic(ValueError):
-    """Bytes are not what the holder of the key wrote in their place."""
+    """Encrypted bytes failed authentication: they were modified, or moved to another position."""
 
 
 class FileCipher:
-    """Encrypts and decrypts the pieces of one file."""
+    """Encrypts and decrypts the chunks of one file."""
 
     def __init__(self, key: bytes, salt: bytes, magic: bytes) -> None:
         self.key_id = key_id(key)
         self.note = _with_checksum(bytes.fromhex(self.key_id) + salt)
         self._aes = AESGCM(HKDF(SHA256(), KEY_BYTES, salt, magic).derive(key))
-        # A piece's number would not do: after a crash, other bytes get that of a torn frame.
+        # The chunk number cannot be the nonce: after a crash, a torn frame's number is reused.
         self._nonces = count(secrets.randbits(8 * NONCE_BYTES - 1))
 
     @classmethod
@@ -66,25 +67,26 @@ class FileCipher:
 
         Raises:
             NotAuthentic: the note is damaged.
-            BadConfiguration: its key is missing. That is no damage: nothing may be repaired.
+            BadConfiguration: the key is missing. This is not damage, and must not trigger a repair.
         """
         if len(note) != NOTE_BYTES or note != _with_checksum(note[:-4]):
             raise NotAuthentic("the note of its key is damaged")
         id, known = note[:KEY_ID_BYTES].hex(), {key_id(key): key for key in keys.keys}
         if id not in known:
             raise BadConfiguration(
-                f"{path} is encrypted with the key {id}; keys at hand: {', '.join(known) or 'none'}"
-                "; give that key to a node by [encryption], to a command by --encryption-keys"
+                f"{path} is encrypted with the key {id}; available keys: "
+                f"{', '.join(known) or 'none'}; give that key to a node in [encryption], or to a "
+                "command with --encryption-keys"
             )
         return cls(known[id], note[KEY_ID_BYTES:-4], magic)
 
     def encrypt(self, number: int, plain: bytes) -> bytes:
-        """Return piece `number`."""
+        """Encrypt `plain` as chunk `number`."""
         nonce = next(self._nonces).to_bytes(NONCE_BYTES, "little")
         return nonce + self._aes.encrypt(nonce, plain, number.to_bytes(8, "little"))
 
     def decrypt(self, number: int, chunk: bytes) -> bytes:
-        """Return the content of piece `number`, or raise NotAuthentic."""
+        """Decrypt chunk `number`, or raise NotAuthentic."""
         try:
             nonce, rest = chunk[:NONCE_BYTES], chunk[NONCE_BYTES:]
             return self._aes.decrypt(nonce, rest, number.to_bytes(8, "little"))
@@ -94,7 +96,7 @@ class FileCipher:
 
 @define(eq=False)
 class ChunkCipher:
-    """The meta and chunks of one snapshot or backup, in order; without a cipher they pass."""
+    """Encrypts or decrypts the chunks of one snapshot or backup in order, if it has a cipher."""
 
     cipher: FileCipher | None = None
     _number: int = 0
@@ -102,7 +104,7 @@ class ChunkCipher:
 
     @classmethod
     def writing(cls, keys: Keyring, magic: bytes, meta: bytes) -> tuple[ChunkCipher, bytes]:
-        """Begin a file; return its meta as it is stored, too."""
+        """Return the cipher for a new file, and `meta` in the form in which it is stored."""
         cipher = FileCipher.new(keys, magic)
         return cls(cipher), cipher.note + cipher.encrypt(0, meta) if cipher else meta
 
@@ -110,7 +112,7 @@ class ChunkCipher:
     def reading(
         cls, keys: Keyring, magic: bytes, version: int, stored: bytes, path: str
     ) -> tuple[ChunkCipher, bytes]:
-        """Open a file; return its plain meta, too. Raises as `FileCipher.noted` does."""
+        """Return an existing file's cipher and decrypted meta; raise as `FileCipher.noted`."""
         if not version & ENCRYPTED:
             return cls(), stored
         cipher = FileCipher.noted(keys, magic, stored[:NOTE_BYTES], path)
@@ -118,21 +120,21 @@ class ChunkCipher:
 
     @property
     def flag(self) -> int:
-        """What is added to the file's version."""
+        """The flag to add to the file's format version: `ENCRYPTED`, or 0."""
         return ENCRYPTED if self.cipher else 0
 
     @property
     def added_bytes(self) -> int:
-        """What is added to each chunk."""
+        """The number of bytes that encryption adds to each chunk."""
         return ADDED_BYTES if self.cipher else 0
 
     @property
     def is_whole(self) -> bool:
-        """Whether the chunks may end here."""
+        """Whether the file may end here. An encrypted one must have had its final empty chunk."""
         return self.cipher is None or self._has_ended
 
     def encrypt(self, plain: bytes) -> bytes:
-        """Return the next chunk as it is stored; the last one is empty."""
+        """Return the next chunk in its stored form. Pass empty bytes to mark the end."""
         self._number += 1
         return self.cipher.encrypt(self._number, plain) if self.cipher else plain
 

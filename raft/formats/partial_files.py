@@ -13,11 +13,11 @@ from raft.errors import BadConfiguration
 
 
 def open_partial(path: str) -> tuple[str, int]:
-    """Make a file beside the absolute `path`, for its owner alone; return name and descriptor.
+    """Create a private temporary file beside the absolute `path`; return its name and descriptor.
 
     Raises:
-        BadConfiguration: there is a file `path` already.
-        OSError: it cannot be made.
+        BadConfiguration: `path` already exists.
+        OSError: the file cannot be created.
     """
     _refuse_existing(path)
     _remove_abandoned(path)
@@ -29,7 +29,7 @@ def publish(file: BinaryIO, temporary: str, path: str) -> None:
     """Sync and close a file of `open_partial`, rename it, and sync the directory.
 
     Raises:
-        BadConfiguration: there is a file `path` by now.
+        BadConfiguration: a file has appeared at `path` meanwhile.
         OSError: it cannot be written.
     """
     file.flush()
@@ -50,20 +50,20 @@ def _refuse_existing(path: str) -> None:
 
 
 def _make_locked(path: str) -> int:
-    """Make a file, and lock it while it is open: so no other process takes it for abandoned."""
+    """Create and lock a file, so that no other process deletes it as abandoned."""
     while True:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with contextlib.suppress(OSError):
-            # If a file system has no locks, no process removes anything either.
+            # On a file system without locks, no other process deletes the file either.
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if os.fstat(fd).st_nlink:
             return fd
-        # Another writer of the same path came before the lock.
+        # Another writer of the same path deleted the file before it was locked.
         os.close(fd)
 
 
 def _remove_abandoned(path: str) -> None:
-    """Remove the partial files of killed writers of `path`: no process locks them."""
+    """Delete the partial files of killed writers of `path`, which are those that are not locked."""
     for abandoned in glob.glob(f"{glob.escape(path)}.{'[0-9a-f]' * 8}.partial"):
         with contextlib.suppress(OSError):
             fd = os.open(abandoned, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)

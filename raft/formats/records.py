@@ -1,8 +1,7 @@
-"""Records: the one form in which an entry exists, from the leader's log to every disk.
+"""Records: the single encoding of a log entry, in memory, on the wire and on disk.
 
-A record is encoded once, by the leader. The same bytes go into its log, over the wire
-and into the followers' logs, and the same checksum is verified at every stop. Layout,
-little-endian:
+A record is encoded once, by the leader. The same bytes go into its log, over the wire and into the
+followers' logs, and the same checksum is verified at each step. Layout, little-endian:
 
     checksum  u32   CRC-32 of all that follows in the record
     length    u32   of the payload, in bytes
@@ -30,7 +29,7 @@ Kinds, with their payloads; a name in brackets is a MessagePack array:
     11 schema          [fingerprint of the schema that it replaces, the new schema]
     12 quota           [bytes past which the state machine refuses to grow]
 
-Kinds from 128 on are local to one server's log and never travel.
+Kinds from 128 on are local to one node's log, and are never replicated.
 """
 
 from __future__ import annotations
@@ -57,9 +56,9 @@ _unpack_header = HEADER.unpack_from
 _unpack_in_batch = struct.Struct("<IIQ17s").unpack_from
 _SHARED_AT = 16
 RUN_BYTES = 65536
-"""Where `summarise` ends a run: how finely a leader can cut what it sends."""
+"""The size at which `summarise` ends a run, and so the granularity of what a leader sends."""
 VIEWED_BYTES = 4096
-"""Payloads from this size on are read where they stand, not copied to be read."""
+"""Payloads of at least this size are checksummed through a memory view instead of a copy."""
 
 
 class Kind(IntEnum):
@@ -85,21 +84,22 @@ class Kind(IntEnum):
 
 
 LOCAL_KINDS = 128
-"""Kinds from here on never travel."""
+"""Kinds from this number on are local to one log, and are never replicated."""
 
 _TRAVELLING = frozenset(kind.value for kind in Kind if kind < LOCAL_KINDS)
 
 NO_OP_PAYLOAD = struct.Struct("<16sq")
 """The payload of a NO_OP. Earlier releases write its first field alone.
 
-They take any payload as the seed of random values, and keep all of it in their snapshots and notes.
-So the date reaches every server that can read it, also by way of one that cannot.
+They use the whole payload as the seed of random values, and keep it in their snapshots and
+metadata. So the date reaches every node that can read it, even through one that cannot.
 """
 
 SESSION_HEADER = struct.Struct("<Q8sQQ")
-"""Of a SESSION_COMMAND: session's index, its nonce, sequence number, low mark; the command follows.
+"""The header of a SESSION_COMMAND: session index, nonce, sequence number and low mark.
 
-The low mark is the lowest sequence number to which the client has no answer yet.
+The command follows it. The low mark is the lowest sequence number for which the client has no
+response yet.
 """
 SESSION_HEADER_BYTES = SESSION_HEADER.size
 NONCE_BYTES = 8
@@ -111,10 +111,10 @@ SESSION_IDS_LIMIT = 1000
 
 
 class BadRecord(ValueError):
-    """Bytes that are no whole, undamaged record; carries the offset of the bad one."""
+    """The bytes are not a complete, valid record. `offset` is where the bad record begins."""
 
     def __init__(self, offset: int, reason: str) -> None:
-        """Say where in the bytes given, and why."""
+        """Store the offset of the bad record within the given bytes, and the reason."""
         self.offset = offset
         self._reason = reason
         super().__init__(f"{reason} at byte {offset}")
@@ -143,10 +143,10 @@ def encode(index: int, term: int, time_us: int, kind: int, payload: bytes) -> by
 def encode_commands(
     start: int, term: int, time_us: int, payloads: Sequence[bytes], kind: int = 1
 ) -> bytes:
-    """Return the records of consecutive commands, end to end, all of one `kind`.
+    """Return the concatenated records of consecutive commands, all of one `kind`.
 
-    For SESSION_COMMAND each payload begins with its `SESSION_HEADER`, as `session_payloads`
-    makes them. The hot path of a leader: one pass, nothing per entry but what the record needs.
+    For SESSION_COMMAND, each payload begins with its `SESSION_HEADER`; see `session_payloads`. This
+    is the leader's hot path, so it makes one pass with minimal work per entry.
     """
     chunks: list[bytes] = []
     index = start
@@ -175,7 +175,7 @@ def _verified(records: bytes, offset: int, end: int) -> tuple[int, int, int, int
     stop = offset + HEADER_BYTES + length
     if stop > end:
         raise BadRecord(offset, f"length {length} goes past the end")
-    # A small part is copied sooner than viewed in its place.
+    # For a small record, a copy is faster than a memory view.
     source = records if length < VIEWED_BYTES else memoryview(records)
     if crc32(source[offset + 4 : stop]) != checksum:
         raise BadRecord(offset, "wrong checksum")
@@ -185,11 +185,11 @@ def _verified(records: bytes, offset: int, end: int) -> tuple[int, int, int, int
 def summarise(
     records: bytes, arrival: int = 0, start: int = 0, skips: dict[int, int] | None = None
 ) -> Entries:
-    """Verify `records` and return what the protocol must know of them.
+    """Verify `records`, and return the summary of them that the Raft core needs.
 
-    They must be consecutive entries of kinds that travel, in terms that never fall.
-    `start` is returned as the start if there are none. If `skips` is given, each entry that skips
-    another is added to it: from its index to the one that it names.
+    They must be consecutive entries of replicated kinds, with terms that never decrease. If there
+    are none, the summary begins at `start`. If `skips` is given, the index of each skip entry is
+    added to it, mapped to the index that it skips.
     """
     offset, end = 0, len(records)
     runs: list[Run] = []
@@ -200,13 +200,13 @@ def summarise(
         if not expected:
             start, run_term = index, term
         elif index != expected:
-            raise BadRecord(offset, f"index {index} where {expected} must follow")
+            raise BadRecord(offset, f"found index {index} instead of {expected}")
         if kind == 2:
             configurations.append(
                 (index, decode_configuration(records[offset + HEADER_BYTES : stop]))
             )
         elif kind not in _TRAVELLING:
-            raise BadRecord(offset, f"kind {kind} does not travel")
+            raise BadRecord(offset, f"a record of kind {kind} cannot be replicated")
         elif kind == 10 and skips is not None:
             note_skip(skips, index, records[offset + HEADER_BYTES : stop])
         if term != run_term or offset - run_at >= RUN_BYTES:
@@ -229,8 +229,8 @@ def _pass_batch(
 ) -> tuple[int, int]:
     """Verify the short records that begin below `limit` and have the term, time and kind `shared`.
 
-    Returns the offset and the index that follow them. The hot path of a follower: it stops at
-    anything else, and leaves the error to its caller.
+    Returns the offset and the index that follow them. This is the follower's hot path. It stops at
+    any other record, and leaves reporting errors to its caller.
     """
     end = len(records)
     limit = min(limit, end - HEADER_BYTES + 1)
@@ -249,7 +249,7 @@ def _pass_batch(
 def session_id(index: int, nonce: bytes) -> bytes:
     """Return the 16 bytes that name a session [RULES S1]: as in `SESSION_HEADER`.
 
-    The index alone would name another client's session in a cluster that was restored.
+    The index alone could identify another client's session after a cluster has been restored.
     """
     return index.to_bytes(8, "little") + nonce
 
@@ -272,11 +272,11 @@ def session_payloads(
 
 
 class SessionLimits(msgspec.Struct, array_like=True, frozen=True):
-    """The limits of all sessions; the same on every server.
+    """The limits that apply to all sessions. They are the same on every node.
 
     Attributes:
-        timeout_us: cluster time in microseconds that a session lives without an entry of its own.
-        sessions: the number of sessions; the one unused for longest makes room.
+        timeout_us: how long an idle session lives, in microseconds of cluster time.
+        sessions: the maximum number of sessions; the least recently used one is evicted first.
         results: the number of results that each session keeps.
         results_bytes: the number of bytes of results that each session keeps.
     """
@@ -323,7 +323,7 @@ def encode_registration(nonce: bytes, limits: SessionLimits | None = None) -> by
 
 
 def decode_registration(payload: bytes) -> Registration:
-    """Return the registration in `payload`; raise `BadRecord` if it is none."""
+    """Decode the payload of a REGISTER; raise `BadRecord` if it is malformed."""
     try:
         return _registration_decoder.decode(payload)
     except UNREADABLE as error:
@@ -349,7 +349,7 @@ def encode_version(version: int) -> bytes:
 
 
 def decode_version(payload: bytes) -> int:
-    """Return the machine's version, from 1 on; raise `BadRecord` if there is none."""
+    """Decode the state machine version in a VERSION; raise `BadRecord` if it is malformed."""
     try:
         return _version_decoder.decode(payload)[0]
     except UNREADABLE as error:
@@ -362,7 +362,7 @@ def encode_quota(size_bytes: int) -> bytes:
 
 
 def decode_quota(payload: bytes) -> int:
-    """Return the bytes of a quota, from 1 on; raise `BadRecord` if there are none."""
+    """Decode the size in bytes in a QUOTA; raise `BadRecord` if it is malformed."""
     try:
         return _quota_decoder.decode(payload)[0]
     except UNREADABLE as error:
@@ -388,7 +388,7 @@ def encode_skip(index: int) -> bytes:
 
 
 def decode_skip(payload: bytes) -> int:
-    """Return the index of the entry that is not executed; raise `BadRecord` if there is none."""
+    """Return the index that a SKIP names; raise `BadRecord` if its payload is malformed."""
     try:
         return _skip_decoder.decode(payload)[0]
     except UNREADABLE as error:
@@ -396,23 +396,23 @@ def decode_skip(payload: bytes) -> int:
 
 
 def note_skip(skips: dict[int, int], index: int, payload: bytes) -> None:
-    """Note in `skips` which entry the SKIP at `index` names; nothing if it names none."""
+    """Record in `skips` which entry the SKIP at `index` names, unless the SKIP is invalid."""
     with contextlib.suppress(BadRecord):
-        # The entry that it names must stand before it. Otherwise every server refuses it when it is
-        # applied; until then it is an entry like others.
+        # A SKIP must name an earlier entry. Otherwise every node rejects it when it is applied, and
+        # until then it is an ordinary entry.
         if (named := decode_skip(payload)) < index:
             skips[index] = named
 
 
 class RecoveryNote(msgspec.Struct, array_like=True, frozen=True):
-    """The payload of a RECOVERY: a survivor goes on alone, as another cluster.
+    """The payload of a RECOVERY entry, which records that a survivor became a new cluster.
 
     Attributes:
-        cluster_id: the cluster's id after it.
-        previous_cluster_id: the cluster's id before it.
-        recovered_at: by the wall clock of that computer, in seconds since 1970.
+        cluster_id: the cluster's id after the recovery.
+        previous_cluster_id: the cluster's id before the recovery.
+        recovered_at: the time by the survivor's wall clock, in seconds since 1970.
         command: the command line of the operator.
-        previous_members: the configuration before it, encoded.
+        previous_members: the encoded configuration before the recovery.
     """
 
     cluster_id: str
@@ -436,7 +436,7 @@ def encode_recovery(note: RecoveryNote) -> bytes:
 
 
 def decode_recovery(payload: bytes) -> RecoveryNote:
-    """Return the recovery in `payload`; raise `BadRecord` if it is none."""
+    """Decode the payload of a RECOVERY; raise `BadRecord` if it is malformed."""
     try:
         note = _recovery_decoder.decode(payload)
     except UNREADABLE as error:
@@ -465,7 +465,7 @@ _configuration_decoder = msgspec.msgpack.Decoder(_ConfigurationForm)
 def encode_configuration(configuration: Configuration) -> bytes:
     """Return the payload of a configuration entry: MessagePack arrays, members by id.
 
-    `[members, outgoing]`, and the target after them while a change is under way.
+    It is `[members, outgoing]`, followed by the target members while a change is in progress.
     """
     parts = [
         [_form(member) for member in configuration.members],
@@ -477,7 +477,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(payload: bytes) -> Configuration:
-    """Return the configuration in `payload`; raise `BadRecord` if it is none."""
+    """Decode the payload of a configuration entry; raise `BadRecord` if it is malformed."""
     try:
         form = _configuration_decoder.decode(payload)
     except UNREADABLE as error:

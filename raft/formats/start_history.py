@@ -1,9 +1,9 @@
-"""The lives of a data directory: the number of starts from it, and their random names.
+"""The start history of a data directory: the number of starts from it, and their random ids.
 
-A server that is put back from an old copy of its directory, or runs from a copy beside the
-original, is the right server by id and incarnation, and has forgotten what it voted and
-acknowledged since. No server can see that in its own directory. But other servers remember its
-last life, and a directory that has gone on from there has that life in its list.
+A node that is restored from an old copy of its directory, or that runs from a copy beside the
+original, has the right id and incarnation, but has forgotten its later votes and acknowledgements.
+It cannot detect that from its own directory. Its peers can: they remember its last start, and only
+a directory that descends from that start has it in its history.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from attrs import frozen
 
 KEPT = 16
-"""The number of names that are told: after more starts the order of two lists is unknown."""
+"""How many start ids are kept. Histories that are further apart than this cannot be compared."""
 
 NAME_CHARACTERS = 8
 
@@ -22,25 +22,25 @@ class StartHistory:
 
     Attributes:
         count: the number of starts, the present one included.
-        names: random names of the last starts, the present one first; `KEPT` at most.
+        names: the random ids of the last `KEPT` starts at most, newest first.
     """
 
     count: int = 0
     names: tuple[str, ...] = ()
 
     def begin(self, name: str) -> StartHistory:
-        """Return the lives with one more, called `name`."""
+        """Return this history extended by a start with the id `name`."""
         return StartHistory(self.count + 1, (name, *self.names)[:KEPT])
 
     @property
     def last(self) -> StartHistory:
-        """The last start alone: `go_on_from` needs no more of the known lives."""
+        """The last start alone, which is all that `go_on_from` needs of `known`."""
         return StartHistory(self.count, self.names[:1])
 
     def go_on_from(self, known: StartHistory) -> bool:
-        """Tell whether these may be of the directory that was last seen with the lives `known`.
+        """Return whether this history can be a continuation of the history `known`.
 
-        If too many starts lie between to tell, they may.
+        It also returns True if either is unknown, or if they are too far apart to compare.
         """
         if not self.count or not known.count:
             return True

@@ -13,7 +13,7 @@ REMEMBERED_ADDRESSES: Final = 1024
 class AddressRotation:
     """Orders the IP addresses of a host name so that each connect begins with another one.
 
-    A node that hangs still accepts connections, so the first address would win every time.
+    A hung node still accepts connections, so without rotation a client could reach it every time.
     """
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class AddressRotation:
         self._count = 0
 
     def ordered(self, name: str, addresses: Sequence[T], ip_of: Callable[[T], str]) -> list[T]:
-        """Return `addresses`; the one that has not come first for the longest time comes first."""
+        """Return `addresses`, beginning with the one that was tried first least recently."""
         found = sorted(addresses, key=lambda each: self._tried.get((name, ip_of(each)), 0))
         if len(self._tried) > REMEMBERED_ADDRESSES:
             self._tried.clear()

@@ -1,9 +1,10 @@
-"""The clock of nodes and clients: it also counts the seconds in which the computer slept.
+"""The monotonic clock of nodes and clients, which keeps counting while the host is suspended.
 
-Leases, elections, time-outs and the cluster's time count by it. No wall clock moves it. On Linux,
-`time.monotonic` stands still while the computer is suspended (CLOCK_MONOTONIC in clock_gettime(2)):
-a leader that wakes up would take a lease for valid that others saw end. CLOCK_BOOTTIME goes on. On
-macOS CLOCK_MONOTONIC_RAW does, and `time.monotonic` does not (clock_gettime(3) there).
+Leases, elections, timeouts and the cluster's time use it, and changes of the wall clock do not
+affect it. On Linux, `time.monotonic` stops while the host is suspended (CLOCK_MONOTONIC in
+clock_gettime(2)), so a leader that wakes up would trust a lease that others have seen expire.
+CLOCK_BOOTTIME keeps counting. On macOS, CLOCK_MONOTONIC_RAW does and `time.monotonic` does not (see
+its clock_gettime(3)).
 """
 
 from __future__ import annotations
@@ -20,4 +21,4 @@ _CLOCK: Final[int | None] = getattr(time, _NAMES.get(sys.platform, ""), None)
 elapsed_seconds: Callable[[], float] = (
     time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 )
-"""Returns the seconds since a fixed but unknown moment. A write reads it some twenty times."""
+"""Returns the seconds since an arbitrary fixed moment. Each write calls it about twenty times."""

@@ -3,7 +3,7 @@
 from typing import Final
 
 REQUEST_TIMEOUT_SECONDS: Final = 3.0
-"""A node's timeout for a request that names none."""
+"""A node's timeout for a request that specifies none."""
 
 SEGMENT_SIZE_BYTES: Final = 16 << 20
 """The approximate size of one file of the log."""
@@ -11,6 +11,6 @@ SEGMENT_SIZE_BYTES: Final = 16 << 20
 SESSION_RESULTS: Final = 4096
 """How many results each session keeps.
 
-More than the format's own 1,000: a client has no more commands in flight than this, so a small
-number would limit its batches. Results that the client has received are not kept.
+It exceeds the format's default of 1,000 because it also limits a client's commands in flight, and
+so the size of its batches. Results that the client has received are not kept.
 """

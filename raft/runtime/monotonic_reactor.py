@@ -1,9 +1,10 @@
 """A reactor with a monotonic clock and threads of its own, for nodes and clients.
 
-Twisted's reactors count delayed calls by the wall clock. Set back by an hour, it delays them all by
-an hour; set forward, it lets all of them come at once. And they look up names in the ten threads in
-which applications work too, and wait for these at the end of the process. `monotonic_reactor` wraps
-a reactor: calls come when they are due, and threads and look-ups are the wrapper's own.
+Twisted's reactors schedule delayed calls by the wall clock. If it is set back by an hour, all calls
+are an hour late; if it is set forward, they all fire at once. They also resolve names in the pool
+of ten threads that applications use, and wait for those threads when the process exits.
+`monotonic_reactor` wraps a reactor so that calls fire on time, and gives it its own thread pool and
+name resolver.
 """
 
 from __future__ import annotations
@@ -26,19 +27,19 @@ from raft.runtime.name_resolver import NameResolver
 from raft.runtime.twisted_internals import is_default_resolver
 
 LOOK_SECONDS: Final = 0.2
-"""The interval at which the reactor's clock is checked; setting it back delays calls by no more."""
+"""How often the reactor's clock is checked. Setting it back delays calls by at most this long."""
 
 STEP_SECONDS: Final = 0.02
-"""The error of the reactor's clock after which its calls are set again."""
+"""The jump of the reactor's clock from which delayed calls are rescheduled."""
 
 EARLY_SECONDS: Final = 0.001
-"""The most seconds that a call may come too early: clocks do not run alike."""
+"""How early a call may fire, to allow for drift between the two clocks."""
 
 MOST_THREADS: Final = 10
 
 
 def monotonic_reactor(reactor: Any) -> Any:
-    """Return `reactor` with its own time, threads and look-ups; a test's reactor as it is."""
+    """Wrap a real `reactor` in a `MonotonicReactor`; return a simulated one unchanged."""
     is_real = IReactorCore.providedBy(reactor) and not isinstance(reactor, Clock)
     return _wrapped(reactor) if is_real and not isinstance(reactor, MonotonicReactor) else reactor
 
@@ -76,10 +77,10 @@ class MonotonicReactor:
             reactor.callWhenRunning(watch.start)
         self.thread = 0
         """The id of the thread that runs the reactor; 0 until it does."""
-        reactor.callFromThread(self._note_thread)
+        reactor.callFromThread(self._record_thread)
         directlyProvides(self, providedBy(reactor))
 
-    def _note_thread(self) -> None:
+    def _record_thread(self) -> None:
         self.thread = get_ident()
 
     def __getattr__(self, name: str) -> Any:
@@ -92,9 +93,9 @@ class MonotonicReactor:
         return self._names if is_default_resolver(found) else found
 
     def getThreadPool(self) -> ThreadPool:
-        """Return threads that no application fills, and that the end of the process leaves alone.
+        """Return a private pool of daemon threads, for which process exit does not wait.
 
-        Files are then as after a crash, which all formats of the package survive.
+        Files that they were writing are then left as after a crash, which all formats tolerate.
         """
         if self._pool is None:
             self._pool = ThreadPool(0, MOST_THREADS, "raft")
@@ -103,23 +104,26 @@ class MonotonicReactor:
         return self._pool
 
     def close(self) -> None:
-        """End its threads and delayed calls; for a reactor that serves one node and no more."""
+        """Stop its threads and cancel all delayed calls.
+
+        Only for a reactor dedicated to one node.
+        """
         for call in self.reactor.getDelayedCalls():
             call.cancel()
         if self._pool is not None:
-            # `stop` waits for the threads, of which one may hang in a disk.
+            # `stop` joins the threads, and one of them may be blocked on a disk.
             _daemon(target=self._pool.stop).start()
 
     def _watch(self) -> None:
-        """Check from a thread whether the reactor's clock was set: it may sleep too long then."""
+        """Watch from a thread for wall clock jumps, after which the reactor could oversleep."""
         while True:
             time.sleep(LOOK_SECONDS)
             ahead_seconds = self.reactor.seconds() - elapsed_seconds()
             if abs(ahead_seconds - self._ahead_seconds) > STEP_SECONDS:
                 self._ahead_seconds = ahead_seconds
-                self.reactor.callFromThread(self._set_anew)
+                self.reactor.callFromThread(self._reschedule_all)
 
-    def _set_anew(self) -> None:
+    def _reschedule_all(self) -> None:
         for call in list(self.waiting):
             call.set_anew()
 
@@ -130,7 +134,7 @@ def _daemon(*args: Any, **named: Any) -> threading.Thread:
 
 @implementer(IDelayedCall)
 class MonotonicCall:
-    """A call of a `MonotonicReactor`; see `IDelayedCall`."""
+    """A delayed call of a `MonotonicReactor`; see `IDelayedCall`."""
 
     __slots__ = ("_args", "_call", "_due", "_inner", "_kw", "_reactor")
 
@@ -157,7 +161,7 @@ class MonotonicCall:
         self._call(*self._args, **self._kw)
 
     def set_anew(self) -> None:
-        """Let the reactor count from its present time."""
+        """Reschedule the underlying call after the reactor's clock has jumped."""
         self._inner.reset(max(0.0, self._due - elapsed_seconds()))
 
     def getTime(self) -> float:
@@ -165,20 +169,20 @@ class MonotonicCall:
         return self._due
 
     def active(self) -> bool:
-        """Tell whether it is still to come."""
+        """Return whether the call is still pending."""
         return bool(self._inner.active())
 
     def cancel(self) -> None:
-        """Call nothing."""
+        """Cancel the call."""
         self._inner.cancel()
         del self._reactor.waiting[self]
 
     def reset(self, secondsFromNow: float) -> None:
-        """Be due in `secondsFromNow` seconds."""
+        """Reschedule the call for `secondsFromNow` seconds from now."""
         self._inner.reset(secondsFromNow)
         self._due = elapsed_seconds() + secondsFromNow
 
     def delay(self, secondsLater: float) -> None:
-        """Be due `secondsLater` seconds later."""
+        """Postpone the call by `secondsLater` seconds."""
         self._inner.delay(secondsLater)
         self._due += secondsLater

@@ -1,7 +1,8 @@
 """Name resolution outside the reactor's thread pool.
 
-`getaddrinfo` takes as long as the name server does, and nothing ends it. In the reactor's own ten
-threads a few such names would hold up all other work there, and the end of the process.
+`getaddrinfo` blocks for as long as the name server takes, and cannot be cancelled. In the reactor's
+pool of ten threads, a few slow names would delay all other work there, and also the exit of the
+process.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ from raft.runtime.address_rotation import AddressRotation
 @implementer(IHostResolution)
 @frozen
 class Resolution:
-    """A look-up under way."""
+    """A name lookup that is in progress."""
 
     name: str
 
     def cancel(self) -> None:
-        """Do nothing: its thread ends with the answer."""
+        """Do nothing, because a lookup cannot be cancelled. Its thread exits when it returns."""
 
 
 @implementer(IHostnameResolver)
 @define(eq=False)
 class NameResolver:
-    """Looks up each name in a thread of its own; callers that ask meanwhile get the same answer."""
+    """Resolves each name in a thread of its own. Concurrent lookups of a name share one result."""
 
     reactor: Any
     _asked: dict[str, list[tuple[IResolutionReceiver, int]]] = Factory(dict)
@@ -62,7 +63,7 @@ class NameResolver:
         try:
             threading.Thread(target=self._look_up, args=(hostName,), daemon=True).start()
         except RuntimeError:
-            # The system gives no more threads: answer once as if there were no such name.
+            # No more threads can be started, so fail this lookup as if the name did not exist.
             self.reactor.callFromThread(self._found, hostName, [])
         return resolution
 
@@ -71,7 +72,7 @@ class NameResolver:
         try:
             found = socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError):
-            # The reason has no listener; that there is no address says enough.
+            # The receiver has no way to take an error, so report an empty list of addresses.
             pass
         finally:
             self.reactor.callFromThread(self._found, name, found)
@@ -88,10 +89,10 @@ class NameResolver:
 
 @implementer(IHostnameResolver)
 class RotatingNames:
-    """A reactor whose look-ups give the addresses of a name in the order of `AddressRotation`."""
+    """A reactor wrapper that resolves names to addresses in the order of `AddressRotation`."""
 
     def __init__(self, reactor: Any) -> None:
-        """Wrap `reactor`; all other attributes are its own."""
+        """Wrap `reactor`, to which all other attributes are delegated."""
         self._reactor = reactor
         self._rotation = AddressRotation()
         self.nameResolver = self

@@ -1,7 +1,7 @@
-"""Services that stop one after the other: a job that writes stops before its node.
+"""Services that stop one after the other, so that a job that writes stops before its node.
 
-Twisted's own `MultiService` stops all of its children at the same moment. A node then refuses
-writes while jobs still have to write down that they are done, and these jobs are run again.
+Twisted's `MultiService` stops all of its children at the same moment. The node would then refuse
+writes while jobs still have to record that they are done, and those jobs would run again.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from raft.runtime.monotonic_reactor import monotonic_reactor
 
 PATIENCE_SECONDS: Final = 30.0
-"""The longest wait for one service, unless told otherwise."""
+"""The default timeout for stopping one service."""
 
 _log = Logger()
 
@@ -24,7 +24,7 @@ _log = Logger()
 class OrderedServices(MultiService):
     """Starts its children in the order in which they were added, and stops them in reverse.
 
-    Each is stopped once the one before has stopped, or its time is over.
+    Each child is stopped once the previous one has stopped or timed out.
 
         services = OrderedServices()
         services.setServiceParent(application)
@@ -33,7 +33,7 @@ class OrderedServices(MultiService):
     """
 
     def __init__(self, patience_seconds: float = PATIENCE_SECONDS) -> None:
-        """Wait for each service `patience_seconds` at most, and then go on with the next."""
+        """Wait at most `patience_seconds` for each service to stop, then continue with the next."""
         super().__init__()  # type: ignore[no-untyped-call]
         self.patience_seconds = patience_seconds
 
@@ -46,7 +46,7 @@ class OrderedServices(MultiService):
             """Start the children in the order in which they were added."""
 
     def stopService(self) -> Deferred[None]:
-        """Stop the children one after the other; fires when the last one has."""
+        """Stop the children one after the other; fire when the last one has stopped."""
         self.running = 0
         return Deferred.fromCoroutine(self._stop(list(self)))
 
@@ -59,9 +59,9 @@ class OrderedServices(MultiService):
                 await stopping.addTimeout(self.patience_seconds, monotonic_reactor(reactor))
             except defer.TimeoutError:
                 _log.warn(
-                    "{service} has not stopped within {seconds} s; what comes before it stops now",
+                    "{service} has not stopped within {seconds} s; stopping the remaining services",
                     service=service.name or type(service).__name__,
                     seconds=self.patience_seconds,
                 )
             except Exception:
-                _log.failure("{service} did not stop well", service=type(service).__name__)
+                _log.failure("{service} failed while stopping", service=type(service).__name__)

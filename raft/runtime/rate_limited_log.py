@@ -1,6 +1,6 @@
-"""A rate-limited log for events that anyone can cause: a few lines, and a count of the rest.
+"""A rate-limited log for events that anyone can cause. It counts the lines that it suppresses.
 
-Any sender of bytes could otherwise fill a disk with complaints about them.
+Without the limit, anyone who can connect could fill the disk with log lines.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from twisted.python.failure import Failure
 from raft.runtime.clock import elapsed_seconds
 
 BURST_LINES: Final = 20
-"""The most lines of one kind that may follow each other at once."""
-SECONDS_A_LINE: Final = 6.0
-"""The pause after which one more may be written."""
+"""How many lines of one kind may be logged in a burst."""
+SECONDS_PER_LINE: Final = 6.0
+"""After a burst, one more line of that kind is allowed per this many seconds."""
 MOST_KINDS: Final = 256
 
 _LEFT_OUT: Final = " ({left_out} lines like this one were left out before it)"
@@ -25,7 +25,7 @@ _LEFT_OUT: Final = " ({left_out} lines like this one were left out before it)"
 
 @define
 class _Kind:
-    """Lines of one format about one thing."""
+    """The token bucket for the lines of one format and subject."""
 
     allowed: float
     at: float
@@ -34,16 +34,16 @@ class _Kind:
 
 @define(eq=False)
 class RateLimitedLog:
-    """Writes warnings of each kind at a bounded rate: a burst, then one now and then.
+    """Logs each kind of line at a limited rate: a burst at first, then one every few seconds.
 
-    A kind is a format, and the thing that it is `about` if such things must be told apart: give
-    only ids of which there are few, like those of members. The line after some that were left
-    out says how many.
+    A kind is a format string together with the optional subject `about`. Use only subjects with few
+    distinct values, such as member ids. The first line after a suppression says how many were left
+    out.
 
     Attributes:
         logger: where lines go.
-        clock: monotonic seconds.
-        left_out_count: lines that were not written, in all.
+        clock: returns monotonic seconds.
+        left_out_count: the total number of suppressed lines.
     """
 
     logger: Logger
@@ -52,15 +52,15 @@ class RateLimitedLog:
     _kinds: dict[tuple[str, str], _Kind] = Factory(dict)
 
     def warn(self, format: str, about: str = "", **fields: object) -> None:
-        """Log `format` with `fields` as a warning, or count it."""
+        """Log `format` with `fields` as a warning, unless the rate limit suppresses it."""
         self._emit(LogLevel.warn, format, about, fields)
 
-    def tell(self, format: str, about: str = "", **fields: object) -> None:
-        """Log `format` with `fields` as information, or count it."""
+    def info(self, format: str, about: str = "", **fields: object) -> None:
+        """Log `format` with `fields` at the info level, unless the rate limit suppresses it."""
         self._emit(LogLevel.info, format, about, fields)
 
     def failure(self, format: str, failure: Failure, **fields: object) -> None:
-        """Log a failure with its traceback, or count it."""
+        """Log a failure with its traceback, unless the rate limit suppresses it."""
         self._emit(LogLevel.critical, format, "", {**fields, "log_failure": failure})
 
     def _emit(self, level: LogLevel, format: str, about: str, fields: dict[str, object]) -> None:
@@ -80,10 +80,10 @@ class RateLimitedLog:
         kind = self._kinds.get((format, about))
         if kind is None:
             if len(self._kinds) >= MOST_KINDS:
-                # Too many to tell them apart: these are one kind.
+                # There are too many subjects to track, so the further ones share one limit.
                 about = ""
             kind = self._kinds.setdefault((format, about), _Kind(BURST_LINES, now))
-        # A clock that was set back gives nothing, and takes nothing away.
-        kind.allowed = min(BURST_LINES, kind.allowed + max(0.0, now - kind.at) / SECONDS_A_LINE)
+        # A clock that was set back neither adds nor removes allowance.
+        kind.allowed = min(BURST_LINES, kind.allowed + max(0.0, now - kind.at) / SECONDS_PER_LINE)
         kind.at = now
         return kind

@@ -1,9 +1,8 @@
 """Temporary directories that are removed when the program ends, even if it is killed.
 
-A process that is killed cannot remove anything. So each of these directories is locked while its
-process lives, and the process that makes the next one removes all that are not locked. A marker
-file with the directory's own name tells them from a user's directory, and from a copy or a renamed
-one.
+A killed process cannot clean up. So each of these directories is locked while its process lives,
+and a process that creates a new one deletes all that are not locked. A marker file that holds the
+directory's own name distinguishes them from a user's directories, including copied or renamed ones.
 """
 
 from __future__ import annotations
@@ -20,16 +19,18 @@ from pathlib import Path
 from typing import Final
 
 YOUNG_SECONDS: Final = 60.0
-"""A directory may be this old before its process has locked it, or the first node in it."""
+"""Younger directories are never deleted, because their process or node may not have locked them
+yet.
+"""
 TRIES: Final = 10
 MARKER_NAME: Final = ".raft-scratch"
 
 _held: dict[str, tuple[int, int]] = {}
-"""Path -> the descriptor that locks it, and the process that made it."""
+"""Maps each path to the descriptor that locks it and the id of the process that created it."""
 
 
 def make_scratch(prefix: str) -> str:
-    """Return a new temporary directory; `remove_scratch` removes it, or the program's end."""
+    """Create a temporary directory, which is removed by `remove_scratch` or at exit."""
     _remove_abandoned(prefix)
     path = tempfile.mkdtemp(prefix=prefix)
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -45,13 +46,13 @@ def remove_scratch(path: str) -> None:
     """Remove a directory of `make_scratch` with its content; a second call does nothing."""
     fd, owner = _held.pop(path, (-1, 0))
     if owner != os.getpid():
-        # Removed before, or a fork's end: the directory is its parent's.
+        # It was already removed, or this is a forked child and the parent owns it.
         return
     for _ in range(TRIES):
         shutil.rmtree(path, ignore_errors=True)
         if not os.path.lexists(path):
             break
-        # A thread of a node that was not stopped has just made one more file.
+        # A thread of a node that is still running has just created another file.
         time.sleep(0.01)
     os.close(fd)
 

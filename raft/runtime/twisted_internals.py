@@ -31,17 +31,17 @@ _TLS_NAMES: Final = ("_flushReceiveBIO", "_tlsShutdownFinished")
 
 
 def can_bypass(transport: object) -> bool:
-    """Tell whether a fast path may use `write_buffers`, `socket` and `TLS` of `transport`."""
+    """Return whether a fast path may use `write_buffers`, `socket` and `TLS` of `transport`."""
     return all(hasattr(transport, name) for name in _SOCKET_NAMES)
 
 
 def can_bypass_tls(transport: Any) -> bool:
-    """Tell whether a fast path may also use `end_tls` with the TLS layer of `transport`."""
+    """Return whether a fast path may also use `end_tls` with the TLS layer of `transport`."""
     return can_bypass(transport) and all(hasattr(transport.protocol, name) for name in _TLS_NAMES)
 
 
 def can_send_buffered(transport: object) -> bool:
-    """Tell whether `send_buffered` works with `transport`."""
+    """Return whether `send_buffered` works with `transport`."""
     return can_bypass(transport) and all(hasattr(transport, name) for name in _BUFFER_NAMES)
 
 
@@ -68,7 +68,7 @@ def send_buffered(transport: Any, octets: bytes = b"") -> bool:
 
 
 def end_tls(layer: Any, failure: Failure) -> None:
-    """Let Twisted's TLS layer close its connection after an error that the fast path has met."""
+    """Have Twisted's TLS layer close its connection after an error on the fast path."""
     if isinstance(failure.value, SSL.ZeroReturnError):
         # OpenSSL reports the other side's close_notify again, and the layer answers it.
         layer._flushReceiveBIO()
@@ -77,7 +77,7 @@ def end_tls(layer: Any, failure: Failure) -> None:
 
 
 def is_aborting(transport: object) -> bool:
-    """Tell whether `abortConnection` was called; False if Twisted does not show that."""
+    """Return whether `abortConnection` was called; False if Twisted does not show that."""
     return bool(getattr(transport, "_aborting", False))
 
 
@@ -95,12 +95,12 @@ def limit_accepts(port: Any, count: int) -> None:
 
 
 def is_default_resolver(resolver: object) -> bool:
-    """Tell whether `resolver` is known to be the one that a reactor installs by itself."""
+    """Return whether `resolver` is known to be the one that a reactor installs by itself."""
     return type(resolver).__name__ == "GAIResolver"
 
 
 def set_error_factories(command: Any, factories: Mapping[bytes, Callable[[str], object]]) -> None:
-    """Let `callRemote` make the errors of an AMP command from their descriptions, by their codes.
+    """Make `callRemote` build an AMP command's errors with `factories`, keyed by error code.
 
     The package's own clients do not depend on it: they decode errors themselves.
     """
@@ -108,9 +108,10 @@ def set_error_factories(command: Any, factories: Mapping[bytes, Callable[[str], 
 
 
 def drop_log_prefixes() -> None:
-    """Let the reactor read a socket without a context that names it for `twisted.python.log`.
+    """Stop the reactor from setting a `twisted.python.log` context for each socket event.
 
-    That context costs a lone request about 6 % of its time, and `twisted.logger` does not use it.
+    That context costs a sequential request about 6 % of its time, and `twisted.logger` does not use
+    it.
     """
     log.callWithLogger = _call_logging_errors
 

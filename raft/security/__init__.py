@@ -1,1 +1,1 @@
-"""Names, certificates and keys: values and files, without sockets and without Twisted."""
+"""Identities, certificates and keys, and their files. It uses no sockets and no Twisted."""

@@ -1,4 +1,4 @@
-"""The access file: hashed tokens, names from other authorities, and denied names."""
+"""The access file: hashed tokens, mappings for certificates of other CAs, and denied names."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _KEYS: Final = ("denied", "tokens", "names")
 
 
 def hashed(token: bytes) -> str:
-    """Return a token as the access file has it. Tokens are random, so a fast hash is enough."""
+    """Hash a token as the access file stores it. Tokens are random, so a fast hash is enough."""
     return f"sha256:{hashlib.sha256(token).hexdigest()}"
 
 
@@ -30,7 +30,7 @@ class AccessRules:
     """The content of an access file.
 
     Attributes:
-        is_blank: whether the file has no key at all, as after a copy that failed.
+        is_blank: whether the file has no key at all, as after a failed copy.
     """
 
     tokens: tuple[tuple[str, Principal], ...] = ()
@@ -39,20 +39,20 @@ class AccessRules:
     is_blank: bool = False
 
     def check_successor(self, successor: AccessRules, path: str) -> None:
-        """Raise a BadConfiguration if a blank file would take the place of these rules."""
+        """Raise BadConfiguration if a reload would replace these rules with a blank file."""
         if successor.is_blank and (self.tokens or self.names or self.denied):
             raise BadConfiguration(
-                f"{path}: the file has no rules any more; put them back, or write denied = [] "
-                "if there are to be none"
+                f"{path}: the file has no rules any more; restore them, or write denied = [] if "
+                "you want none"
             )
 
     def bearer(self, token_hash: str) -> Principal | None:
-        """Return the owner of a token; the time that this takes tells nothing about the hashes."""
+        """Return the owner of a token, or None. The hashes are compared in constant time."""
         found = [owner for known, owner in self.tokens if hmac.compare_digest(known, token_hash)]
         return found[0] if found else None
 
     def holder(self, certificate: CertificateFacts) -> Principal | None:
-        """Return the owner of a verified certificate; two owners count as none."""
+        """Return the principal of a verified certificate, or None if it maps to none or several."""
         if certificate.principal is not None:
             return certificate.principal
         found = {self.names[name] for name in certificate.names if name in self.names}
@@ -60,7 +60,7 @@ class AccessRules:
 
 
 def read_access(path: str, cluster: str) -> AccessRules:
-    """Read the access file; raise a BadConfiguration that shows no token."""
+    """Read the access file. If it is invalid, raise a BadConfiguration that reveals no token."""
     try:
         return _rules(tomllib.loads(read_guarded(path, secret=False).decode("utf-8-sig")), cluster)
     except UnicodeDecodeError:
@@ -76,7 +76,9 @@ def read_access(path: str, cluster: str) -> AccessRules:
 def _rules(toml: Mapping[str, object], cluster: str) -> AccessRules:
     for key in toml:
         if key not in _KEYS:
-            raise ValueError(f"{key!r}: there is no such key; known are denied, [tokens], [names]")
+            raise ValueError(
+                f"{key!r}: there is no such key; the valid keys are denied, [tokens] and [names]"
+            )
     denied = toml.get("denied", [])
     if not isinstance(denied, list):
         raise ValueError('denied: expected a list, such as ["writer/old"]')
@@ -114,6 +116,6 @@ def _tokens(table: Mapping[str, object], cluster: str) -> Iterator[tuple[str, Pr
                     "and 64 digits, not the token itself"
                 )
             if each in seen:
-                raise ValueError(f"tokens: the hash of {name} stands twice; make another token")
+                raise ValueError(f"tokens: the hash of {name} appears twice; create another token")
             seen.add(each)
             yield each, owner

@@ -27,13 +27,13 @@ AUTHORITY_FILE: Final = "authority.pem"
 AUTHORITY_DAYS: Final = 3650
 CERTIFICATE_DAYS: Final = 365
 EARLY_DAYS: Final = 1 / 24
-"""A certificate is valid from an hour before it was made: clocks differ."""
+"""A certificate is valid from an hour before it is issued, to allow for clock skew."""
 FIRST_CLIENTS: Final = ("admin", "writer", "reader")
 
 
 @frozen(repr=False)
 class Authority:
-    """Signs the certificates of one cluster. All keys are ECDSA P-256: handshakes are cheap."""
+    """The CA of one cluster. All keys are ECDSA P-256, which makes TLS handshakes cheap."""
 
     cluster: str
     key: ec.EllipticCurvePrivateKey
@@ -41,7 +41,7 @@ class Authority:
 
     @classmethod
     def new(cls, cluster: str) -> Authority:
-        """Make one, with a subject that no other has."""
+        """Create a CA with a new key and a unique subject."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _subject(cluster, f"authority {secrets.token_hex(4)}")
         draft = _draft(subject, key, -EARLY_DAYS, AUTHORITY_DAYS, signs=True)
@@ -49,27 +49,27 @@ class Authority:
 
     @classmethod
     def read(cls, path: Path) -> Authority:
-        """Read what `pem` gave; raise BadConfiguration if the file is something else."""
+        """Load a CA from a file with the content of `pem`, or raise BadConfiguration."""
         facts = read_certificates(path)[0]
         key, subject = read_key(path, facts), facts.parsed.subject
         named = subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
         is_root = subject == facts.parsed.issuer
         if not (named and is_root and isinstance(key, ec.EllipticCurvePrivateKey)):
-            raise BadConfiguration(f"{path}: not an authority that `raft certs init` made")
+            raise BadConfiguration(f"{path}: not an authority that `raft certs init` created")
         return cls(str(named[0].value), key, facts.parsed)
 
     @property
     def pem(self) -> bytes:
-        """Its key and its certificate."""
+        """The CA's private key and certificate, as PEM."""
         return _pem(self.key, self.certificate)
 
     @property
     def public_pem(self) -> bytes:
-        """Its certificate alone."""
+        """The CA's certificate without its key, as PEM."""
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
     def has_signed(self, certificate: x509.Certificate) -> bool:
-        """Tell whether `certificate` is one of its own."""
+        """Return whether this CA issued `certificate`."""
         try:
             certificate.verify_directly_issued_by(self.certificate)
         except (ValueError, TypeError, InvalidSignature):
@@ -83,7 +83,7 @@ class Authority:
         days: float = CERTIFICATE_DAYS,
         from_days: float = -EARLY_DAYS,
     ) -> bytes:
-        """Return a new key and its certificate, valid between two numbers of days from now."""
+        """Return a new key and certificate as PEM, valid from `from_days` to `days` from now."""
         key = ec.generate_private_key(ec.SECP256R1())
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if principal.role == "peer":
@@ -103,12 +103,12 @@ class Authority:
 
 
 def found_directory(directory: Path, cluster: str, nodes: Mapping[str, Sequence[str]]) -> None:
-    """Make `directory`, with an authority and certificates for three clients and for `nodes`.
+    """Create `directory` with a new CA, and certificates for three clients and for `nodes`.
 
-    `nodes` has the hosts of each id.
+    `nodes` maps each node id to its host names.
 
     Raises:
-        BadConfiguration: the directory is there already, or a name cannot be used.
+        BadConfiguration: the directory already exists, or a name cannot be used.
     """
     authority = Authority.new(cluster)
     files = {AUTHORITY_FILE: authority.pem, AUTHORITIES_FILE: authority.public_pem}
@@ -116,12 +116,14 @@ def found_directory(directory: Path, cluster: str, nodes: Mapping[str, Sequence[
         files[f"{role}.pem"] = authority.issue(Principal(cluster, role, role))
     for id, hosts in nodes.items():
         if f"{id}.pem" in files:
-            raise BadConfiguration(f"the node {id} cannot have the file {id}.pem: it is taken")
+            raise BadConfiguration(
+                f"the node {id} cannot use the file {id}.pem: that name is taken"
+            )
         files[f"{id}.pem"] = authority.issue(Principal(cluster, "peer", id), hosts)
     try:
         directory.mkdir(0o700, parents=True)
     except FileExistsError:
-        raise BadConfiguration(f"{directory} is there already; choose another directory") from None
+        raise BadConfiguration(f"{directory} already exists; choose another directory") from None
     directory.chmod(0o700)
     for name, content in files.items():
         write_private(directory / name, content)
@@ -166,7 +168,7 @@ def _host(host: str) -> x509.GeneralName:
     except ValueError:
         if not host.isascii() or not host.translate(str.maketrans("", "", ".-_*")).isalnum():
             raise BadConfiguration(
-                f"{host!r} is no host name or IP address; write it in ASCII, without a port"
+                f"{host!r} is not a host name or IP address; write it in ASCII, without a port"
             ) from None
         return x509.DNSName(host)
 

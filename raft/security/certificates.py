@@ -1,4 +1,4 @@
-"""Reading certificates and keys, and what a certificate says."""
+"""Reading certificates and keys, and extracting the names and dates of a certificate."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raft.security.names import Principal, principal_in
 from raft.security.pem import certificates_in, key_in
 
 LAST_SHARE: Final = 0.1
-"""A certificate ends soon in this last part of its life."""
+"""A certificate counts as expiring soon in this last fraction of its validity period."""
 
 _UNREADABLE: Final = (
     *(x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType),
@@ -30,10 +30,10 @@ class CertificateFacts:
     """One certificate; times are seconds since 1970.
 
     Attributes:
-        parsed: all of it.
+        parsed: the complete parsed certificate.
         principal: its name `raft://CLUSTER/ROLE/ID`, or None.
-        names: all its alternative names, each after `uri:`, `dns:` or `ip:`. Its maker chose
-            them, so they may hold any character.
+        names: all its subject alternative names, each prefixed with `uri:`, `dns:` or `ip:`. The
+            issuer chose them, so they may contain any character.
     """
 
     parsed: x509.Certificate
@@ -44,7 +44,7 @@ class CertificateFacts:
 
     @classmethod
     def of(cls, parsed: x509.Certificate) -> CertificateFacts:
-        """Read a certificate; names that cannot be parsed count as none."""
+        """Extract the facts of a certificate. If its names cannot be parsed, it has none."""
         dates = parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
         try:
             given = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -69,7 +69,7 @@ class CertificateFacts:
         return [each.partition(":")[2] for each in self.names if not each.startswith("uri:")]
 
     def ends_soon(self, now: float, share: float = LAST_SHARE) -> bool:
-        """Tell whether no more than `share` of its life is left."""
+        """Return whether at most the fraction `share` of its validity period is left."""
         return self.ends_at - now <= share * (self.ends_at - self.begins_at)
 
 
@@ -96,5 +96,5 @@ def read_key(path: str | os.PathLike[str], certificate: CertificateFacts) -> Pri
 
 
 def moment(seconds: float) -> str:
-    """Return a time of a certificate for people."""
+    """Format a certificate's timestamp as a UTC date and time."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))

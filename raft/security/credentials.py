@@ -1,4 +1,4 @@
-"""The files with which a client or a node proves its name, and checks that of others."""
+"""TLS credentials: the files with which a client or node authenticates itself and others."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ class Credentials:
 
     def __attrs_post_init__(self) -> None:
         if not self.certificate and (self.key or not self.authorities):
-            raise BadConfiguration("TLS needs a certificate, or the authorities and a token")
+            raise BadConfiguration(
+                "TLS needs a certificate, or else the trusted CAs (authorities) and a token"
+            )
 
     @property
     def key_file(self) -> str:
@@ -58,9 +60,9 @@ class NodeCredentials(Credentials):
 
     Attributes:
         client_authorities: more roots, which sign clients only.
-        access: the file of tokens, foreign names and denied names.
+        access: the access file, with tokens, mappings for other CAs' names, and denied names.
         minimum: the oldest version of TLS that clients may speak.
-        cluster: the cluster's name in certificates; by default that in the node's own.
+        cluster: the cluster's name in certificates; by default the one in the node's certificate.
     """
 
     client_authorities: str = field(default="", converter=_path)
@@ -76,7 +78,7 @@ class NodeCredentials(Credentials):
 
 
 def checked_token(token: object, where: str = "token") -> str:
-    """Return `token`, or raise a BadConfiguration that does not show it."""
+    """Return `token` if it is well-formed, or raise a BadConfiguration that does not reveal it."""
     if not isinstance(token, str) or not _TOKEN.fullmatch(token):
         raise BadConfiguration(
             f"{where}: a token is one word of 22 to 255 ASCII characters; "

@@ -20,15 +20,16 @@ COMMAND_SECONDS: Final = 30.0
 
 
 def key_id(key: bytes) -> str:
-    """Return the name of a key, which tells nothing about it."""
+    """Return the id of a key, which reveals nothing about the key itself."""
     return hmac.digest(key, b"raft key id", "sha256")[:KEY_ID_BYTES].hex()
 
 
 @frozen
 class Keyring:
-    """Keys of 32 random bytes. The first encrypts new files, and each decrypts its own.
+    """Encryption keys of 32 random bytes. The first encrypts new files, and all can decrypt.
 
-    With `encrypts=False` new files are plain. As text, each key is a line of 64 hexadecimal digits.
+    With `encrypts=False`, new files are not encrypted. In text form, each key is a line of 64
+    hexadecimal digits.
     """
 
     keys: tuple[bytes, ...] = field(default=(), repr=False)
@@ -40,12 +41,12 @@ class Keyring:
 
     @classmethod
     def from_file(cls, path: str | os.PathLike[str]) -> Keyring:
-        """Read a file that other users cannot read; raise BadConfiguration if it is wrong."""
+        """Read the keys from a private file; raise BadConfiguration if it is invalid."""
         return cls(_keys_in(read_guarded(path, secret=True), str(path)))
 
     @classmethod
     def from_command(cls, command: Sequence[str], directory: str | None = None) -> Keyring:
-        """Take what a program prints; raise BadConfiguration if it fails. Blocks."""
+        """Read the keys from a command's output; raise BadConfiguration if it fails. Blocks."""
         name = f"the key command {command[0]}"
         try:
             done = subprocess.run(  # noqa: S603
@@ -58,14 +59,14 @@ class Keyring:
         except OSError as error:
             raise BadConfiguration(f"{name} cannot be run: {error.strerror}") from None
         except subprocess.TimeoutExpired:
-            raise BadConfiguration(f"{name} did not end within {COMMAND_SECONDS:g} s") from None
+            raise BadConfiguration(f"{name} did not finish within {COMMAND_SECONDS:g} s") from None
         if done.returncode:
             raise BadConfiguration(f"{name} ended with code {done.returncode}; try it by hand")
         return cls(_keys_in(done.stdout, name))
 
     @property
     def writing_id(self) -> str:
-        """The name of the key that encrypts new files; empty if they are plain."""
+        """The id of the key that encrypts new files; empty if they are not encrypted."""
         return key_id(self.keys[0]) if self.keys and self.encrypts else ""
 
 
@@ -82,5 +83,5 @@ def _keys_in(content: bytes, where: str) -> tuple[bytes, ...]:
                 )
             keys.append(bytes.fromhex(word))
     if not keys:
-        raise BadConfiguration(f"{where} gives no key; see `raft keys new`")
+        raise BadConfiguration(f"{where} provides no key; see `raft keys new`")
     return tuple(keys)

@@ -1,6 +1,6 @@
 """The name in a certificate, `raft://CLUSTER/ROLE/ID`, and the roles.
 
-DNS names would not do: they ignore case, they have wildcards, and an id may hold dots.
+DNS names are unsuitable, because they ignore case and allow wildcards, and an id may contain dots.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 from attrs import frozen
 
 RANKS: Final = {"reader": 1, "writer": 2, "admin": 3, "peer": 3}
-"""A role includes those of a lower rank. At the port for clients a member counts as admin."""
+"""A role includes those of a lower rank. On the client port, a member counts as an admin."""
 
 _WORD: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _URI: Final = re.compile(rf"raft://({_WORD})/({'|'.join(RANKS)})/({_WORD})")
@@ -28,18 +28,18 @@ class Principal:
 
     @classmethod
     def named(cls, cluster: str, text: str) -> Principal:
-        """Read `ROLE/ID`; raise a ValueError that says what to write."""
+        """Parse `ROLE/ID`; raise a ValueError with advice if it is invalid."""
         found = principal_in([f"raft://{cluster}/{text}"])
         if found is None:
             raise ValueError(
-                f"{text[:80]!r} is no name; write ROLE/ID, such as writer/shop, with one of the "
-                f"roles {', '.join(RANKS)} and at most 64 letters, digits, '.', '_', '-'"
+                f"{text[:80]!r} is not a valid name; write ROLE/ID, such as writer/shop, with one "
+                f"of the roles {', '.join(RANKS)} and at most 64 letters, digits, '.', '_', '-'"
             )
         return found
 
     @property
     def uri(self) -> str:
-        """The name as a certificate has it."""
+        """The name as the URI that a certificate contains."""
         return f"raft://{self.cluster}/{self}"
 
     def __str__(self) -> str:
@@ -47,19 +47,19 @@ class Principal:
 
 
 def is_word(text: str) -> bool:
-    """Tell whether `text` can be a cluster or an id in a name."""
+    """Return whether `text` is valid as the cluster or the id in a name."""
     return re.fullmatch(_WORD, text) is not None
 
 
 def principal_in(uris: Iterable[str]) -> Principal | None:
-    """Return the name among a certificate's URIs; two names count as none."""
+    """Return the principal in a certificate's URIs, or None unless there is exactly one."""
     ours = [uri for uri in uris if uri.lower().startswith("raft:")]
     found = _URI.fullmatch(ours[0]) if len(ours) == 1 else None
     return Principal(*found.groups()) if found else None
 
 
 def node_rejection_reason(found: Principal | None, cluster: str = "", id: str = "") -> str | None:
-    """Return why `found` is not the node `id` of `cluster`, or None. An empty one means any."""
+    """Return why `found` is not node `id` of `cluster`, or None. An empty argument matches any."""
     if found is None:
         return (
             "its certificate does not have exactly one name raft://CLUSTER/ROLE/ID, and [names] of "

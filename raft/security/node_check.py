@@ -1,4 +1,4 @@
-"""Which nodes a client accepts; the Twisted, asyncio and blocking clients all decide here."""
+"""The check of a node's certificate name, shared by the Twisted, asyncio and blocking clients."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ class NodeCheck:
     One without such a name must name the dialled host, as in HTTPS.
 
     Attributes:
-        cluster: that of the client's own certificate, or else of the first node that it accepted.
+        cluster: the expected cluster name, taken from the client's own certificate, or else from
+            the first node that it accepted.
     """
 
     cluster: str = ""
@@ -36,7 +37,8 @@ class NodeCheck:
 
 
 def _host_rejection_reason(der: bytes, host: str) -> str | None:
-    # These imports would make every command half as long again, and few clusters need them.
+    # Import lazily: these would slow the start of every command by half, and few clusters need
+    # them.
     from cryptography import x509
     from service_identity import CertificateError, VerificationError
     from service_identity import cryptography as identity
@@ -51,7 +53,7 @@ def _host_rejection_reason(der: bytes, host: str) -> str | None:
         verify(x509.load_der_x509_certificate(der), name)
     except (VerificationError, CertificateError, ValueError, *unreadable):
         return (
-            f"its certificate names neither a node nor the host {host}; dial a name that it has, "
-            "which `raft certs show` lists"
+            f"its certificate names neither a node nor the host {host}; connect to one of its "
+            "names, which `raft certs show` lists"
         )
     return None

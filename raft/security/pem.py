@@ -1,8 +1,8 @@
 """The one reader of PEM files, so that nodes, clients and commands accept the same ones.
 
 OpenSSL and `cryptography` disagree about files whose line breaks were lost or changed, as `cat`,
-templates and secret stores leave them. Both are given only what this module has read. It needs no
-more than the standard library: the blocking client must import quickly.
+templates and secret stores can leave them. So both are given only what this module has parsed. It
+uses only the standard library, because the blocking client must import quickly.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def key_in(path: str | os.PathLike[str]) -> bytes:
     """Return the first private key of a file as standard PEM, or raise BadConfiguration."""
     found = _blocks(read_guarded(path, secret=False), _KEY)
     if not found:
-        raise BadConfiguration(f"{path}: no private key; name the file that has it as the key")
+        raise BadConfiguration(f"{path}: no private key; specify the file that contains the key")
     read_guarded(path, secret=True)
     label, body = found[0]
     if label.startswith(b"ENCRYPTED") or b",ENCRYPTED" in body:
@@ -57,13 +57,13 @@ def as_pem(der: bytes, label: bytes = b"CERTIFICATE") -> bytes:
 
 
 def is_standard(path: str | os.PathLike[str]) -> bool:
-    """Tell whether OpenSSL finds the same blocks in a file as this module does."""
+    """Return whether OpenSSL finds the same blocks in a file as this module does."""
     content = read_guarded(path, secret=False)
     return len(_STANDARD_BLOCK.findall(content)) == content.count(b"-----BEGIN ")
 
 
 def _blocks(content: bytes, label: bytes) -> list[tuple[bytes, bytes]]:
-    """Return label and body of the blocks with such a label; one without its end has no body."""
+    """Return the label and body of each block matching `label`. A truncated one has no body."""
     found = []
     for part in content.split(b"-----BEGIN ")[1:]:
         if begin := re.match(rb"(%b)-----" % label, part):
@@ -73,7 +73,7 @@ def _blocks(content: bytes, label: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _decoded(body: bytes) -> bytes:
-    """Return the bytes of base64 with any white space in it, or none if it is damaged."""
+    """Decode base64, ignoring white space; return empty bytes if it is invalid."""
     try:
         return base64.b64decode(b"".join(body.split()), validate=True)
     except binascii.Error:

@@ -1,4 +1,4 @@
-"""Files that hold secrets, or say whom to trust."""
+"""Reading and writing files that hold secrets or trust settings, with permission checks."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ FILE_BYTES: Final = 1 << 20
 
 
 def read_guarded(path: str | os.PathLike[str], *, secret: bool) -> bytes:
-    """Return the content of a file that strangers cannot change, nor read if it is `secret`.
+    """Read a file that must not be world-writable, nor open to other users if it is `secret`.
 
     Raises:
-        BadConfiguration: they can, or the file cannot be read; the text names the remedy.
+        BadConfiguration: the permissions are too open, or the file cannot be read. The message
+            names the remedy.
     """
     try:
-        # Without O_NONBLOCK a named pipe would stop the process.
+        # Without O_NONBLOCK, opening a named pipe would block the process.
         with open(path, "rb", opener=lambda at, how: os.open(at, how | os.O_NONBLOCK)) as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES:
@@ -28,7 +29,7 @@ def read_guarded(path: str | os.PathLike[str], *, secret: bool) -> bytes:
             content = file.read()
     except OSError as error:
         raise BadConfiguration(f"{path}: cannot be read: {error.strerror}") from error
-    # Service managers hand secrets over as files of root that the service's group may read.
+    # Service managers provide secrets as files that root owns and the service's group may read.
     is_handed_over = status.st_uid == 0 != os.geteuid()
     if secret and status.st_mode & (0o027 if is_handed_over else 0o077):
         raise BadConfiguration(f"{path}: other users may read this secret; run: chmod 600 {path}")
@@ -38,7 +39,7 @@ def read_guarded(path: str | os.PathLike[str], *, secret: bool) -> bytes:
 
 
 def write_private(path: Path, content: bytes) -> None:
-    """Put `content` at `path` in one step, durably, for its owner alone."""
+    """Write `content` to `path` atomically and durably, readable only by its owner."""
     descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(descriptor, "wb") as file:

@@ -1,1 +1,1 @@
-"""Stable storage of one server: the log with its hard state, snapshots, the data directory."""
+"""Stable storage of one node: the log with its hard state, snapshots, and the data directory."""

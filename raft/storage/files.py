@@ -1,12 +1,12 @@
-"""The narrow door to the file system: every byte that storage writes passes through here.
+"""The file system interface, through which all writes of the storage package pass.
 
-`Files` is all that storage asks of an operating system. `RealFiles` is the real
-one. Tests put a recording one in its place, enumerate what a crash could leave behind,
-and let single calls fail.
+`Files` lists the operations that storage needs from the operating system, and `RealFiles`
+implements them. Tests substitute a recording implementation, to enumerate what a crash could leave
+behind and to make single calls fail.
 
-Calls may be short or interrupted, as the system's are; `write_all` and `read_all` are the
-only places that repeat them. A failed sync is never repeated: after one, the system may
-have forgotten which pages were dirty [RULES D3].
+As with system calls, a read or write may be short or interrupted. Only `write_all` and `read_all`
+retry them. A failed fsync is never retried, because the kernel may then have forgotten which pages
+were dirty [RULES D3].
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from raft.security.keys import NO_KEYS, Keyring
 
 FILE_MODE = 0o600
 MOST_BUFFERS = 512
-"""Stays below the smallest limit on buffers in one call (IOV_MAX is 1024 on Linux)."""
+"""The most buffers passed to one write. It is below IOV_MAX, which is 1024 on Linux."""
 
 _DSYNC: int = getattr(os, "RWF_DSYNC", 0)
 
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
 FULL = (*NO_ROOM, *NO_DESCRIPTOR)
-"""Errors for want of room or descriptors: the files themselves are well [RULES D4]."""
+"""Errors that mean a lack of space or descriptors. The files themselves are intact [RULES D4]."""
 
 
 class Files(Protocol):
-    """What storage asks of a file system. All of it may raise OSError.
+    """The file system operations that storage needs. Every method may raise OSError.
 
     Called from the writer thread, from the thread that recovers, and from any thread that
     writes a snapshot: calls on different files may overlap.
     """
 
     def open(self, path: str, create: bool = False) -> int:
-        """Open for reading and writing; with `create` it must not exist yet. No links."""
+        """Open for reading and writing, following no symlink. With `create` it must not exist."""
 
     def close(self, fd: int) -> None:
         """Close; unsynced writes stay unsynced."""
@@ -54,10 +54,10 @@ class Files(Protocol):
         """Read up to `size_bytes`; b"" at the end of the file."""
 
     def pwrite(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
-        """Write the buffers end to end at `offset`; return how many bytes were written."""
+        """Write the buffers in order at `offset`; return how many bytes were written."""
 
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
-        """Claim disk space for that range, or raise ENOSPC."""
+        """Allocate disk space for the byte range, or fail with ENOSPC."""
 
     def fdatasync(self, fd: int) -> None:
         """Bring the file's bytes, and its size if it grew, to stable storage."""
@@ -66,26 +66,26 @@ class Files(Protocol):
         """Write and sync in one call; return how many bytes are durable, 0 without such a call."""
 
     def rename(self, old: str, new: str) -> None:
-        """Give `old` the name `new`, atomically; a file that had the name is gone."""
+        """Atomically rename `old` to `new`, replacing any file of that name."""
 
     def unlink(self, path: str) -> None:
-        """Remove a name."""
+        """Delete a file."""
 
     def sync_directory(self, path: str) -> None:
-        """Bring the directory's names to stable storage."""
+        """Make the directory's entries durable."""
 
     def names(self, path: str) -> list[str]:
         """Return the names in a directory, sorted."""
 
 
 class RealFiles:
-    """The operating system's files: private to their owner, and never through a link."""
+    """The real file system. New files are private to their owner, and symlinks are not followed."""
 
     keyring = NO_KEYS
     access = os.O_RDWR
 
     def __init__(self, keyring: Keyring = NO_KEYS) -> None:
-        """Carry `keyring` to all that read or write segments and snapshots here."""
+        """Hold `keyring` for all code that reads or writes segments and snapshots through this."""
         self.keyring = keyring
 
     def open(self, path: str, create: bool = False) -> int:
@@ -110,15 +110,15 @@ class RealFiles:
         return os.fstat(fd).st_size
 
     def pread(self, fd: int, size_bytes: int, offset: int) -> bytes:
-        """Read once."""
+        """Make one `pread` call, which may return fewer bytes."""
         return os.pread(fd, size_bytes, offset)
 
     def pwrite(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
-        """Write once."""
+        """Make one `pwritev` call, which may write fewer bytes."""
         return os.pwritev(fd, buffers, offset)
 
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
-        """Claim space; if a file system cannot, writing the zeros will."""
+        """Preallocate space. If the file system cannot, the caller's zero fill allocates it."""
         if hasattr(os, "posix_fallocate"):
             try:
                 os.posix_fallocate(fd, offset, size_bytes)
@@ -127,7 +127,7 @@ class RealFiles:
                     raise
 
     def fdatasync(self, fd: int) -> None:
-        """Sync to the medium: on macOS only F_FULLFSYNC does that."""
+        """Flush the file to the physical medium, which on macOS requires F_FULLFSYNC."""
         if hasattr(fcntl, "F_FULLFSYNC"):
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
         else:
@@ -149,7 +149,7 @@ class RealFiles:
         os.rename(old, new)
 
     def unlink(self, path: str) -> None:
-        """Remove the name."""
+        """Delete the file."""
         os.unlink(path)
 
     def sync_directory(self, path: str) -> None:
@@ -166,7 +166,7 @@ class RealFiles:
 
 
 def keys_of(files: Files) -> Keyring:
-    """Return the keys of the segments and snapshots among `files`; most have none."""
+    """Return the encryption keys that `files` carries, or an empty keyring."""
     return getattr(files, "keyring", NO_KEYS)
 
 
@@ -190,7 +190,7 @@ def write_all(files: Files, fd: int, buffers: Sequence[bytes], offset: int) -> i
 
 
 def read_all(files: Files, fd: int, size_bytes: int, offset: int) -> bytes:
-    """Read `size_bytes` from `offset`: less only at the end of the file."""
+    """Read `size_bytes` from `offset`. The result is shorter only at the end of the file."""
     chunks: list[bytes] = []
     while size_bytes > 0:
         try:
@@ -206,7 +206,7 @@ def read_all(files: Files, fd: int, size_bytes: int, offset: int) -> bytes:
 
 
 def sync(files: Files, fd: int) -> None:
-    """Sync once; an interrupted sync has not failed and goes on."""
+    """Fsync the file. Only an interrupted call is retried, because it has not failed."""
     while True:
         try:
             return files.fdatasync(fd)
@@ -215,7 +215,7 @@ def sync(files: Files, fd: int) -> None:
 
 
 def replace_file(files: Files, directory: str, name: str, content: bytes) -> None:
-    """Write `content` under `name`, whole or not at all: sync, rename, sync the directory."""
+    """Atomically replace the file `name`: write a copy, fsync, rename, fsync the directory."""
     path = os.path.join(directory, name)
     temporary = path + ".tmp"
     with contextlib.suppress(FileNotFoundError):
@@ -231,14 +231,16 @@ def replace_file(files: Files, directory: str, name: str, content: bytes) -> Non
 
 
 def failure(path: str, error: OSError, doing: str) -> StorageFailed | StorageFull:
-    """Return the error to raise for `error`, with the path, what was being done and the remedy."""
+    """Convert an OSError into a storage error that names the path, the action and the remedy."""
     if error.errno in NO_DESCRIPTOR:
         return StorageFull(
             f"{path}: no file descriptor left while {doing} ({error}); raise the limit of open "
             "files, or close some connections"
         )
     if error.errno in FULL:
-        return StorageFull(f"{path}: no room while {doing} ({error}); free some space on that disk")
+        return StorageFull(
+            f"{path}: no space while {doing} ({error}); free some space on that disk"
+        )
     return StorageFailed(
         f"{path}: {error} while {doing}; check the disk and its permissions, then start again"
     )

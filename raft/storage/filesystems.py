@@ -1,4 +1,4 @@
-"""The kind of file system that a data directory is on, and whether writes are safe there."""
+"""Detection of file systems on which a data directory is not safe."""
 
 from __future__ import annotations
 
@@ -39,16 +39,16 @@ def filesystem(directory: Path) -> str:
 
 
 def place_warning(directory: Path) -> str:
-    """Return a warning for the operator about the place of `directory`, or ""."""
+    """Return a warning if `directory` is on an in-memory or network file system, or else ""."""
     kind = filesystem(directory)
     if kind in MEMORY_FILESYSTEMS:
         return (
-            f"{directory} is in memory ({kind}): everything in it is gone when the machine stops; "
-            "put node.data_directory on a disk"
+            f"{directory} is in memory ({kind}): everything in it is lost when the host shuts "
+            "down; put node.data_directory on a disk"
         )
     if kind in NETWORK_FILESYSTEMS:
         return (
-            f"{directory} is on a file system of the network ({kind}): its locks and syncs may not "
-            "hold what they promise; put node.data_directory on a disk of this machine"
+            f"{directory} is on a network file system ({kind}): its locks and fsyncs may be "
+            "unreliable; put node.data_directory on a local disk"
         )
     return ""

@@ -1,8 +1,8 @@
-"""The in-memory twin of the write-ahead log, for tests and simulations.
+"""An in-memory implementation of `IStorage`, for tests and simulations.
 
-It keeps the same contract, asks no disk and starts no thread. Saves complete at once, or
-only when `complete` says so; `crash` returns what a machine would find after losing power:
-the completed saves, and nothing else.
+It keeps the contract of the write-ahead log, but uses no disk and no thread. Saves complete either
+immediately, or when `complete` is called. `crash` returns what a host would find after a power
+loss: the completed saves, and nothing else.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from raft.storage.wal.writer import MarkSave, Save
 
 @define
 class _Durable:
-    """The content of the imagined disk."""
+    """The content of the simulated disk."""
 
     hard_state: HardState = HardState()
     first: int = 1
@@ -70,7 +70,7 @@ class _Durable:
         if start == end:
             return
         if start != self.end:
-            raise InvariantViolated(f"entry {start} saved where {self.end} must follow")
+            raise InvariantViolated(f"entry {start} was saved, but the next index is {self.end}")
         self.records += _split(records)
 
     def set_mark(self, save: MarkSave) -> None:
@@ -110,30 +110,30 @@ class MemorySnapshotWriter:
     _open: bool = True
 
     def write(self, chunk: bytes) -> None:
-        """Add machine bytes."""
+        """Append a chunk of the state machine's snapshot."""
         if not self._open:
             raise InvariantViolated("the snapshot was committed or aborted before")
         if chunk:
             self._chunks.append(bytes(chunk))
 
     def commit(self) -> None:
-        """Keep it."""
+        """Store the snapshot."""
         self.write(b"")
         self._open = False
         self._snapshots[self._meta.index] = (self._meta, tuple(self._chunks))
 
     def abort(self) -> None:
-        """Forget it."""
+        """Discard the snapshot."""
         self._open = False
 
 
 @implementer(IStorage)
 @define(eq=False)
 class MemoryStorage:
-    """Storage that forgets everything with its process, but keeps the contract.
+    """An `IStorage` that keeps its data in memory, and loses it when the process ends.
 
-    With `automatic` off, saves wait until `complete` is called, and `queued` tells of each. If
-    `quick`, a save that is waited for is durable when the call returns, as on a quick disk.
+    If `automatic` is False, saves wait until `complete` is called, and `queued` is called for each.
+    If `quick` is True, a save with `waits` is durable when the call returns, as on a fast disk.
     """
 
     automatic: bool = True
@@ -155,7 +155,7 @@ class MemoryStorage:
         return len(self._waiting)
 
     def recover(self) -> Recovered:
-        """Return what is there."""
+        """Return the stored state, as a node reads it at startup."""
         if self._recovered:
             raise InvariantViolated("storage was recovered before")
         self._recovered = True
@@ -241,13 +241,13 @@ class MemoryStorage:
         self._call_from_thread(self._on_saved, ticket)
 
     def fail(self, error: BaseException) -> None:
-        """Poison the store, as the first failed write or sync does [RULES D3]."""
+        """Fail the storage, as the first failed write or fsync does [RULES D3]."""
         self._waiting.clear()
         if self._call_from_thread is not None:
             self._call_from_thread(self._on_failed, error)
 
     def crash(self) -> MemoryStorage:
-        """Return storage with the completed saves; this one answers no more calls."""
+        """Simulate a crash: disable this storage, and return a new one with the completed saves."""
         self._ended = True
         return MemoryStorage(
             self.automatic, self.full, quick=self.quick, durable=self._durable.copy()
@@ -283,7 +283,7 @@ class MemoryStorage:
         return meta, iter(chunks)
 
     def stop(self) -> Deferred[None]:
-        """Finish what is queued; call nothing back after that."""
+        """Finish the queued saves. No more callbacks are made."""
         if not self._ended:
             started = self._call_from_thread is not None
             self._call_from_thread = (lambda *_: None) if started else None

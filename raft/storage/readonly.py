@@ -1,6 +1,7 @@
-"""Files that are read and never changed: for looking at the data directory of another process.
+"""Read-only views of the file system, for inspecting a data directory without changing it.
 
-The code that recovers a directory reads through this one, so that a survey and a start agree.
+Inspection runs the normal recovery code on such a view, so that it sees what a node would see at
+startup.
 """
 
 from __future__ import annotations
@@ -17,21 +18,21 @@ from raft.storage.files import Files, RealFiles, keys_of
 
 @define(eq=False)
 class ReadOnlyFiles:
-    """`Files` over others: a call that would change something does nothing and reports success.
+    """A `Files` wrapper in which every modifying call does nothing and reports success.
 
-    Recovery writes the last frame once more and removes leftovers, neither of which changes what
-    it finds. To make a file is an error: no log may go on from files that were only looked at.
+    Recovery rewrites the last frame and deletes temporary files, and neither affects what it finds.
+    Creating a file is an error, because a log that is only being inspected must never be continued.
     """
 
     _files: Files
 
     @property
     def keyring(self) -> Keyring:
-        """The keys of the files below."""
+        """The encryption keys of the wrapped files."""
         return keys_of(self._files)
 
     def open(self, path: str, create: bool = False) -> int:
-        """Open what is there."""
+        """Open an existing file. Creating one raises OSError."""
         if create:
             raise OSError(errno.EROFS, "opened for reading only", path)
         return self._files.open(path)
@@ -53,10 +54,10 @@ class ReadOnlyFiles:
         return sum(map(len, buffers))
 
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
-        """Claim nothing."""
+        """Allocate nothing."""
 
     def pwrite_synced(self, fd: int, buffers: Sequence[bytes], offset: int) -> int:
-        """Leave it to `pwrite`."""
+        """Return 0, so that the caller falls back to `pwrite`."""
         return 0
 
     def fdatasync(self, fd: int) -> None:
@@ -77,6 +78,6 @@ class ReadOnlyFiles:
 
 
 class UnwritableFiles(RealFiles):
-    """The operating system's files, opened so that neither they nor their disk need be writable."""
+    """The real file system, with files opened read-only, so that a read-only disk works too."""
 
     access = os.O_RDONLY | os.O_NONBLOCK

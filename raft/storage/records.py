@@ -1,4 +1,4 @@
-"""Records by the path that programs know; they live in `raft.formats.records`."""
+"""The former path of `raft.formats.records`, which is kept for existing programs."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Files that keep a few descriptors back for the log, for when the process has no other left.
+"""A reserve of file descriptors, so that the log keeps working at the limit of open files.
 
-At its limit of open files a process can neither begin a segment nor sync a directory, though the
-disk is well. Connections are files too, and a client that opens enough of them brings any server
-there (sc-P8). A reserved descriptor is given up for the one call that needs it, and taken again as
-soon as something is closed.
+At that limit a process can neither create a segment nor fsync a directory, although the disk is
+healthy. Connections use descriptors too, so a client that opens enough of them can push any node to
+the limit (sc-P8). A reserved descriptor is released for the call that needs it, and reacquired as
+soon as a file is closed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raft.security.keys import NO_KEYS, Keyring
 from raft.storage.files import NO_DESCRIPTOR, RealFiles
 
 HELD_BACK = 3
-"""For a segment, a directory's sync and a snapshot at the same time."""
+"""Enough for a segment, a directory fsync and a snapshot at the same time."""
 
 R = TypeVar("R")
 
@@ -27,7 +27,7 @@ class ReservedFiles(RealFiles):
     """The operating system's files, with descriptors in reserve."""
 
     def __init__(self, count: int = HELD_BACK, keyring: Keyring = NO_KEYS) -> None:
-        """Hold `count` descriptors back, or fewer if there are not as many."""
+        """Reserve `count` descriptors, or as many as are available."""
         super().__init__(keyring)
         self._count = count
         self._held: list[int] = []
@@ -35,13 +35,13 @@ class ReservedFiles(RealFiles):
         self._refill()
 
     def __del__(self) -> None:
-        """Give the descriptors back."""
+        """Close the reserved descriptors."""
         while self._held:
             os.close(self._held.pop())
 
     def open(self, path: str, create: bool = False) -> int:
         """Open, with a descriptor of the reserve if there is no other."""
-        return self._insist(lambda: RealFiles.open(self, path, create))
+        return self._retry_with_reserve(lambda: RealFiles.open(self, path, create))
 
     def close(self, fd: int) -> None:
         """Close, and fill the reserve."""
@@ -50,17 +50,17 @@ class ReservedFiles(RealFiles):
 
     def sync_directory(self, path: str) -> None:
         """Sync the directory, with a descriptor of the reserve if there is no other."""
-        self._insist(lambda: RealFiles.sync_directory(self, path))
+        self._retry_with_reserve(lambda: RealFiles.sync_directory(self, path))
         self._refill()
 
-    def _insist(self, call: Callable[[], R]) -> R:
+    def _retry_with_reserve(self, call: Callable[[], R]) -> R:
         while True:
             try:
                 return call()
             except OSError as error:
                 if error.errno not in NO_DESCRIPTOR:
                     raise
-                # The one that is given up may go to a connection that waits: give another.
+                # A waiting connection may take the released descriptor, so the loop releases more.
                 with self._lock:
                     if not self._held:
                         raise

@@ -1,8 +1,8 @@
-r"""Snapshot files: written whole or not at all, verified as they are read [RULES N1].
+r"""Snapshot files, which are written atomically and verified as they are read [RULES N1].
 
-A snapshot is `snapshot-<index>-<term>.snap`. It is written under a temporary name, synced,
-renamed, and the directory is synced; only a mark in the log makes it count. Layout,
-little-endian:
+A snapshot is the file `snapshot-<index>-<term>.snap`. It is written under a temporary name, fsynced
+and renamed, and then the directory is fsynced. It takes effect only once the log has a mark for it.
+Layout, little-endian:
 
     magic        8 bytes  b"RAFTSNP\n"
     version      u32      of the format
@@ -16,7 +16,7 @@ little-endian:
     footer       0 u32, the last chunk's CRC-32 u32, count of chunks u64, bytes in chunks u64,
                  CRC-32 u32 of the footer so far
 
-The chain makes every checksum one over all bytes before it.
+Because of the chaining, each checksum also covers all chunks before it.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ HEADER = struct.Struct("<8sIIQI")
 CHUNK = struct.Struct("<II")
 FOOTER = struct.Struct("<IIQQ")
 _END_BYTES = FOOTER.size + 4 + 1
-"""The size of a footer with its checksum, and one byte more: a file that goes on is damaged."""
+"""The size of a footer with its checksum, plus one byte to detect trailing data."""
 MOST_CHUNK_BYTES = 1 << 20
 MOST_META_BYTES = 1 << 24
 _NAME = re.compile(r"snapshot-(\d{20})-(\d{20})\.snap")
@@ -72,7 +72,7 @@ _meta_decoder = msgspec.msgpack.Decoder(_MetaForm)
 
 
 def encode_meta(meta: SnapshotMeta) -> bytes:
-    """Return the bytes of `meta`, as they stand in a snapshot's header."""
+    """Encode `meta` for a snapshot's header."""
     configuration = encode_configuration(meta.configuration)
     return msgspec.msgpack.encode(
         _MetaForm(
@@ -88,7 +88,7 @@ def encode_meta(meta: SnapshotMeta) -> bytes:
 
 
 def decode_meta(content: bytes) -> SnapshotMeta:
-    """Return the meta in `content`; raise `BadRecord` if it is none."""
+    """Decode snapshot metadata; raise `BadRecord` if it is malformed."""
     try:
         form = _meta_decoder.decode(content)
     except UNREADABLE as error:
@@ -138,7 +138,7 @@ class SnapshotWriter:
     _open: bool = True
 
     def write(self, chunk: bytes) -> None:
-        """Add machine bytes; raises StorageFull or StorageFailed, and the file is gone then."""
+        """Append snapshot data. On StorageFull or StorageFailed, the file has been deleted."""
         for start in range(0, len(chunk), MOST_CHUNK_BYTES):
             self._put_chunk(chunk[start : start + MOST_CHUNK_BYTES])
 
@@ -163,7 +163,7 @@ class SnapshotWriter:
             snapshots.files.rename(self._path, os.path.join(snapshots.directory, final))
             snapshots.files.sync_directory(snapshots.directory)
         except OSError as error:
-            # A file that was closed and not renamed would take its room until the next start.
+            # A file that was closed but not renamed would occupy space until the next start.
             with contextlib.suppress(OSError):
                 snapshots.files.unlink(self._path)
             raise self._failed(error) from error
@@ -199,14 +199,14 @@ class SnapshotFiles:
     directory: str
     incarnation: int
     poison: Callable[[BaseException], None]
-    """Called when the disk failed (rather than being full): nothing may be trusted to it."""
+    """Called after an I/O error other than a full disk, to fail the whole storage."""
     _names: dict[int, str] = field(factory=dict)
     _lock: Lock = field(factory=Lock)
 
     def load(self) -> None:
-        """Learn which files there are, and remove those that a crash left half written.
+        """Scan the directory for snapshots, and delete temporary files that a crash left.
 
-        If another crash brings one back, it is removed again: nothing is synced.
+        The deletions are not fsynced. If a crash brings a file back, it is deleted again.
         """
         for filename in self.files.names(self.directory):
             matched = _NAME.fullmatch(filename)
@@ -216,7 +216,7 @@ class SnapshotFiles:
                 self.files.unlink(os.path.join(self.directory, filename))
 
     def indexes(self) -> list[int]:
-        """Return the indexes of the snapshots there are, newest first."""
+        """Return the indexes of the existing snapshots, newest first."""
         with self._lock:
             return sorted(self._names, reverse=True)
 
@@ -239,7 +239,7 @@ class SnapshotFiles:
 
     def create(self, meta: SnapshotMeta) -> SnapshotWriter:
         """Begin a snapshot file under a temporary name of its own."""
-        # Two may be written at once: one of this server's own and one from the leader.
+        # Two may be written at once: this node's own, and one from the leader.
         filename = f"{name(meta.index, meta.term)}.{secrets.token_hex(4)}.tmp"
         path = os.path.join(self.directory, filename)
         cipher, form = ChunkCipher.writing(keys_of(self.files), MAGIC, encode_meta(meta))
@@ -269,7 +269,7 @@ class SnapshotFiles:
             self.files.close(fd)
             raise
         chunks = self._chunks(fd, path, offset, checksum, cipher)
-        # A generator that was never entered would never close the file.
+        # Start the generator, because one that never started would not close the file.
         next(chunks)
         return meta, chunks
 
@@ -285,8 +285,8 @@ class SnapshotFiles:
     def retain(self, oldest: int, newest: int) -> None:
         """Remove the snapshots below `oldest` and above `newest`.
 
-        One that a crash brings back is removed again at the next start. If no descriptor is left
-        for the sync, the disk is well all the same [RULES D4].
+        A file that a crash brings back is deleted again at the next start. A lack of descriptors
+        for the fsync is ignored, because the disk itself is healthy [RULES D4].
         """
         removed = False
         for index in self.indexes():
@@ -304,11 +304,11 @@ class SnapshotFiles:
                     raise
 
     def failed(self, path: str, error: OSError) -> RaftError:
-        """Return the error to raise; a disk that is not merely full poisons the store."""
-        told = failure(path, error, "writing a snapshot")
-        if not isinstance(told, StorageFull):
-            self.poison(told)
-        return told
+        """Return the error to raise. Unless the disk is merely full, also fail the storage."""
+        converted = failure(path, error, "writing a snapshot")
+        if not isinstance(converted, StorageFull):
+            self.poison(converted)
+        return converted
 
     def _read_header(self, fd: int, path: str) -> tuple[SnapshotMeta, int, int, ChunkCipher]:
         content = read_all(self.files, fd, HEADER.size, 0)
@@ -320,8 +320,8 @@ class SnapshotFiles:
             raise StorageDamaged(path, 0, f"the snapshot's header is damaged; {REMEDY}")
         if version & ~ENCRYPTED > FORMAT_VERSION:
             raise BadConfiguration(
-                f"{path} has snapshot format {version}, this program knows up to "
-                f"{FORMAT_VERSION}: start it with the newer version that wrote it"
+                f"{path} has snapshot format {version}, but this release supports only up to "
+                f"{FORMAT_VERSION}: start the node with the newer version that wrote it"
             )
         if self.incarnation and owner and owner != self.incarnation:
             raise StorageDamaged(

@@ -98,7 +98,7 @@ async def test_nodes_whose_directories_were_exchanged_do_not_start(
         node.start()
         await wait_for_log(cluster, node.id, "Server Shut Down", start)
         said = node.log[start:]
-        assert f"belongs to server {other.id!r}, not {node.id!r}" in said
+        assert f"belongs to node {other.id!r}, not {node.id!r}" in said
         assert "Traceback" not in said
 
         async def ended(node: object = node) -> bool:

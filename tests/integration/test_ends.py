@@ -63,7 +63,7 @@ def test_a_directory_of_another_server_ends_twistd(shared: ProcessCluster, tmp_p
     ignored = shutil.ignore_patterns("lock")
     shutil.copytree(other.data_directory, tmp_path / node.data_directory.name, ignore=ignored)
     line = refusal(run_node(copy_of(node, tmp_path)))
-    assert "belongs to server 'node2', not 'node1'" in line
+    assert "belongs to node 'node2', not 'node1'" in line
     assert "a data directory of its own" in line
 
 

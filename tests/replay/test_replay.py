@@ -119,7 +119,7 @@ def test_it_needs_a_directory_and_a_machine(data: Path, tmp_path: Path) -> None:
     write_directory(data, ADDS)
     assert "--config" in typed("replay").err
     assert "give --machine" in typed("replay", data).err
-    assert "is no data directory" in replay(tmp_path, "kv").err
+    assert "is not a data directory" in replay(tmp_path, "kv").err
 
 
 def test_it_names_the_first_command_whose_result_differs(data: Path, file: Path) -> None:

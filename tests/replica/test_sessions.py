@@ -879,7 +879,7 @@ def test_the_kinds_of_sessions_travel_and_unknown_ones_do_not() -> None:
     for kind in (Kind.REGISTER, Kind.SESSION_COMMAND, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION):
         assert summarise(encode(1, 1, 0, kind, b"")).end == 2
     for number in (100, 127, 128, 255):
-        with pytest.raises(BadRecord, match="does not travel"):
+        with pytest.raises(BadRecord, match="cannot be replicated"):
             summarise(encode(1, 1, 0, number, b""))
 
 

@@ -60,8 +60,8 @@ def test_renew_keeps_names_and_life_and_a_rollover_waits_for_it(demo):
 @pytest.mark.parametrize(
     ("command", "said"),
     [
-        ("certs init demo --cluster demo", "is there already"),
-        ("certs init other admin --cluster demo", "it is taken"),
+        ("certs init demo --cluster demo", "already exists"),
+        ("certs init other admin --cluster demo", "that name is taken"),
         ("certs init other --cluster a/b", "is not a valid name"),
         ("certs issue demo admin/authority", "already exists"),
         ("certs issue demo root/x", "write ROLE/ID"),
@@ -72,7 +72,7 @@ def test_renew_keeps_names_and_life_and_a_rollover_waits_for_it(demo):
         ("certs token peer/x t", "needs a certificate"),
         ("certs token reader/x no/t", "is not a directory"),
         ("keys new demo/tls/admin.pem", "64 hexadecimal digits"),
-        ("keys rewrite -c demo/node1.toml", "is no data directory"),
+        ("keys rewrite -c demo/node1.toml", "is not a data directory"),
         ("init demo --join 4 --tls --cluster other", "--cluster demo"),
         ("init other --tls --allow-plaintext", "give only one"),
     ],
@@ -98,7 +98,7 @@ def test_a_wrong_command_changes_nothing_and_says_why(demo, capsys, command, sai
         ('[encryption]\nkey_command = "cat x"', "a list of strings"),
         ('[encryption]\nkey_command = ["./none"]', "cannot be run"),
         ('[encryption]\nkey_command = ["false"]', "ended with code 1"),
-        ('[encryption]\nkey_command = ["true"]', "gives no key"),
+        ('[encryption]\nkey_command = ["true"]', "provides no key"),
         ('[encryption]\nkey_command = ["echo", "secret"]', "line 1: a key has"),
     ],
 )
@@ -118,7 +118,7 @@ def test_mistakes_in_the_tables_are_named(demo, lines, said):
         ('[tokens]\ndenied = ["writer/x"]', "above the first table"),
         (f'[tokens]\nwriter/x = "{HASH}"', "put names in quotes"),
         (f'[tokens]\n"peer/x" = "{HASH}"', "give it a certificate"),
-        (f'[tokens]\n"reader/x" = ["{HASH}"]\n"admin/x" = "{HASH}"', "stands twice"),
+        (f'[tokens]\n"reader/x" = ["{HASH}"]\n"admin/x" = "{HASH}"', "appears twice"),
         ('[names]\nhost = "peer/x"', "must begin with dns:"),
     ],
 )

@@ -397,13 +397,13 @@ def a_wiped_directory_is_let_in(patch: pytest.MonkeyPatch) -> None:
 @planted("I11", where=lambda swarm: swarm.repair)
 def a_repaired_log_forgets_how_far_it_went(patch: pytest.MonkeyPatch) -> None:
     """[D1]: it votes for whoever has as little as is left of it."""
-    judged = raft.storage.repair.plan._judged
+    judged = raft.storage.repair.plan._with_repair_state
 
     def forgetful(*arguments: Any) -> Any:
         recovered, repair = judged(*arguments)
         return evolve(recovered, lost=(0, 0)), repair
 
-    patch.setattr(raft.storage.repair.plan, "_judged", forgetful)
+    patch.setattr(raft.storage.repair.plan, "_with_repair_state", forgetful)
 
 
 # The members.

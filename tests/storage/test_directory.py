@@ -200,7 +200,7 @@ def test_a_newer_format_is_refused_by_its_number(path):
     identity = opened(path, "a").identity
     with open(os.path.join(path, "identity"), "wb") as file:
         file.write(encode_identity(evolve(identity, format_version=2)))
-    with pytest.raises(BadConfiguration, match="data format 2, this program knows up to 1"):
+    with pytest.raises(BadConfiguration, match=r"data format 2, .* only up to 1"):
         opened(path, "a")
 
 
@@ -211,7 +211,7 @@ def test_a_log_without_its_identity_is_refused(path):
     store.recover()
     store.stop()
     os.unlink(os.path.join(path, "identity"))
-    with pytest.raises(StorageDamaged, match=r"missing beside log-0+1\.wal"):
+    with pytest.raises(StorageDamaged, match=r"missing although log-0+1\.wal"):
         opened(path, "a")
 
 

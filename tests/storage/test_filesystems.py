@@ -24,8 +24,8 @@ def mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.parametrize(
     ("below", "kind", "said"),
     [
-        ("memory/n1", "tmpfs", "gone when the machine stops"),
-        ("far/n1", "nfs4", "locks and syncs may not hold"),
+        ("memory/n1", "tmpfs", "lost when the host shuts down"),
+        ("far/n1", "nfs4", "locks and fsyncs may be unreliable"),
         ("far/disk/n1", "xfs", ""),
         ("n1", "ext4", ""),
     ],

@@ -186,7 +186,7 @@ def test_a_newer_snapshot_is_refused_by_its_number():
     )
     files = SnapshotFiles(disk, "/imagined", 0, lambda error: None)
     files.load()
-    with pytest.raises(BadConfiguration, match="snapshot format 2, this program knows up to 1"):
+    with pytest.raises(BadConfiguration, match=r"snapshot format 2, .* only up to 1"):
         files.open(4)
 
 
@@ -231,7 +231,7 @@ def test_a_flipped_bit_of_a_record_is_refused(at):
 
 @pytest.mark.parametrize("kind", [128, 129, 130, 131])
 def test_local_kinds_do_not_travel(kind):
-    with pytest.raises(BadRecord, match="does not travel"):
+    with pytest.raises(BadRecord, match="cannot be replicated"):
         summarise(encode(1, 1, 0, kind, b""))
 
 
@@ -257,10 +257,10 @@ def test_a_summary_tells_the_range_its_runs_and_its_configurations():
 @pytest.mark.parametrize(
     ("records", "reason"),
     [
-        (encode(5, 2, 0, 1, b"") + encode(7, 2, 0, 1, b""), "index 7 where 6 must follow"),
-        (encode(5, 2, 0, 1, b"") + encode(5, 2, 0, 1, b""), "index 5 where 6 must follow"),
+        (encode(5, 2, 0, 1, b"") + encode(7, 2, 0, 1, b""), "index 7 instead of 6"),
+        (encode(5, 2, 0, 1, b"") + encode(5, 2, 0, 1, b""), "index 5 instead of 6"),
         (encode(5, 2, 0, 1, b"") + encode(6, 1, 0, 1, b""), "term 1 after 2"),
-        (encode(5, 2, 0, 127, b""), "kind 127 does not travel"),
+        (encode(5, 2, 0, 127, b""), "kind 127 cannot be replicated"),
         (encode(5, 2, 0, 1, b"") + CONFIGURED[:32], "truncated header at byte 33"),
         (encode(5, 2, 0, 1, b"") + CONFIGURED[:-1], "past the end at byte 33"),
         (encode(5, 2, 0, 2, b"\xc1"), "no configuration"),

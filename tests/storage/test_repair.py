@@ -254,7 +254,7 @@ def test_without_its_configuration_a_server_must_have_heard_others():
     begin, end = frames_of(files[name])[0][2]
     wrong = damaged(files, name, (begin + end) // 2)
     assert salvage(ImaginedDisk.holding(wrong), DIRECTORY).configurations == ()
-    with pytest.raises(StorageDamaged, match="nothing says that there are others"):
+    with pytest.raises(StorageDamaged, match="no record of other nodes"):
         planned(wrong)
     files, held = long_log()
     assert planned(with_peers(damaged(files, name, (begin + end) // 2))).last == last_of(held)

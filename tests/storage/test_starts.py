@@ -120,7 +120,7 @@ def test_a_start_that_cannot_be_noted_is_none(tmp_path: Path) -> None:
         def sync_directory(self, path: str) -> None:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
-    with pytest.raises(StorageFailed, match="noting the start"):
+    with pytest.raises(StorageFailed, match="recording this start"):
         begin_life(Broken(), str(tmp_path))
 
 
@@ -205,6 +205,6 @@ def test_what_was_read_of_others_is_durable_once_the_start_is_noted() -> None:
 def test_a_disk_that_refuses_is_told_by_its_kind(number: int, kind: type[Exception]) -> None:
     disk = ImaginedDisk()
     disk.fault = failing("pwrite", number)
-    with pytest.raises(kind, match="noting the start of another server"):
+    with pytest.raises(kind, match="recording the start of a peer"):
         write_peers(disk, "/imagined", PEERS)
     assert read_peers(disk, "/imagined") == {}

@@ -224,7 +224,7 @@ def test_who_opens_the_directory_finishes_what_was_begun(tmp_path: Path) -> None
     number = int(identity.incarnation, 16)
     survivor.begin(RealFiles(), path, Pending(number, made.term, 6, renamed, made.records))
     assert room.survey(path).is_pending
-    with pytest.raises(BadConfiguration, match="start the server"):
+    with pytest.raises(BadConfiguration, match="start the node"):
         plan(room.survey(path))
     # The members in its file are those of before, and so is the id that comes from them.
     opened = DataDirectory.open(path, "a", "c")
@@ -316,7 +316,7 @@ def test_a_worse_survivor_is_refused(three: dict[str, str]) -> None:
     assert plan(a, [c], force=True).survey == a
     with pytest.raises(BadConfiguration, match="a, c are a majority"):
         plan(a, [c])
-    with pytest.raises(BadConfiguration, match="are both of server b"):
+    with pytest.raises(BadConfiguration, match="both belong to node b"):
         plan(b, [b])
     stranger = evolve(c, identity=evolve(c.identity, cluster_id="other"))
     with pytest.raises(BadConfiguration, match="of one cluster"):
@@ -328,7 +328,7 @@ def test_a_worse_survivor_is_refused(three: dict[str, str]) -> None:
     with pytest.raises(BadConfiguration, match="a recovery was begun there"):
         plan(b, [evolve(c, is_pending=True)], force=True)
     removed = evolve(b, configuration=Configuration(MEMBERS.members[::2]))
-    with pytest.raises(BadConfiguration, match="no member"):
+    with pytest.raises(BadConfiguration, match="not a member"):
         plan(removed)
     moved = plan(removed, force=True, peer_address="tcp:new:1", client_address="tcp:new:2")
     (member,) = moved.configuration.members
@@ -358,7 +358,7 @@ def test_the_command_surveys_asks_and_recovers(
     assert "0000000000000002" in told
     assert "Nodes of cluster c: a, b, c" in told
     assert main.run(("recover", "--survey", str(tmp_path))) == 1
-    assert "is no data directory" in capsys.readouterr().out
+    assert "is not a data directory" in capsys.readouterr().out
     held = DataDirectory.open(three["b"], "b", "c")
     assert main.run(("recover", three["b"])) == 1
     assert "in use" in capsys.readouterr().err
@@ -466,7 +466,7 @@ def test_nobody_goes_on_alone_in_the_middle_of_a_repair(
     assert "a repair of the log was begun" in capsys.readouterr().err
     assert main.run(("recover", "--survey", path)) == 1
     shown = capsys.readouterr().out
-    assert "start the server once" in shown
+    assert "start the node once" in shown
     assert "repair = true" not in shown
     after = {each.name: each.read_bytes() for each in (tmp_path / "a").iterdir()}
     assert {**after, "lock": b""} == {**before, "lock": b""}

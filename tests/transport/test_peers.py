@@ -224,12 +224,12 @@ async def test_a_new_connection_of_a_server_ends_its_old_one(nodes: Any, until: 
         (evolve(HANDSHAKE, target="a"), "", None),
         (HANDSHAKE, "b", None),
         (evolve(HANDSHAKE, version=2), "", "upgrade this node"),
-        (evolve(HANDSHAKE, cluster_id="other"), "", "belongs to cluster other, this server to cl"),
-        (evolve(HANDSHAKE, target="z"), "", "means to reach server z, this is a"),
+        (evolve(HANDSHAKE, cluster_id="other"), "", "belongs to cluster other, this node to cl"),
+        (evolve(HANDSHAKE, target="z"), "", "wants to reach node z, but this is a"),
         (evolve(HANDSHAKE, role="client"), "", "for peers, not for clients"),
         (evolve(HANDSHAKE, server_id=""), "", "no node id"),
         (evolve(HANDSHAKE, server_id="a"), "", "this node's own id"),
-        (HANDSHAKE, "c", "it is server b, not c"),
+        (HANDSHAKE, "c", "it is node b, not c"),
     ],
 )
 def test_a_greeting_is_judged_by_what_it_says(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.logger import Logger
 
-from raft.runtime.rate_limited_log import BURST_LINES, MOST_KINDS, SECONDS_A_LINE, RateLimitedLog
+from raft.runtime.rate_limited_log import BURST_LINES, MOST_KINDS, SECONDS_PER_LINE, RateLimitedLog
 
 
 def test_a_burst_is_logged_and_the_rest_is_counted(logged_texts: list[str]) -> None:
@@ -16,16 +16,16 @@ def test_a_burst_is_logged_and_the_rest_is_counted(logged_texts: list[str]) -> N
         log.warn("It happened: {number}", number=number)
     assert logged_texts == [f"It happened: {number}" for number in range(BURST_LINES)]
     assert log.left_out_count == 5000 - BURST_LINES
-    clock.advance(SECONDS_A_LINE)
+    clock.advance(SECONDS_PER_LINE)
     log.warn("It happened: {number}", number=9)
     log.warn("It happened: {number}", number=10)
     left_out = 5000 - BURST_LINES
     assert logged_texts[BURST_LINES:] == [
         f"It happened: 9 ({left_out} lines like this one were left out before it)"
     ]
-    clock.advance(SECONDS_A_LINE * BURST_LINES * 10)
+    clock.advance(SECONDS_PER_LINE * BURST_LINES * 10)
     for number in range(5000):
-        log.tell("It happened: {number}", number=number)
+        log.info("It happened: {number}", number=number)
     assert len(logged_texts) == 2 * BURST_LINES + 1
 
 

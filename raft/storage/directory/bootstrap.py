@@ -1,13 +1,13 @@
-"""Bootstrap of a data directory whose file derives another cluster's id [RULES M8].
+"""Bootstrapping again after an edit of the configuration file changed the cluster id [RULES M8].
 
-The id of a cluster that is founded by files follows from their lines: its name, its first members
-and their addresses. An operator who edits such a line derives another id. Two things may have
-happened before:
+The id of a cluster that is bootstrapped from configuration files is derived from the cluster's
+name, its initial members and their addresses. Editing any of them yields another id. What happens
+then depends on the data directory:
 
-- The server has voted, or holds an entry of a leader. The directory tells the cluster, and the
-  file's members found nothing.
-- It holds no more than founding wrote. No vote and no entry of it counts anywhere, so it founds
-  again from the file, as with an empty directory.
+- If the node has voted, or holds an entry from a leader, the directory determines the cluster, and
+  the members in the file bootstrap nothing.
+- If it holds only what the bootstrap wrote, nobody depends on its votes or entries. The node
+  bootstraps again from the file, as if the directory were empty.
 """
 
 from __future__ import annotations
@@ -25,43 +25,45 @@ from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.segments import number_of
 
 KNOWN_NAMES: Final = {"identity", "lock", "lives", "peer-lives", "held-room", "machine"}
-"""The files beside the log after the first start. A snapshot, a repair or any other file tells of a
-longer history."""
+"""The files that exist beside the log after the first start.
+
+Any other file, such as a snapshot, shows that the node has a longer history.
+"""
 MOST_SEGMENTS: Final = 2
-"""Founding fills a part of the first segment, and the next one is prepared."""
+"""The bootstrap writes to the first segment, and the second one is preallocated."""
 _DERIVED: Final = re.compile(r"[0-9a-f]{32}")
 
 
 def is_derived(cluster_id: str) -> bool:
-    """Tell whether an id was derived from the lines of a file, as `NodeConfig.cluster_id` is."""
+    """Return whether an id has the form of those that `NodeConfig.cluster_id` derives."""
     return _DERIVED.fullmatch(cluster_id) is not None
 
 
-def forget_founding(files: Files, directory: str, incarnation: str) -> bool:
-    """Remove a log that holds no more than founding wrote; tell whether there is none. Blocks.
+def discard_bootstrap_log(files: Files, directory: str, incarnation: str) -> bool:
+    """Delete the log if it holds only the bootstrap; return whether no log is left. Blocks.
 
-    The caller holds the directory's lock. A crash in between leaves such a log, or none.
+    The caller must hold the directory's lock. A crash leaves either such a log or none.
     """
     names = [name for name in files.names(directory) if not name.endswith(".tmp")]
     segments = [name for name in names if number_of(name) is not None]
     if {*names} - {*segments} - KNOWN_NAMES or len(segments) > MOST_SEGMENTS:
         return False
-    if segments and not _is_founding_only(files, directory, incarnation):
+    if segments and not _holds_only_bootstrap(files, directory, incarnation):
         return False
-    # The last one first, so that a crash leaves no log without its first segment.
+    # Delete the newest first, so that a crash never leaves a log without its first segment.
     for name in reversed(segments):
         files.unlink(os.path.join(directory, name))
     files.sync_directory(directory)
     return True
 
 
-def _is_founding_only(files: Files, directory: str, incarnation: str) -> bool:
+def _holds_only_bootstrap(files: Files, directory: str, incarnation: str) -> bool:
     owner = int(incarnation, 16)
     recovery = Recovery(ReadOnlyFiles(files), directory, SEGMENT_SIZE_BYTES, owner)
     try:
         recovery.run().close()
     except StorageDamaged:
-        # The start reads it again, and reports the damage.
+        # Startup reads the log again, and reports the damage then.
         return False
     segment_index, state = recovery.segment_index, recovery.segment_index.hard_state
     is_unheard = (

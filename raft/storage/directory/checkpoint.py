@@ -1,8 +1,9 @@
-"""The file `checkpoint`: what this node's digest was at an entry that it has applied.
+"""The file `checkpoint`, which holds this node's digest at an entry that it has applied.
 
-A start replays the log up to that entry, and so learns whether the code still builds the same
-state. The file is overwritten in place and is synced only at a clean stop. It may therefore be old,
-torn or missing, and is then ignored. Its numbers are little-endian:
+At startup the node replays the log up to that entry, and compares digests to learn whether its code
+still builds the same state. The file is overwritten in place, and is fsynced only at a clean stop.
+It may therefore be out of date, torn or missing; a torn or missing one is ignored. Its numbers are
+little-endian:
 
     8 bytes   `RAFTCKP1`
     u64       the entry's index
@@ -14,8 +15,8 @@ torn or missing, and is then ignored. Its numbers are little-endian:
     8 bytes   a hash of that checksum
     u32       the CRC-32 of the directory's incarnation and all of the above
 
-The hashes are salted with the random seed of the term, which stands only in the log. So the file
-tells nothing about the content of an encrypted directory.
+The hashes are salted with the term's random seed, which is stored only in the log. So the file
+reveals nothing about the content of an encrypted directory.
 """
 
 from __future__ import annotations
@@ -36,13 +37,13 @@ _BODY: Final = struct.Struct("<8sQQQQ8sQ8s")
 
 
 def encode_checkpoint(checkpoint: Checkpoint, incarnation: str) -> bytes:
-    """Return the file's bytes."""
+    """Return the content of the file `checkpoint`."""
     body = _BODY.pack(_MAGIC, *checkpoint)
     return body + crc32(incarnation.encode() + body).to_bytes(4, "little")
 
 
 def decode_checkpoint(content: bytes, incarnation: str) -> Checkpoint | None:
-    """Return the checkpoint in a file's bytes; None if they are torn, or of another directory."""
+    """Decode the file's content; return None if it is torn, or belongs to another directory."""
     if len(content) < _BODY.size:
         return None
     found = Checkpoint(*_BODY.unpack_from(content)[1:])

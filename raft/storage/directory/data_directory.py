@@ -1,23 +1,23 @@
 """The data directory: its owner, its format, and the lock that keeps other processes out.
 
-A server is its data directory. The file `identity` says which cluster and which server it
-belongs to, and carries the *incarnation*: a random name that is made once, with the directory.
-A server that lost its directory comes back as another incarnation, and must not pass for
-the one that had voted and acknowledged [RULES M7, M9].
+A node's identity is tied to its data directory. The file `identity` names the cluster and the node
+that the directory belongs to. It also holds the *incarnation*, a random id that is generated once,
+when the directory is created. A node that has lost its directory returns with another incarnation,
+so it is not mistaken for the one that voted and acknowledged writes [RULES M7, M9].
 
-The directory is private (0700), its files are (0600), and a lock is held for life: it must be
-taken after a daemon has forked, which is why `open` belongs in `startService`.
+The directory (0700) and its files (0600) are private, and the process holds a lock for as long as
+it runs. The lock must be taken after a daemon has forked, so call `open` in `startService`.
 
 `identity` is one JSON object:
 
     format_version  1
-    cluster_id      empty until the server belongs to a cluster
-    server_id       the server's id
+    cluster_id      empty until the node belongs to a cluster
+    server_id       the node's id
     incarnation     16 hexadecimal digits
     checksum        CRC-32 of the four values in this order, joined by zero bytes, as 8
                     hexadecimal digits
 
-Until the server has voted or heard a leader, each start sets the cluster id from node.toml.
+Until the node has voted or heard from a leader, each start sets the cluster id from node.toml.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from raft.errors import BadConfiguration, StorageDamaged
 from raft.formats.checkpoint import Checkpoint
 from raft.formats.start_history import StartHistory
 from raft.storage.directory import rewriting, survivor
-from raft.storage.directory.bootstrap import forget_founding, is_derived
+from raft.storage.directory.bootstrap import discard_bootstrap_log, is_derived
 from raft.storage.directory.checkpoint import read_checkpoint, write_checkpoint
 from raft.storage.directory.divergence import Divergence, read_divergence, write_divergence
 from raft.storage.directory.starts import PeerStartHistories, begin_life, read_peers, write_peers
@@ -56,7 +56,7 @@ MOST_IDENTITY_BYTES = 65536
 
 @frozen
 class DirectoryIdentity:
-    """The owner of the data. `cluster_id` is empty until the server belongs to a cluster."""
+    """The node that owns a data directory. `cluster_id` is empty until it belongs to a cluster."""
 
     server_id: str
     incarnation: str
@@ -97,8 +97,8 @@ def decode_identity(content: bytes, path: str) -> DirectoryIdentity:
         version = msgspec.json.decode(content, type=_VersionForm).format_version
         if version > FORMAT_VERSION:
             raise BadConfiguration(
-                f"{path} has data format {version}, this program knows up to {FORMAT_VERSION}: "
-                "start it with the newer version that wrote it"
+                f"{path} has data format {version}, but this release supports only up to "
+                f"{FORMAT_VERSION}: start the node with the newer version that wrote it"
             )
         form = msgspec.json.decode(content, type=_IdentityForm)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -113,7 +113,7 @@ def decode_identity(content: bytes, path: str) -> DirectoryIdentity:
 
 @define(eq=False)
 class DataDirectory:
-    """A data directory that this process holds. Make it with `open`, end with `release`."""
+    """A data directory that this process has locked. Use `open` to get one, and then `release`."""
 
     path: str
     identity: DirectoryIdentity
@@ -126,15 +126,15 @@ class DataDirectory:
     ) -> DataDirectory:
         """Create the directory if need be, lock it, and read or write its identity. Blocks.
 
-        With a `cluster_id`, a directory that belongs to no cluster yet is given it, and one
-        that belongs to another is refused. Only an id that is derived from the lines of a file
-        gives way to the directory's, since such a line may be edited
-        (`raft.storage.directory.bootstrap`).
+        A directory that belongs to no cluster yet is assigned to `cluster_id`, if one is given. One
+        that belongs to another cluster is rejected. The exception is an id that was derived from
+        the configuration file, which may have been edited; see `raft.storage.directory.bootstrap`.
 
         Raises:
-            BadConfiguration: it is in use, unsafe, another server's or cluster's, or newer.
-            StorageDamaged: its identity is unreadable or missing beside a log.
-            StorageFailed, StorageFull: the disk refused.
+            BadConfiguration: the directory is in use, has unsafe permissions, belongs to another
+                node or cluster, or has a newer format.
+            StorageDamaged: its identity is unreadable, or is missing although there is a log.
+            StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
         """
         files = files or RealFiles()
         path = os.path.abspath(path)
@@ -149,21 +149,21 @@ class DataDirectory:
     def load(
         cls, path: str, server_id: str, cluster_id: str, files: Files, lock: int | None = None
     ) -> DataDirectory:
-        """Do what `open` does in a directory that is there, and held by `lock`. Blocks.
+        """Read or create the identity of an existing directory that `lock` has locked. Blocks.
 
         The lock is closed if this fails; it is None if no other process can reach `files`.
         """
         try:
             rewriting.finish(files, path)
             if survivor.finish(files, path):
-                _log.warn("{path}: finished a recovery that was begun before", path=path)
+                _log.warn("{path}: finished a recovery that had been interrupted", path=path)
             identity = _load(files, path) or _create(files, path, server_id, cluster_id)
             opened = cls(path, identity, files, lock)
             opened._check(server_id, "" if is_derived(cluster_id) else cluster_id, first_too=True)
             if cluster_id and not identity.cluster_id:
                 opened.set_cluster_id(cluster_id)
             elif is_derived(cluster_id):
-                opened._follow_file(cluster_id)
+                opened._adopt_configured_cluster(cluster_id)
             return opened
         except OSError as error:
             _close(lock)
@@ -174,21 +174,26 @@ class DataDirectory:
 
     @classmethod
     def claim(cls, path: str, files: Files | None = None, shared: bool = False) -> DataDirectory:
-        """Lock a data directory that is there, of any server; make nothing. Blocks.
+        """Lock an existing data directory of any node, without initializing it. Blocks.
 
-        A `shared` lock is for reading: it writes nothing, and any user who may read can take it.
+        A `shared` lock is for reading. It writes nothing, and any user with read access can take
+        it.
 
         Raises:
-            BadConfiguration: it is none, it is in use, or it belongs to another user.
+            BadConfiguration: `path` is not a data directory, is in use, or belongs to another user.
             StorageDamaged: its identity is unreadable.
-            StorageFailed: the disk refused.
+            StorageFailed: an I/O error occurred.
         """
         files = files or RealFiles()
         path = os.path.abspath(path)
         if os.path.isdir(path) and not os.access(path, os.R_OK | os.X_OK, effective_ids=True):
-            raise BadConfiguration(f"{path} cannot be read: run this as the user of its server")
+            raise BadConfiguration(
+                f"{path} cannot be read: run this as the user that runs its node"
+            )
         if not os.path.lexists(os.path.join(path, IDENTITY_NAME)):
-            raise BadConfiguration(f"{path} is no data directory: it has no file {IDENTITY_NAME!r}")
+            raise BadConfiguration(
+                f"{path} is not a data directory: it has no file {IDENTITY_NAME!r}"
+            )
         try:
             if not shared:
                 _check_owned(path)
@@ -198,7 +203,7 @@ class DataDirectory:
         try:
             identity = _load(files, path)
             if identity is None:
-                raise BadConfiguration(f"{path} has no identity: it was just removed")
+                raise BadConfiguration(f"{path} has no identity: the file was just removed")
             return cls(path, identity, files, lock)
         except OSError as error:
             _close(lock)
@@ -213,22 +218,22 @@ class DataDirectory:
         return self._files
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Make the server a member of `cluster_id`, durably and for good. Blocks."""
+        """Assign the directory to `cluster_id`, durably and permanently. Blocks."""
         if self.identity.cluster_id == cluster_id:
             return
         self._check(self.identity.server_id, cluster_id)
         self._write_cluster_id(cluster_id)
 
-    def _follow_file(self, cluster_id: str) -> None:
-        """Belong to the cluster of the file, if nothing was voted or committed in another."""
+    def _adopt_configured_cluster(self, cluster_id: str) -> None:
+        """Adopt the configuration file's cluster id, if the log holds only the bootstrap."""
         mine = self.identity.cluster_id
         if cluster_id == mine.partition("+")[0]:
             return
-        if forget_founding(self._files, self.path, self.identity.incarnation):
+        if discard_bootstrap_log(self._files, self.path, self.identity.incarnation):
             self._write_cluster_id(cluster_id)
             _log.info(
-                "{path}: nothing was ever committed in cluster {old}; this server founds cluster "
-                "{new} by its file",
+                "{path}: nothing was ever committed in cluster {old}; this node is bootstrapping "
+                "cluster {new} from its configuration file",
                 path=self.path,
                 old=mine,
                 new=cluster_id,
@@ -243,40 +248,40 @@ class DataDirectory:
         self.identity = identity
 
     def begin_life(self) -> StartHistory:
-        """Note durably that a server starts from here once more; return all its starts. Blocks.
+        """Durably record another start from this directory; return the start history. Blocks.
 
         Raises:
-            StorageDamaged: they are unreadable.
-            StorageFailed, StorageFull: the disk refused.
+            StorageDamaged: the start history is unreadable.
+            StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
         """
         return begin_life(self._files, self.path)
 
     def peer_start_histories(self) -> dict[str, tuple[str, StartHistory]]:
-        """Return what was seen of other servers' starts. Blocks."""
+        """Return the last recorded start of each peer. Blocks."""
         return read_peers(self._files, self.path)
 
     def note_peers(self, peers: PeerStartHistories) -> None:
-        """Note durably what was seen of other servers' starts. Blocks.
+        """Durably record the last known start of each peer. Blocks.
 
         Raises:
-            StorageFailed, StorageFull: the disk refused.
+            StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
         """
         write_peers(self._files, self.path, peers)
 
     def divergence(self) -> Divergence | None:
-        """Return the note that this server's state has diverged, or None. Blocks.
+        """Return the record that this node's state has diverged, or None. Blocks.
 
         Raises:
             StorageDamaged: it is unreadable.
-            StorageFailed: the disk refused.
+            StorageFailed: an I/O error occurred.
         """
         return read_divergence(self._files, self.path)
 
     def note_divergence(self, found: Divergence) -> None:
-        """Note durably that this server's state has diverged. Blocks.
+        """Durably record that this node's state has diverged. Blocks.
 
         Raises:
-            StorageFailed, StorageFull: the disk refused.
+            StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
         """
         write_divergence(self._files, self.path, found)
 
@@ -289,7 +294,10 @@ class DataDirectory:
         write_checkpoint(self._files, self.path, self.identity.incarnation, checkpoint, is_synced)
 
     def is_copied(self) -> bool:
-        """Tell whether the state is a copy that no comparison has confirmed yet. Blocks."""
+        """Return whether the state was copied from a peer, and no digest has confirmed it.
+
+        Blocks.
+        """
         return COPIED_NAME in self._files.names(self.path)
 
     def set_copied(self, is_copied: bool) -> None:
@@ -300,27 +308,27 @@ class DataDirectory:
             self._files.unlink(os.path.join(self.path, COPIED_NAME))
 
     def release(self) -> None:
-        """Let go of the lock; a second call does nothing."""
+        """Release the lock. A second call does nothing."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
 
     def _check(self, server_id: str, cluster_id: str, first_too: bool = False) -> None:
-        """Refuse another's directory; with `first_too` its cluster's first id is right too."""
+        """Reject another node's or cluster's directory. `first_too` allows the pre-recovery id."""
         mine = self.identity
         if mine.server_id != server_id:
             raise BadConfiguration(
-                f"{self.path} belongs to server {mine.server_id!r}, not {server_id!r}: give the "
-                "server its own name back, or a data directory of its own, which begins empty"
+                f"{self.path} belongs to node {mine.server_id!r}, not {server_id!r}: restore the "
+                "node's former id, or give it an empty data directory of its own"
             )
-        # After a recovery a node's file still has the old members, and so the old id.
+        # After a recovery, the configuration file still has the old members, and so the old id.
         known = {mine.cluster_id}
         if first_too:
             known.add(mine.cluster_id.partition("+")[0])
         if cluster_id and mine.cluster_id and cluster_id not in known:
             raise BadConfiguration(
                 f"{self.path} belongs to cluster {mine.cluster_id!r}, not {cluster_id!r}: give "
-                "the node that cluster's id. With an empty data directory it would begin without "
+                "the node that cluster's id. With an empty data directory it would start without "
                 "the data that is here"
             )
 
@@ -328,7 +336,7 @@ class DataDirectory:
 def _make_private(path: str) -> None:
     try:
         os.mkdir(path, 0o700)
-        # The umask may have taken the owner's own rights away.
+        # The umask may have removed the owner's own permissions.
         os.chmod(path, 0o700)
         _sync_parent(path)
         return
@@ -342,14 +350,14 @@ def _make_private(path: str) -> None:
     if stat.S_IMODE(found.st_mode) != 0o700:
         os.chmod(path, 0o700)
     if not os.path.lexists(os.path.join(path, IDENTITY_NAME)):
-        # The start that made the directory may have ended before the sync.
+        # The process that created the directory may have crashed before the fsync.
         _sync_parent(path)
 
 
 def _sync_parent(path: str) -> None:
-    """Bring the directory's own name to the disk; the one above may be reached over a link."""
+    """Fsync the parent directory, which may be reached through a symbolic link."""
     with contextlib.suppress(PermissionError):
-        # A process that may not read the directory above did not make this one.
+        # A process that cannot read the parent directory did not create this one.
         RealFiles().sync_directory(os.path.realpath(os.path.dirname(path)))
 
 
@@ -361,14 +369,14 @@ def _user_name(uid: int) -> str:
 
 
 def _check_owned(path: str) -> os.stat_result:
-    """Refuse a path that is no directory, another user's, or writable for everyone."""
+    """Reject a path that is not a directory, belongs to another user, or is world-writable."""
     found = os.lstat(path)
     if not stat.S_ISDIR(found.st_mode):
-        what = "a symbolic link" if stat.S_ISLNK(found.st_mode) else "no directory"
+        what = "a symbolic link" if stat.S_ISLNK(found.st_mode) else "not a directory"
         raise BadConfiguration(f"{path} is {what}: name the data directory itself")
     if found.st_uid != os.geteuid():
         owner, own = _user_name(found.st_uid), _user_name(os.geteuid())
-        # A directory that is given to root would lock the service's user out.
+        # Never suggest chown to root, which would lock the service's user out.
         otherwise = f", or: chown -R {own} {path}" if os.geteuid() else ""
         raise BadConfiguration(
             f"{path} is owned by user {owner}, and this process runs as {own}: run it as user "
@@ -389,7 +397,7 @@ def _take_lock(path: str) -> int:
     try:
         os.fchmod(fd, 0o600)
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # Anything but a process id, or the zeros that a crash leaves, is somebody else's content.
+        # Overwrite only a process id, or the zeros that a crash leaves. Anything else is not ours.
         if not os.pread(fd, 32, 0).strip(b"0123456789\n\0") and os.fstat(fd).st_size < 32:
             os.ftruncate(fd, 0)
             os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
@@ -403,14 +411,14 @@ def _take_lock(path: str) -> int:
                 f"{path} is being read by `raft replay` or `raft log`: wait until it ends"
             ) from error
         raise BadConfiguration(
-            f"{path} is in use by process {holder}: stop that server, if this "
-            "one is to go on with its data; a server of its own begins with an empty directory"
+            f"{path} is in use by process {holder}: stop that node, or give this one another "
+            "data_directory"
         ) from error
     return fd
 
 
 def _share_lock(path: str) -> int | None:
-    """Keep servers out while the directory is read; None for a copy without the lock file."""
+    """Take a shared lock, which keeps nodes out. Return None if there is no lock file."""
     flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
     try:
         fd = os.open(os.path.join(path, LOCK_NAME), flags)
@@ -424,7 +432,7 @@ def _share_lock(path: str) -> int | None:
         if error.errno not in (errno.EWOULDBLOCK, errno.EACCES):
             raise
         raise BadConfiguration(
-            f"{path} is in use by process {holder}: stop that server first"
+            f"{path} is in use by process {holder}: stop that node first"
         ) from error
     return fd
 
@@ -455,13 +463,13 @@ def _load(files: Files, path: str) -> DirectoryIdentity | None:
     except FileNotFoundError:
         strays = [n for n in files.names(path) if n.endswith((".wal", ".snap"))]
         if strays:
-            raise _damaged(name, f"it is missing beside {strays[0]}") from None
+            raise _damaged(name, f"it is missing although {strays[0]} exists") from None
         return None
     try:
         content = read_all(files, fd, MOST_IDENTITY_BYTES, 0)
     finally:
         files.close(fd)
-    # The name may be visible and not yet on disk.
+    # The directory entry may be visible but not yet durable.
     files.sync_directory(path)
     return decode_identity(content, name)
 
@@ -486,6 +494,6 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the identity is unusable: {reason}; restore it from a backup of this very directory, or "
-        "remove this server and add it again with an empty directory",
+        f"the identity is unusable: {reason}; restore it from a backup of this same directory, or "
+        "remove this node and add it again with an empty directory",
     )

@@ -1,8 +1,8 @@
-"""The file `diverged`: its server's state differs from the cluster's.
+"""The file `diverged`, which records that this node's state differs from the cluster's.
 
-It is written before the server stops for that reason, so that no restart serves the wrong state.
-Only an operator who empties the directory removes it: the file cannot tell whether the state is
-right again.
+It is written before the node stops for that reason, so that the wrong state is not served after a
+restart. The node never removes it, because it cannot know whether the state is correct again. It
+goes away when an operator empties the directory.
 
 It is one JSON object:
 
@@ -11,9 +11,9 @@ It is one JSON object:
                      which a difference was seen
     is_exact         true or false
     compared_index   an entry at which a majority had another digest
-    digest           this server's digest there, 16 hexadecimal digits
+    digest           this node's digest there, 16 hexadecimal digits
     majority_digest  the digest of the majority
-    majority         the ids of its servers
+    majority         the ids of its nodes
 """
 
 from __future__ import annotations
@@ -32,15 +32,16 @@ MOST_BYTES = 65536
 
 @frozen
 class Divergence:
-    """The place where a server's state was found to differ.
+    """The log position at which a node's state was found to differ from the majority's.
 
     Attributes:
-        index: the first entry with another digest if `is_exact`, else the first one seen.
+        index: the first entry whose digest differs if `is_exact`; otherwise the first at which a
+            difference was observed.
         is_exact: whether it is known that the entry before it had the same digest.
         compared_index: the entry at which a majority had another digest.
-        digest: this server's there, in hexadecimal digits.
-        majority_digest: the majority's.
-        majority: the servers that had it.
+        digest: this node's digest at `compared_index`, in hexadecimal.
+        majority_digest: the majority's digest at that entry.
+        majority: the ids of the nodes in that majority.
     """
 
     index: int
@@ -76,23 +77,23 @@ def encode_divergence(found: Divergence) -> bytes:
 
 
 def write_divergence(files: Files, path: str, found: Divergence) -> None:
-    """Mark the directory `path`, durably. Blocks.
+    """Durably write the file `diverged` into the directory `path`. Blocks.
 
     Raises:
-        StorageFailed, StorageFull: the disk refused.
+        StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
     """
     try:
         replace_file(files, path, DIVERGED_NAME, encode_divergence(found))
     except OSError as error:
-        raise failure(path, error, "noting that the state has diverged") from error
+        raise failure(path, error, "recording that the state has diverged") from error
 
 
 def read_divergence(files: Files, path: str) -> Divergence | None:
-    """Return the note in the directory `path`; None if there is none. Blocks.
+    """Read the file `diverged` in the directory `path`; return None if it is absent. Blocks.
 
     Raises:
-        StorageDamaged: the file is there and unreadable.
-        StorageFailed: the disk refused.
+        StorageDamaged: the file exists but is unreadable.
+        StorageFailed: an I/O error occurred.
     """
     name = os.path.join(path, DIVERGED_NAME)
     try:
@@ -100,11 +101,11 @@ def read_divergence(files: Files, path: str) -> Divergence | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise failure(path, error, "looking whether the state has diverged") from error
+        raise failure(path, error, "checking whether the state has diverged") from error
     try:
         content = read_all(files, fd, MOST_BYTES, 0)
     except OSError as error:
-        raise failure(path, error, "reading that the state has diverged") from error
+        raise failure(path, error, "reading the record of a divergence") from error
     finally:
         files.close(fd)
     try:
@@ -113,8 +114,8 @@ def read_divergence(files: Files, path: str) -> Divergence | None:
         raise StorageDamaged(
             name,
             0,
-            f"it says that the state of this server has diverged, and cannot be read: {error}; "
-            "remove the server from the cluster and let it join again with an empty directory",
+            f"this file records that the node's state has diverged, but cannot be read: {error}; "
+            "remove the node from the cluster and let it join again with an empty directory",
         ) from error
     return Divergence(
         index=form.index,

@@ -1,9 +1,9 @@
 """Reserved disk space, for the small files that a node must write on a full disk.
 
-A full disk stops new commands, and neither votes nor reads [RULES D4]: what those need is in the
-segment that was preallocated. But every start is noted, and every start of another server, each in
-a small file that is replaced. For these notes a file of a few blocks is kept. If there is no room
-it is given up, and made again from the space that the replaced file has freed.
+A full disk stops new commands, but not votes or reads, which use the preallocated segment
+[RULES D4]. However, a node also records each of its own starts and each start of a peer, by
+replacing a small file. A placeholder file of a few blocks reserves space for that. On a full disk
+the placeholder is deleted, and then recreated from the space that the replaced file has freed.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ ROOM_BYTES: Final = 16 * 1024
 
 
 def replace_in_reserved_space(files: Files, directory: str, name: str, content: bytes) -> None:
-    """Do as `replace_file` does; on a full disk use the room that was held back.
+    """Like `replace_file`, but use the reserved space if the disk is full.
 
     Raises:
-        OSError: the disk refused, or there was no such room.
+        OSError: an I/O error occurred, or the disk is full and no space was reserved.
     """
     try:
         replace_file(files, directory, name, content)
     except OSError as error:
-        if error.errno not in NO_ROOM or not _give_up(files, directory):
+        if error.errno not in NO_ROOM or not _free_reserve(files, directory):
             raise
         replace_file(files, directory, name, content)
-    # If no room can be held back, the next call tries again.
+    # If the space cannot be reserved now, the next call tries again.
     with contextlib.suppress(OSError):
-        _hold_back(files, directory)
+        _reserve_space(files, directory)
 
 
-def _give_up(files: Files, directory: str) -> bool:
-    """Free the room; return whether there was any."""
+def _free_reserve(files: Files, directory: str) -> bool:
+    """Free the reserved space; return whether there was any."""
     try:
         files.unlink(os.path.join(directory, ROOM_NAME))
     except OSError:
@@ -44,8 +44,8 @@ def _give_up(files: Files, directory: str) -> bool:
     return True
 
 
-def _hold_back(files: Files, directory: str) -> None:
-    """Hold the room back, if it is not there yet."""
+def _reserve_space(files: Files, directory: str) -> None:
+    """Create the placeholder file that reserves space, unless it exists."""
     path = os.path.join(directory, ROOM_NAME)
     if ROOM_NAME in files.names(directory):
         return

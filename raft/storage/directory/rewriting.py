@@ -1,8 +1,9 @@
-"""Writing all segments and snapshots of a stopped server again, with its present key or plain.
+"""Rewriting all segments and snapshots of a stopped node, with its current key or unencrypted.
 
-Frames are chained through all segments, so these must change together. Each is first written as
-`log-<number>.wal.tmp`. The empty file `rewrite.pending` then says that all are whole, and they are
-renamed. After a crash the next start renames the rest, or removes them if that file is missing.
+Frame checksums are chained across all segments, so the segments must be replaced together. Each is
+first written as `log-<number>.wal.tmp`. The empty file `rewrite.pending` then marks all copies as
+complete, and they are renamed. After a crash, the next start renames the remaining copies, or
+deletes them if that file is missing.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
     """Rewrite a locked directory; return the number of files. Blocks.
 
     Raises:
-        BadConfiguration, StorageDamaged, StorageFailed, StorageFull, OSError: as a start does.
+        BadConfiguration, StorageDamaged, StorageFailed, StorageFull, OSError: as at startup.
     """
     finish(files, directory)
     writer = Recovery(files, directory, SEGMENT_SIZE_BYTES, incarnation).run()
@@ -42,7 +43,7 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
             finish(files, directory)
         raise
     if writer.spare is not None:
-        # A torn frame in it is chained to the former checksums.
+        # Delete the spare segment, in which a torn frame would be chained to the old checksums.
         files.unlink(writer.spare.path)
     files.sync_directory(directory)
     replace_file(files, directory, PENDING_NAME, b"")
@@ -51,7 +52,7 @@ def rewrite(files: Files, directory: str, incarnation: int) -> int:
 
 
 def finish(files: Files, directory: str) -> None:
-    """End a rewriting that was begun, or take it back. Blocks."""
+    """Complete an interrupted rewrite, or roll it back if its copies are incomplete. Blocks."""
     names = files.names(directory)
     copies = [
         os.path.join(directory, name)
@@ -62,7 +63,7 @@ def finish(files: Files, directory: str) -> None:
         for path in copies:
             files.unlink(path)
         return
-    # The name may be visible and not yet on disk: sync it before the next steps.
+    # The directory entry may be visible but not yet durable, so fsync before continuing.
     files.sync_directory(directory)
     for path in copies:
         files.rename(path, path.removesuffix(_SUFFIX))
@@ -87,7 +88,7 @@ def _rewrite_snapshots(files: Files, directory: str, incarnation: int) -> int:
 
 
 def _copy(files: Files, segment: Segment, incarnation: int, checksum: int) -> int:
-    """Copy the frames of a recovered segment, chained to `checksum`; return the last one's."""
+    """Copy a segment's frames, chaining them to `checksum`; return the last frame's checksum."""
     try:
         content = read_all(files, segments.open_fd(files, segment), segment.size_bytes, 0)
     finally:

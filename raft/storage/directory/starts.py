@@ -1,19 +1,19 @@
-"""The start history, in files: a directory's own starts, and the last of each of its peers.
+"""The start history files: this directory's own starts, and the last known start of each peer.
 
-Each start adds one name to the file `lives`. `peer-lives` has the last start that was seen of every
-other member: a server that forgot it in a restart of its own would let an old copy of that member's
-directory in [RULES M9].
+Each start adds a random id to the file `lives`. The file `peer-lives` holds the last start that
+this node has seen of each other member. It must survive restarts, or the node would accept an old
+copy of that member's directory [RULES M9].
 
 `lives` is one JSON object:
 
     format_version  1
-    count           how often the server was started
-    names           of each of the last 16 starts 8 random hexadecimal digits, the newest first
+    count           how often the node was started
+    names           8 random hexadecimal digits for each of the last 16 starts, newest first
     checksum        CRC-32 of count and names, joined by zero bytes, as 8 hexadecimal digits
 
-`peer-lives` has `format_version` (1), `servers` and `checksum`. `servers` maps the id of a server
-to its `incarnation` and to `count` and `name` of its last start. The checksum is made in the same
-way of id, incarnation, count and name of each server, in the order of their ids.
+`peer-lives` has `format_version` (1), `servers` and `checksum`. `servers` maps the id of a node to
+its `incarnation`, and to the `count` and `name` of its last start. The checksum is computed in the
+same way, from the id, incarnation, count and name of each node, in the order of their ids.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PEER_START_HISTORY_NAME = "peer-lives"
 FORMAT_VERSION = 1
 
 PeerStartHistories = Mapping[str, tuple[str, StartHistory]]
-"""Server id -> incarnation, and its lives as last seen; the file keeps only the last name."""
+"""Maps a node id to its incarnation and last known start history. Only the last start is stored."""
 
 
 class _VersionForm(msgspec.Struct):
@@ -63,7 +63,7 @@ class _PeersForm(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def encode_start_history(start_history: StartHistory) -> bytes:
-    """Return the file's bytes: one JSON object."""
+    """Return the content of the file `lives`, a JSON object."""
     form = _StartHistoryForm(
         FORMAT_VERSION, start_history.count, start_history.names, _checksum(start_history)
     )
@@ -71,7 +71,7 @@ def encode_start_history(start_history: StartHistory) -> bytes:
 
 
 def decode_start_history(content: bytes, path: str) -> StartHistory:
-    """Return the lives in a file's bytes.
+    """Decode the content of the file `lives`.
 
     Raises BadConfiguration for a newer format, StorageDamaged for anything else.
     """
@@ -88,13 +88,13 @@ def decode_start_history(content: bytes, path: str) -> StartHistory:
 
 
 def begin_life(files: Files, path: str) -> StartHistory:
-    """Write one more life into the directory `path`, durably, and return all. Blocks.
+    """Durably add a start to the history in the directory `path`; return the history. Blocks.
 
-    Call it with the directory locked, before the server sends any message.
+    Call it with the directory locked, before the node sends any message.
 
     Raises:
-        StorageDamaged: the file is there and unreadable.
-        StorageFailed, StorageFull: the disk refused.
+        StorageDamaged: the file exists but is unreadable.
+        StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
     """
     try:
         content = _content(files, path, START_HISTORY_NAME)
@@ -106,12 +106,12 @@ def begin_life(files: Files, path: str) -> StartHistory:
             files, path, START_HISTORY_NAME, encode_start_history(start_history)
         )
     except OSError as error:
-        raise failure(path, error, "noting the start") from error
+        raise failure(path, error, "recording this start") from error
     return start_history
 
 
 def encode_peers(peers: PeerStartHistories) -> bytes:
-    """Return the file's bytes: one JSON object, the servers in the order of their ids."""
+    """Return the content of the file `peer-lives`, with the nodes in the order of their ids."""
     servers = {
         id: _PeerForm(incarnation, start_history.count, start_history.names[0])
         for id, (incarnation, start_history) in sorted(peers.items())
@@ -121,7 +121,7 @@ def encode_peers(peers: PeerStartHistories) -> bytes:
 
 
 def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, StartHistory]]:
-    """Return the other servers' starts in a file's bytes; raises as `decode_start_history` does."""
+    """Decode the content of the file `peer-lives`; raise as `decode_start_history` does."""
     try:
         _check_version(content, path)
         form = msgspec.json.decode(content, type=_PeersForm)
@@ -137,33 +137,33 @@ def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, StartHistory
 
 
 def read_peers(files: Files, path: str) -> dict[str, tuple[str, StartHistory]]:
-    """Return the noted starts of other servers; nothing if there is no file. Blocks.
+    """Return the recorded starts of peers, or an empty dict if there is no file. Blocks.
 
-    The file may not be on the disk yet: `begin_life` after it syncs the directory.
+    The file may not be durable yet. The `begin_life` that follows fsyncs the directory.
 
     Raises:
-        StorageDamaged: the file is there and unreadable.
-        StorageFailed: the disk refused.
+        StorageDamaged: the file exists but is unreadable.
+        StorageFailed: an I/O error occurred.
     """
     try:
         content = _content(files, path, PEER_START_HISTORY_NAME)
     except OSError as error:
-        raise failure(path, error, "reading the starts of other servers") from error
+        raise failure(path, error, "reading the start history of peers") from error
     if content is None:
         return {}
     return decode_peers(content, os.path.join(path, PEER_START_HISTORY_NAME))
 
 
 def write_peers(files: Files, path: str, peers: PeerStartHistories) -> None:
-    """Replace the noted starts of other servers in the directory `path`, durably. Blocks.
+    """Durably replace the recorded starts of peers in the directory `path`. Blocks.
 
     Raises:
-        StorageFailed, StorageFull: the disk refused.
+        StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
     """
     try:
         replace_in_reserved_space(files, path, PEER_START_HISTORY_NAME, encode_peers(peers))
     except OSError as error:
-        raise failure(path, error, "noting the start of another server") from error
+        raise failure(path, error, "recording the start of a peer") from error
 
 
 def _content(files: Files, path: str, name: str) -> bytes | None:
@@ -182,8 +182,8 @@ def _check_version(content: bytes, path: str) -> None:
     version = msgspec.json.decode(content, type=_VersionForm).format_version
     if version > FORMAT_VERSION:
         raise BadConfiguration(
-            f"{path} has format {version}, this program knows up to {FORMAT_VERSION}: start it "
-            "with the newer version that wrote it"
+            f"{path} has format {version}, but this release supports only up to {FORMAT_VERSION}: "
+            "start the node with the newer version that wrote it"
         )
 
 
@@ -209,7 +209,7 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the list of starts is unusable: {reason}; remove this server and add it again with an "
+        f"the start history is unusable: {reason}; remove this node and add it again with an "
         "empty directory",
     )
 
@@ -218,6 +218,6 @@ def _unusable(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the notes on other servers' starts are unusable: {reason}; if none of their data "
-        "directories was put back from an old copy, remove this file and start again",
+        f"the start history of peers is unusable: {reason}; if none of their data directories was "
+        "restored from an old copy, remove this file and start again",
     )

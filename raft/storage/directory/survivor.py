@@ -1,10 +1,10 @@
-r"""A survivor that becomes the sole member of its cluster, even if a crash comes in between.
+r"""The crash-safe conversion of a surviving node into the sole member of a recovered cluster.
 
-After a majority is lost for good, `raft.storage.repair.survey` decides what the survivor becomes.
-That changes two things in its data directory, log and identity, and a crash may come between them.
-So both are first written to one file, under its name whole or not at all: from that moment on the
-directory belongs to the new cluster, and the process that opens it next finishes the remaining
-steps. Each step may be taken twice.
+After a majority is permanently lost, `raft.storage.repair.survey` plans the recovery. It changes
+both the log and the identity of the survivor's data directory, and a crash could occur between the
+two. So both changes are first written atomically to one file. From then on the directory belongs to
+the new cluster, and the next process that opens it completes the remaining steps. Each step is
+idempotent.
 
 The file `survivor.pending`, little-endian:
 
@@ -17,7 +17,7 @@ The file `survivor.pending`, little-endian:
     identity     u32      length of the identity file's new content, which comes next
     records      the records that go to the end of the log, in one frame
 
-The new cluster id is the first one of the cluster, `+` and 8 random hexadecimal digits.
+The new cluster id is the cluster's original id, followed by `+` and 8 random hexadecimal digits.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _BODY: Final = struct.Struct("<QQQI")
 
 @frozen
 class Pending:
-    """The remaining steps: the identity file's new content, and the records from `start` on."""
+    """A pending recovery: the new identity file, and the records to append from index `start`."""
 
     incarnation: int
     term: int
@@ -59,7 +59,7 @@ class Pending:
 
 
 def encode_pending(pending: Pending) -> bytes:
-    """Return the file's bytes."""
+    """Return the content of the file `survivor.pending`."""
     body = _BODY.pack(pending.incarnation, pending.term, pending.start, len(pending.identity))
     body += pending.identity + pending.records
     versioned = MAGIC + FORMAT_VERSION.to_bytes(4, "little")
@@ -67,19 +67,19 @@ def encode_pending(pending: Pending) -> bytes:
 
 
 def decode_pending(content: bytes, path: str) -> Pending:
-    """Return the steps in a file's bytes.
+    """Decode the content of the file `survivor.pending`.
 
     Raises:
         BadConfiguration: a newer release wrote it.
-        StorageDamaged: anything else.
+        StorageDamaged: the file is damaged.
     """
     if len(content) < _HEAD.size + _BODY.size or content[:8] != MAGIC:
         raise _damaged(path)
     _, version, checksum = _HEAD.unpack_from(content)
     if version > FORMAT_VERSION:
         raise BadConfiguration(
-            f"{path} has format {version}, this program knows up to {FORMAT_VERSION}: use the "
-            "newer version that wrote it"
+            f"{path} has format {version}, but this release supports only up to {FORMAT_VERSION}: "
+            "use the newer version that wrote it"
         )
     body = content[_HEAD.size :]
     if crc32(body, crc32(content[:12])) != checksum:
@@ -90,27 +90,29 @@ def decode_pending(content: bytes, path: str) -> Pending:
 
 
 def _damaged(path: str) -> StorageDamaged:
-    return StorageDamaged(path, 0, "it is damaged; restore the directory, or recover another one")
+    return StorageDamaged(
+        path, 0, "the file is damaged; restore the directory, or recover another node"
+    )
 
 
 def begin(files: Files, directory: str, pending: Pending) -> None:
-    """Give the directory to the new cluster, for good; `finish` does the rest. Blocks."""
+    """Irrevocably assign the directory to the new cluster. `finish` does the rest. Blocks."""
     replace_file(files, directory, PENDING_NAME, encode_pending(pending))
 
 
 def is_pending(files: Files, directory: str) -> bool:
-    """Tell whether steps remain."""
+    """Return whether a recovery was begun in `directory` and is not finished."""
     return PENDING_NAME in files.names(directory)
 
 
 def finish(files: Files, directory: str) -> bool:
-    """Do the remaining steps, if any; tell whether there were some. Blocks.
+    """Complete a pending recovery; return whether there was one. Blocks.
 
     The caller holds the directory's lock.
 
     Raises:
         StorageDamaged: the file or the log is damaged.
-        OSError: the disk refused; call it again once it does not.
+        OSError: an I/O error occurred. The call can be repeated once the disk works again.
     """
     path = os.path.join(directory, PENDING_NAME)
     with contextlib.suppress(FileNotFoundError):
@@ -123,7 +125,7 @@ def finish(files: Files, directory: str) -> bool:
         content = read_all(files, fd, MOST_BYTES, 0)
     finally:
         files.close(fd)
-    # The name may be visible and not yet on disk: sync it before the next steps.
+    # The directory entry may be visible but not yet durable, so fsync before continuing.
     files.sync_directory(directory)
     pending = decode_pending(content, path)
     writer = Recovery(files, directory, SEGMENT_SIZE_BYTES, pending.incarnation).run()
@@ -138,7 +140,7 @@ def finish(files: Files, directory: str) -> bool:
 
 
 def _append(writer: LogWriter, pending: Pending) -> None:
-    """Append the records, unless they are there: all of them are one frame."""
+    """Append the records in a single frame, unless an earlier attempt has done so."""
     end = pending.start + sum(1 for _ in decode(pending.records))
     next_index = writer.segment_index.next_index
     if next_index == pending.start:

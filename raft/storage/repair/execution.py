@@ -1,16 +1,16 @@
-"""The repair of a damaged log: good entries stay, the leader sends the rest again [RULES D1].
+"""Log repair: the intact entries are kept, and the leader sends the rest again [RULES D1].
 
-A server whose log is damaged in the middle has acknowledged entries that it can no longer show, and
-that may be committed through it. It may go on all the same if three things are certain: how far its
-log went, by (term, index) of the last entry; its term and vote; and a state of its log from before
-the damage (`raft.storage.repair.plan` finds them, or refuses). It then votes as though it still had
-that last entry, does not campaign, and takes the rest from a leader, until its log is as long
-again. Its vote elects no other candidate than before the damage: of a voter's log, only the last
-entry counts in elections.
+A node whose log is damaged in the middle has acknowledged entries that it no longer has, and that
+may have been committed on the strength of its acknowledgement. It can still continue if three
+things are known for certain: the (term, index) of its last entry; its term and vote; and a state of
+its log from before the damage. `raft.storage.repair.plan` determines them, or refuses. The node
+then votes as though it still had that last entry, does not campaign, and fetches entries from a
+leader until its log is as long as before. It votes for the same candidates as it would have without
+the damage, because only the last entry of a voter's log matters in an election.
 
-The changes in the directory are first written to the file `repair`, as a whole. The process that
-opens the directory next finishes them, and each step may be taken twice. Damaged segments are never
-removed: they get another name, and stay for inspection.
+The planned changes are first written atomically to the file `repair`. The next process that opens
+the directory completes them, and each step is idempotent. Damaged segments are never deleted. They
+are renamed, and remain available for inspection.
 
 `repair` is one JSON object:
 
@@ -19,10 +19,10 @@ removed: they get another name, and stay for inspection.
     has_hard_state  whether `current_term` and `voted_for` are to be written
     last_term       term and index of the last entry that the log had, or 0
     last_index
-    snapshot_index  the snapshot behind which the log begins again, or 0
+    snapshot_index  the snapshot after which the log begins again, or 0
     snapshot_term
     names           the segments that were moved away
-    suffix          the end of their new names
+    suffix          what was appended to their names
     damages         what was damaged, as text
     begun_at        in seconds since 1970
     checksum        CRC-32 of the object without line breaks and with an empty checksum, as 8
@@ -57,18 +57,18 @@ MOVING, WRITING, FETCHING, DONE = "moving", "writing", "fetching", "done"
 
 @frozen
 class Repair:
-    """The repair of a damaged log that is under way, or was the last.
+    """The current or most recent repair of a damaged log.
 
     Attributes:
-        state: "moving" segments out of the way, "writing" the facts that the log lost,
-            "fetching" from the leader, or "done".
-        hard_state: the server's, from before; None if the log still has it.
+        state: "moving" damaged segments aside, "writing" the term, vote and snapshot mark back,
+            "fetching" entries from the leader, or "done".
+        hard_state: the node's term and vote before the damage; None if the log still has them.
         last: (term, index) of the last entry that the log had; zeros if nothing is lost.
         snapshot: (index, term) of the snapshot after which the log begins again; zeros for none.
-        names: of the segments that are moved out of the way.
-        suffix: the end of their new names.
-        damages: where the log was damaged, for people.
-        begun_at: in seconds since 1970.
+        names: the file names of the segments that are moved aside.
+        suffix: what is appended to those names.
+        damages: descriptions of the damage, for operators.
+        begun_at: when the repair began, in seconds since 1970.
     """
 
     state: str
@@ -82,7 +82,7 @@ class Repair:
 
     @property
     def set_aside(self) -> tuple[str, ...]:
-        """The present names of the damaged segments."""
+        """The names of the damaged segments after they have been moved aside."""
         return tuple(name + self.suffix for name in self.names)
 
 
@@ -136,8 +136,8 @@ def decode_repair(content: bytes, path: str) -> Repair:
         version = msgspec.json.decode(content, type=_VersionForm).format_version
         if version > FORMAT_VERSION:
             raise BadConfiguration(
-                f"{path} has format {version}, this program knows up to {FORMAT_VERSION}: start it "
-                "with the newer version that wrote it"
+                f"{path} has format {version}, but this release supports only up to "
+                f"{FORMAT_VERSION}: start the node with the newer version that wrote it"
             )
         form = msgspec.json.decode(content, type=_RepairForm)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -166,23 +166,23 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
     return StorageDamaged(
         path,
         0,
-        f"the notes on a repair are unusable: {reason}; remove this server from the cluster and "
-        "add it again with an empty directory",
+        f"the record of a repair is unusable: {reason}; remove this node from the cluster and add "
+        "it again with an empty directory",
     )
 
 
 def begin(files: Files, directory: str, repair: Repair) -> None:
-    """Note the repair durably: from now on it must be finished; `finish` does so. Blocks."""
+    """Durably record the repair, which `finish` must then complete. Blocks."""
     replace_file(files, directory, REPAIR_NAME, encode_repair(repair))
 
 
 def load(files: Files, directory: str) -> Repair | None:
-    """Return the repair of a directory that is under way, or was the last; None if none was.
+    """Return the current or most recent repair of a directory, or None if there never was one.
 
     Raises:
         BadConfiguration: a newer version of this library wrote it.
         StorageDamaged: it is unreadable.
-        OSError: the disk refused.
+        OSError: an I/O error occurred.
     """
     path = os.path.join(directory, REPAIR_NAME)
     try:
@@ -202,18 +202,18 @@ def finish(
     incarnation: str,
     segment_size_bytes: int = SEGMENT_SIZE_BYTES,
 ) -> Repair | None:
-    """Do the steps that are left, if any; return the last repair. Blocks.
+    """Complete the local steps of a pending repair, if any; return the latest repair. Blocks.
 
     The caller holds the directory's lock, and has not opened the log yet.
 
     Raises:
-        BadConfiguration, StorageDamaged: the server cannot go on with these files.
-        OSError: the disk refused; call it again once it does not.
+        BadConfiguration, StorageDamaged: the node cannot start with these files.
+        OSError: an I/O error occurred. The call can be repeated once the disk works again.
     """
     repair = load(files, directory)
     if repair is None or repair.state in (FETCHING, DONE):
         return repair
-    # The name may be visible and not yet on disk: sync it before the next steps.
+    # The directory entry may be visible but not yet durable, so fsync before continuing.
     files.sync_directory(directory)
     if repair.state == MOVING:
         there = set(files.names(directory))
@@ -241,7 +241,7 @@ def _advance(files: Files, directory: str, repair: Repair, state: str) -> Repair
 def _write(
     files: Files, directory: str, repair: Repair, incarnation: int, segment_size_bytes: int
 ) -> None:
-    """Write term, vote and beginning into the remaining log, unless they are there."""
+    """Write the term, vote and snapshot mark into the remaining log, unless it has them."""
     writer = Recovery(files, directory, segment_size_bytes, incarnation).run()
     try:
         next_index, mark = writer.segment_index.next_index, writer.segment_index.mark
@@ -255,5 +255,5 @@ def _write(
 
 
 def end(files: Files, directory: str, repair: Repair) -> Repair:
-    """Note durably that the log is whole again; return the repair as it is noted. Blocks."""
+    """Durably record that the log is complete again; return the updated repair. Blocks."""
     return _advance(files, directory, repair, DONE)

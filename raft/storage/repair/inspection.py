@@ -1,4 +1,4 @@
-"""Reading the entries of a stopped server, and checking all its files. Nothing is changed."""
+"""Read-only inspection of a stopped node: reading its entries, and verifying all its files."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ class StoppedLog:
     """The log and the snapshots of a locked data directory.
 
     Attributes:
-        survey: of the directory.
-        skips: from the index of each entry that skips another to the one that it names.
-        snapshots: all files, also those that a start would pass over.
-        checkpoint: of the node's digest, if it has one.
+        survey: the summary of the directory.
+        skips: maps the index of each skip entry to the index of the entry that it skips.
+        snapshots: all snapshot files, including those that a starting node would ignore.
+        checkpoint: the checkpoint of the node's digest, if it has one.
     """
 
     survey: Survey
@@ -74,7 +74,7 @@ def _snapshots_of(directory: DataDirectory) -> SnapshotFiles:
 
 
 def damages(path: str, keys: Keyring = NO_KEYS) -> list[Damage]:
-    """Read every segment and snapshot in `path`, also those that a start would pass over."""
+    """Return the damage in all segments and snapshots in `path`, even unused ones."""
     with claimed(path, keys, read_only=True) as directory:
         files, owner = directory.files, int(directory.identity.incarnation, 16)
         found = list(salvage(files, directory.path, owner).damages)

@@ -1,10 +1,10 @@
-"""The repair plan: whether and how a damaged log can be repaired. It changes nothing [RULES D1].
+"""Repair planning: whether and how a damaged log can be repaired [RULES D1].
 
-The real recovery decides: it runs on the directory as it would be, with the segments hidden that
-would be moved out of the way, and the result is compared with what `salvage` read.
+Planning changes nothing. It runs the real recovery code on a view of the directory in which the
+segments to be moved aside are hidden, and compares the result with what `salvage` read.
 
-Whole frames after the damage are fetched again like the rest: to keep them would need a log with a
-hole.
+Intact frames after the damage are fetched again like the rest, because keeping them would require a
+log with a gap.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from raft.storage.wal.recovery import Recovery
 _log = Logger(namespace="raft.storage")
 
 MOST_DAMAGES: Final = 100
-"""The most damages that are noted."""
+"""The maximum number of damaged places that a repair records."""
 
 
 def recover(
@@ -41,12 +41,12 @@ def recover(
 ) -> tuple[Recovered, Repair | None]:
     """Recover `storage`, which lives in `directory`; repair its log if that is allowed. Blocks.
 
-    A repair that was begun before is finished in any case. Returns also the last repair, if there
-    was one; while it is "fetching", `Recovered.lost` tells how far the log was.
+    An interrupted repair is always finished. The most recent repair, if any, is returned too. While
+    its state is "fetching", `Recovered.lost` says where the log ended before the damage.
 
     Raises:
-        StorageDamaged: it is damaged, and cannot or shall not be repaired.
-        StorageFailed, StorageFull: the disk refused.
+        StorageDamaged: the log is damaged, and repair is impossible or not allowed.
+        StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
         BadConfiguration: a newer version of this library wrote it.
     """
     files, path, identity = directory.files, directory.path, directory.identity
@@ -59,7 +59,7 @@ def recover(
             begin(files, path, intended)
             repair = finish(files, path, identity.incarnation)
             recovered = storage.recover()
-        return _judged(files, path, recovered, repair)
+        return _with_repair_state(files, path, recovered, repair)
     except OSError as error:
         raise failure(path, error, "repairing the log") from error
 
@@ -80,12 +80,12 @@ def _intended(
         raise StorageDamaged(
             error.path,
             error.offset,
-            f"{error.args[-1]}; or let the other servers repair it: `repair = true` under [node]",
+            f"{error.args[-1]}; or let the other nodes repair it: `repair = true` under [node]",
         ) from error
     return intended
 
 
-def _judged(
+def _with_repair_state(
     files: Files, path: str, recovered: Recovered, repair: Repair | None
 ) -> tuple[Recovered, Repair | None]:
     if repair is None or repair.state == DONE:
@@ -93,9 +93,9 @@ def _judged(
     if _last(recovered) >= repair.last:
         return recovered, end(files, path, repair)
     _log.warn(
-        "{path}: the log was damaged ({damages}). It is good up to entry {good}, and was as far as "
-        "entry {last} of term {term}: the leader will send the rest. Until then this server votes "
-        "only for candidates that have that entry, and does not campaign.",
+        "{path}: the log was damaged ({damages}). It is intact up to entry {good}, and used to "
+        "end at entry {last} of term {term}: the leader will send the rest. Until then this node "
+        "votes only for candidates that have that entry, and does not campaign.",
         path=path,
         damages="; ".join(repair.damages),
         good=_last(recovered)[1],
@@ -107,7 +107,7 @@ def _judged(
 
 @define(eq=False)
 class Hiding(ReadOnlyFiles):
-    """Files that hide some segments, and that nothing can change."""
+    """A read-only view of the file system in which the segments named in `hidden` are absent."""
 
     hidden: frozenset[str]
 
@@ -127,36 +127,38 @@ def plan(
 ) -> Repair:
     """Return how the damage in `directory` would be repaired. Blocks.
 
-    `before` is the repair that was under way, `error` what recovery said.
+    `before` is the previous repair, if any, and `error` is the error that recovery raised.
 
     Raises:
-        StorageDamaged: it cannot be repaired; the text says why.
+        StorageDamaged: the log cannot be repaired. The message says why.
         BadConfiguration: a newer version of this library wrote it.
-        OSError: the disk refused.
+        OSError: an I/O error occurred.
     """
     owner = int(incarnation, 16) if incarnation else 0
     found = salvage(files, directory, owner)
-    told = tuple(map(str, found.damages[:MOST_DAMAGES])) or (str(error or "a snapshot"),)
+    descriptions = tuple(map(str, found.damages[:MOST_DAMAGES])) or (str(error or "a snapshot"),)
     suffix = f".damaged-{secrets.token_hex(4)}"
-    begun = Repair(MOVING, None, (0, 0), (0, 0), (), suffix, told, int(time.time()))
+    begun = Repair(MOVING, None, (0, 0), (0, 0), (), suffix, descriptions, int(time.time()))
     if found.hard_state is None or found.last is None:
-        raise _hopeless(
-            directory, found, "its last term and vote, or how far it went, cannot be known any more"
+        raise _unrepairable(
+            directory,
+            found,
+            "its last term and vote, or the position of its end, can no longer be determined",
         )
     owed = before.last if before is not None and before.state == FETCHING else (0, 0)
-    # If a snapshot covers all of the damage nothing is lost.
+    # If a snapshot covers all of the damage, nothing is lost.
     gone = tuple(name for name in found.names if name not in found.behind)
-    look = _Look(files, directory, incarnation, segment_size_bytes)
-    seen = look.without(gone) if found.damages and found.behind else None
+    dry_run = _DryRun(files, directory, incarnation, segment_size_bytes)
+    seen = dry_run.without(gone) if found.damages and found.behind else None
     if seen and (seen.hard_state, _last(seen)) == (found.hard_state, found.last):
         return evolve(begun, names=gone, last=owed)
     if not found.damages:
-        look.require_log(found)
-    snapshot = look.newest_snapshot(owner, found)
+        dry_run.require_log(found)
+    snapshot = dry_run.newest_snapshot(owner, found)
     _require_others(files, directory, found, snapshot, server_id)
     begun = evolve(begun, hard_state=found.hard_state, last=max(owed, found.last))
     rest = tuple(name for name in found.names if name not in found.before)
-    seen = look.without(rest) if rest and found.before else None
+    seen = dry_run.without(rest) if rest and found.before else None
     if seen and (snapshot is None or _last(seen)[1] > snapshot.index):
         return evolve(begun, names=rest)
     begun = evolve(begun, names=found.names)
@@ -166,14 +168,14 @@ def plan(
 
 
 @define(eq=False)
-class _Look:
+class _DryRun:
     files: Files
     directory: str
     incarnation: str
     segment_size_bytes: int
 
     def without(self, hidden: tuple[str, ...]) -> Recovered | None:
-        """Return what the real recovery finds without the hidden segments; None if it refuses."""
+        """Return what recovery finds without the `hidden` segments, or None if it fails."""
         log = WriteAheadLog(
             self.directory,
             Hiding(self.files, frozenset(hidden)),
@@ -188,16 +190,16 @@ class _Look:
             log.stop()
 
     def require_log(self, found: Salvaged) -> None:
-        """Refuse if the damage is in something else than a snapshot."""
+        """Raise StorageDamaged unless the log recovers, so that only a snapshot is damaged."""
         owner = int(self.incarnation, 16) if self.incarnation else 0
         files = ReadOnlyFiles(self.files)
         try:
             Recovery(files, self.directory, self.segment_size_bytes, owner).run().close()
         except RaftError as error:
-            raise _hopeless(self.directory, found, str(error)) from error
+            raise _unrepairable(self.directory, found, str(error)) from error
 
     def newest_snapshot(self, owner: int, found: Salvaged) -> SnapshotMeta | None:
-        """Return the newest good snapshot that a mark confirms."""
+        """Return the newest intact snapshot that a mark in the log confirms."""
         files = ReadOnlyFiles(self.files)
         kept = SnapshotFiles(files, self.directory, owner, lambda _: None)
         kept.load()
@@ -221,28 +223,32 @@ def _last(found: Recovered) -> tuple[int, int]:
 def _require_others(
     files: Files, directory: str, found: Salvaged, snapshot: SnapshotMeta | None, server_id: str
 ) -> None:
-    """Refuse if no other server can have the lost entries."""
+    """Raise StorageDamaged if no other node can have the lost entries."""
     known: list[tuple[int, Configuration]] = list(found.configurations)
     if snapshot is not None:
         known.append((snapshot.configuration_index, snapshot.configuration))
     if known:
         _, newest = max(known, key=lambda pair: pair[0])
         if not {*newest.voters, *newest.outgoing} - {server_id}:
-            raise _hopeless(directory, found, "this server is alone: nobody else has what is lost")
+            raise _unrepairable(
+                directory,
+                found,
+                "this node is alone in its cluster, so no other node has the lost entries",
+            )
     elif not read_peers(files, directory):
-        # The configuration is lost too; a server that heard another member has noted its start.
-        raise _hopeless(
-            directory, found, "nothing says that there are others who have what is lost"
+        # The configuration is lost too, but a node records the start of every member that it meets.
+        raise _unrepairable(
+            directory, found, "there is no record of other nodes that could have the lost entries"
         )
 
 
-def _hopeless(directory: str, found: Salvaged, reason: str) -> StorageDamaged:
+def _unrepairable(directory: str, found: Salvaged, reason: str) -> StorageDamaged:
     path, offset = directory, 0
     if found.damages:
         path, offset = found.damages[0].path, found.damages[0].offset
     return StorageDamaged(
         path,
         offset,
-        f"the log cannot be repaired: {reason}; restore the data directory, or remove this server "
+        f"the log cannot be repaired: {reason}; restore the data directory, or remove this node "
         "from the cluster and add it again with an empty directory",
     )

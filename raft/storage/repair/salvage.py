@@ -1,12 +1,13 @@
-"""The readable part of a damaged log: every whole frame, on both sides of the damage.
+"""Salvage of a damaged log: reading every intact frame, on both sides of the damage.
 
-Recovery stops at the first damage. This reads on, changes nothing, and says three things: where
-the damage is; which entries are good; and whether it is still certain how the log ended, with which
-term and vote. A valid frame proves all before it durable, so the last one tells how far the server
-had been, even if frames in between are broken [RULES D1].
+Recovery stops at the first damage. Salvage continues past it, changes nothing, and reports three
+things: where the damage is, which entries are intact, and whether the end of the log and the last
+term and vote are still certain. A valid frame proves that all frames before it were durable, so the
+last one shows how far the log had got, even if earlier frames are damaged [RULES D1].
 
-After a damage nothing is known until a frame says it again: the index by the next entry, truncation
-or segment; term and vote by the next hard state, which each segment begins with.
+After damage, each fact is unknown until a later frame states it again. The index is restored by the
+next entry, truncation or segment record. The term and vote are restored by the next hard state
+record, with which every segment begins.
 """
 
 from __future__ import annotations
@@ -29,20 +30,20 @@ from raft.storage.wal.segments import HEADER_BLOCK_BYTES
 
 @frozen
 class Damage:
-    """A place in a file whose bytes are not those that were written."""
+    """A position in a file at which the data has changed since it was written."""
 
     path: str
     offset: int
     reason: str
 
     def __str__(self) -> str:
-        """Return what an operator is told of it."""
+        """Describe the damage for an operator."""
         return f"{self.path}, byte {self.offset}: {self.reason}"
 
 
 @frozen
 class Stretch:
-    """Entries [start, end) that are whole; the last one is of `last_term`."""
+    """A run of intact entries [start, end), the last of which has the term `last_term`."""
 
     start: int
     end: int
@@ -55,12 +56,12 @@ class Salvaged:
 
     Attributes:
         damages: where it is damaged, in the order of the log.
-        stretches: which entries are good, in order.
+        stretches: the runs of intact entries, in order.
         hard_state: the last term and vote; None if they cannot be known.
         last: (term, index) of the last entry that the log held; None if that is unknown.
         marks: all snapshot marks that can be read, oldest first.
-        configurations: of the log, as far as they can be read, with their indexes.
-        names: of all segments, oldest first, and which of them are (or follow) the first damaged.
+        configurations: the readable configuration entries, with their indexes.
+        names: the file names of all segments, oldest first. `damaged_names` has the damaged ones.
     """
 
     damages: tuple[Damage, ...]
@@ -90,7 +91,7 @@ def salvage(files: Files, directory: str, incarnation: int = 0) -> Salvaged:
 
     Raises:
         BadConfiguration: a newer version of this library wrote it.
-        OSError: the disk refused.
+        OSError: an I/O error occurred.
     """
     return _Salvage(files, directory, incarnation).run()
 
@@ -109,12 +110,12 @@ class _Salvage:
     next_index: int | None = None
     last_term: int = 0
     _broken: bool = False
-    """Whether something was lost since the last entry that could be read."""
+    """Whether data has been lost since the last readable entry."""
     _cipher: FileCipher | None = None
     _sequence: int = 0
     _checksum: int = 0
     _end: tuple[str, int] = ("", 0)
-    """Where the last whole frame ended."""
+    """The path and offset at which the last intact frame ended."""
 
     def run(self) -> Salvaged:
         names = self.files.names(self.directory)
@@ -180,9 +181,9 @@ class _Salvage:
             offset = frame.end
 
     def _follows(self, path: str, offset: int, frame: Frame) -> bool:
-        """Tell whether a frame may be believed, and note what is missing before it."""
+        """Return whether a frame can be trusted, and record any gap before it."""
         if not self._end[0] and not self._broken:
-            # Segments before the first one are gone because nothing needs them.
+            # Earlier segments were deleted because they were no longer needed.
             return True
         if frame.sequence <= self._sequence:
             self._damage(path, offset, f"frame {frame.sequence} stands here a second time")
@@ -194,7 +195,7 @@ class _Salvage:
         return True
 
     def _damage(self, path: str, offset: int, reason: str) -> None:
-        """Note a damage: the next facts must come from a later frame."""
+        """Record damage, and forget the index and hard state until a later frame states them."""
         self.damages.append(Damage(path, offset, reason))
         self.damaged.add(os.path.basename(path))
         self._broken = True
@@ -215,16 +216,16 @@ class _Salvage:
             self.hard_state = decode_hard_state(record)
         elif record.kind == Kind.SEGMENT:
             if self.next_index is None:
-                self._go_on_at(record.index, record.term)
+                self._continue_at(record.index, record.term)
         elif record.kind == Kind.TRUNCATE:
-            self._go_on_at(record.index, record.term)
+            self._continue_at(record.index, record.term)
         elif record.kind == Kind.SNAPSHOT:
             mark, how = decode_mark(record)
             if not self.marks or self.marks[-1] != mark:
                 self.marks.append(mark)
             if how is How.DISCARD_LOG:
-                self._go_on_at(1, 0)
-                self._go_on_at(mark.index + 1, mark.term)
+                self._continue_at(1, 0)
+                self._continue_at(mark.index + 1, mark.term)
         elif record.kind < LOCAL_KINDS:
             self._take_entry(record)
         else:
@@ -233,7 +234,7 @@ class _Salvage:
     def _take_entry(self, record: Record) -> None:
         index, term = record.index, record.term
         if self.next_index is None:
-            self._go_on_at(index, 0)
+            self._continue_at(index, 0)
         elif index != self.next_index:
             raise BadRecord(0, f"entry {index} where {self.next_index} must follow")
         last = self.stretches[-1] if self.stretches else None
@@ -246,8 +247,8 @@ class _Salvage:
             self.configurations.append((index, decode_configuration(record.payload)))
         self.next_index, self.last_term = index + 1, term
 
-    def _go_on_at(self, index: int, prev_term: int) -> None:
-        """Let the log go on with entry `index`: later entries were removed."""
+    def _continue_at(self, index: int, prev_term: int) -> None:
+        """Set the next index to `index`, and drop what was collected from there on."""
         while self.stretches and self.stretches[-1].start >= index:
             self.stretches.pop()
         if self.stretches and self.stretches[-1].end > index:

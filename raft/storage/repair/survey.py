@@ -1,11 +1,11 @@
-"""The data directories of stopped servers: their content, and which server may go on alone.
+"""Disaster recovery: surveying the directories of stopped nodes, and recovering from a survivor.
 
-When a majority of a cluster's voters is lost for good, no server can tell what was committed. The
-best way is to go on with the survivor that has most, alone, as a cluster with another id: the
-missing members may come back one day, and must not be taken for its members [RULES M7-M9]. Entries
-that only they had are lost.
+When a majority of a cluster's voters is permanently lost, no node can know what was committed. The
+best option is to continue with the survivor that has the most up-to-date log, as a one-node cluster
+with a new id. The id must change because the missing members may return one day, and must not be
+taken for members of the recovered cluster [RULES M7-M9]. Entries that only they had are lost.
 
-All of this blocks. A directory is locked while it is looked at: a running server's is refused.
+All functions block. A directory is locked while it is read, so that of a running node is refused.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from raft.storage.wal.log import WriteAheadLog
 
 READ_BYTES = 1 << 20
 SUFFIX = "+"
-"""Stands between a cluster's first id and what a recovery adds to it."""
+"""The separator between a cluster's original id and the suffix that a recovery adds."""
 
 
 def first_id(cluster_id: str) -> str:
@@ -55,25 +55,25 @@ def first_id(cluster_id: str) -> str:
 
 @frozen
 class Survey:
-    """The content of one data directory.
+    """A summary of the content of one data directory.
 
     Attributes:
-        path: of the directory.
+        path: the directory's path.
         identity: the owner of the directory.
         hard_state: the last term that it knows, and its vote.
-        first_index: of the log; entries before it are in the snapshot.
-        last_index: of the log.
-        last_term: of that entry.
+        first_index: the first index in the log; earlier entries are in the snapshot.
+        last_index: the last index in the log.
+        last_term: the term of that entry.
         committed: entries up to this one are certainly committed; later ones may be.
-        snapshot_index: of the snapshot; 0 for none.
+        snapshot_index: the last index that the snapshot covers, or 0 without a snapshot.
         time_us: the cluster's time at the last entry, in microseconds.
-        configuration: the latest in the log, committed or not.
+        configuration: the latest configuration in the log, committed or not.
         configuration_index: the index of its entry.
-        recoveries: of the cluster, as far as the log reaches back, oldest first.
-        is_pending: a recovery was begun here and is not finished: the next start finishes it.
-        divergence: the note that the machine's state is not the cluster's, or None.
-        lost: (term, index) of the last entry that the log had before it was damaged, while others
-            have not sent it again; zeros for none.
+        recoveries: the cluster's earlier recoveries that are still in the log, oldest first.
+        is_pending: whether a recovery was interrupted here. The next start finishes it.
+        divergence: the record that the node's state differs from the cluster's, or None.
+        lost: the (term, index) at which the log ended before it was damaged, while the repair is
+            still fetching entries; otherwise zeros.
     """
 
     path: str
@@ -99,19 +99,19 @@ class Survey:
 
     @property
     def is_repairing(self) -> bool:
-        """Whether its server, when it starts, stands for no election [RULES D1]."""
+        """Whether the log is still being repaired, so the node will not campaign [RULES D1]."""
         return self.lost > self.reached
 
 
 @frozen
 class RecoveryPlan:
-    """The steps of a recovery, and the state of the directory for which they hold.
+    """The steps of a recovery, and the state of the directory for which they were planned.
 
     Attributes:
-        survey: of the survivor.
-        configuration: the future members: the survivor alone.
-        note: the entry that records it in the log.
-        term: that of the new entries.
+        survey: the survey of the survivor's directory.
+        configuration: the new membership, which is the survivor alone.
+        note: the payload of the entry that records the recovery in the log.
+        term: the term of the new entries.
     """
 
     survey: Survey
@@ -121,7 +121,7 @@ class RecoveryPlan:
 
     @property
     def records(self) -> bytes:
-        """The entries that go to the end of the log: the note, then the configuration."""
+        """The encoded entries to append: the recovery entry, then the new configuration."""
         start, time_us = self.survey.last_index + 1, self.survey.time_us
         return encode(
             start, self.term, time_us, Kind.RECOVERY, encode_recovery(self.note)
@@ -135,11 +135,12 @@ class RecoveryPlan:
 
 
 def survey(path: str, keys: Keyring = NO_KEYS) -> Survey:
-    """Look at the data directory `path`; change nothing in it but the lock file.
+    """Summarize the data directory `path`, changing nothing in it but the lock file.
 
     Raises:
-        BadConfiguration: it is none, another user's, its server runs, or a repair was begun there.
-        StorageDamaged: what is in it cannot be read.
+        BadConfiguration: `path` is not a data directory, belongs to another user, is in use, or has
+            an interrupted repair.
+        StorageDamaged: its content cannot be read.
     """
     with claimed(path, keys) as directory:
         return surveyed(directory.path, directory.identity, directory.files)
@@ -147,12 +148,12 @@ def survey(path: str, keys: Keyring = NO_KEYS) -> Survey:
 
 @contextmanager
 def claimed(path: str, keys: Keyring = NO_KEYS, read_only: bool = False) -> Iterator[DataDirectory]:
-    """Lock the data directory `path` for a while; `read_only` leaves even the lock file alone."""
+    """Lock the data directory `path` for a `with` block. `read_only` writes no lock file."""
     files = ReadOnlyFiles(UnwritableFiles(keys)) if read_only else RealFiles(keys)
     directory = DataDirectory.claim(path, files, shared=read_only)
     try:
         if rewriting.PENDING_NAME in directory.files.names(directory.path):
-            raise BadConfiguration(f"{path}: `raft keys rewrite` was cut short; run it again")
+            raise BadConfiguration(f"{path}: `raft keys rewrite` was interrupted; run it again")
         yield directory
     except OSError as error:
         raise failure(path, error, "reading the data directory") from error
@@ -161,15 +162,15 @@ def claimed(path: str, keys: Keyring = NO_KEYS, read_only: bool = False) -> Iter
 
 
 def surveyed(path: str, identity: DirectoryIdentity, files: Files) -> Survey:
-    """Do as `survey` does with a directory that the caller has locked."""
+    """Like `survey`, for a directory that the caller has locked."""
     reading = ReadOnlyFiles(files)
     if not any(name.endswith(".wal") for name in reading.names(path)):
         raise BadConfiguration(f"{path} has no log: there is nothing to recover in it")
     repair = load(files, path)
     if repair is not None and repair.state not in (FETCHING, DONE):
-        # Until the repair is finished the log may lack the server's term and vote.
+        # Until the repair is finished, the log may lack the node's term and vote.
         raise BadConfiguration(
-            f"{path}: a repair of the log was begun; start the server once, it finishes it"
+            f"{path}: a repair of the log was begun; start the node once to finish it"
         )
     log = WriteAheadLog(path, files=reading, incarnation=identity.incarnation)
     found = log.recover()
@@ -234,15 +235,15 @@ def plan(
     """Return what recovering `chosen` would do; `others` are the other survivors.
 
     Args:
-        chosen: the survivor that goes on alone.
+        chosen: the survivor that becomes the sole member.
         others: all other survivors.
-        peer_address: where other servers will dial it, if not as before.
-        client_address: where clients will, if not as before.
+        peer_address: its new peer address, if that changes.
+        client_address: its new client address, if that changes.
         command: the operator's command line, for the log.
-        force: allow it even if the survivors are a majority, or `chosen` is no member.
+        force: allow it even if the survivors are a majority, or `chosen` is not a member.
 
     Raises:
-        BadConfiguration: it must not go on alone; the text says why, and what would help.
+        BadConfiguration: `chosen` must not be recovered. The message gives reason and remedy.
     """
     me, mine = chosen.identity, chosen.path
     _check_chosen(chosen)
@@ -253,7 +254,7 @@ def plan(
     if not force:
         if known is None:
             raise BadConfiguration(
-                f"{mine}: server {me.server_id} is no member of its cluster: it was removed, or "
+                f"{mine}: node {me.server_id} is not a member of its cluster: it was removed, or "
                 "never added; recover another one, or use --force"
             )
         if _would_elect(chosen, [chosen, *others]):
@@ -275,15 +276,15 @@ def plan(
         command,
         encode_configuration(chosen.configuration),
     )
-    # The vote of an unfinished term must not come back, nor the entries of its leader.
+    # Use a new term, so that no vote or leader's entry of the unfinished term can reappear.
     term = max(chosen.hard_state.current_term, chosen.last_term) + 1
     return RecoveryPlan(chosen, Configuration((member,)), note, term)
 
 
 def _would_elect(chosen: Survey, survivors: Sequence[Survey]) -> bool:
-    """Tell whether the survivors elect a leader when they are started.
+    """Return whether the survivors could elect a leader if they were simply started.
 
-    A server that lost a part of its log does not campaign, and votes only for logs with that part.
+    A node that lost part of its log does not campaign, and votes only for logs that have that part.
     """
     whole = [each.reached for each in survivors if not each.is_repairing]
     voters = {
@@ -295,13 +296,12 @@ def _would_elect(chosen: Survey, survivors: Sequence[Survey]) -> bool:
 def _check_chosen(chosen: Survey) -> None:
     path = chosen.path
     if chosen.is_pending:
-        raise BadConfiguration(f"{path}: a recovery was begun; start the server, it finishes it")
+        raise BadConfiguration(f"{path}: a recovery was begun; start the node to finish it")
     if chosen.divergence is not None:
         raise BadConfiguration(
-            f"{path}: the state of this server has diverged, since entry "
-            f"{chosen.divergence.index}: it would not serve; recover another one. If none is "
-            f"left, remove the file {DIVERGED_NAME!r} there, if you can do with a state that may "
-            "be wrong"
+            f"{path}: the state of this node has diverged, since entry {chosen.divergence.index}, "
+            "so it would refuse to serve; recover another one. If none is left and you accept a "
+            f"state that may be wrong, remove the file {DIVERGED_NAME!r} there"
         )
     if not chosen.configuration.members:
         raise BadConfiguration(f"{path} knows no members: it belongs to no cluster yet")
@@ -317,44 +317,44 @@ def _check_other(chosen: Survey, other: Survey) -> None:
     if theirs.cluster_id != mine.cluster_id:
         raise BadConfiguration(
             f"{other.path} belongs to cluster {theirs.cluster_id}, {chosen.path} to "
-            f"{mine.cluster_id}: one of the two was recovered before; go on with that cluster"
+            f"{mine.cluster_id}: one of the two was recovered before; continue with that cluster"
         )
     if theirs.server_id == mine.server_id:
         raise BadConfiguration(
-            f"{other.path} and {chosen.path} are both of server {mine.server_id}: one is a copy; "
+            f"{other.path} and {chosen.path} both belong to node {mine.server_id}: one is a copy; "
             "name each survivor once"
         )
     if other.is_pending:
         raise BadConfiguration(
-            f"{other.path}: a recovery was begun there, and {theirs.server_id} is a cluster by "
-            "itself from its next start on; start it, and let the others join"
+            f"{other.path}: a recovery was begun there, and {theirs.server_id} becomes a one-node "
+            "cluster at its next start; start it, and let the others join"
         )
     if other.reached > chosen.reached:
         raise BadConfiguration(
             f"{chosen.path} ends with entry {chosen.last_index} of term {chosen.last_term}, but "
             f"{other.path} with entry {other.last_index} of term {other.last_term}: recover that "
-            "one, or what only it has is lost"
+            "one, or the entries that only it has will be lost"
         )
 
 
 def recover(intended: RecoveryPlan, keys: Keyring = NO_KEYS) -> None:
-    """Carry out a plan: after it the survivor is a cluster by itself.
+    """Carry out a plan, which makes the survivor a one-node cluster.
 
-    A crash leaves the directory in its old or its new state. The next start of the server, or the
-    next call, finishes the remaining steps.
+    A crash leaves the directory in either its old or its new state. The node's next start completes
+    any remaining steps.
 
     Raises:
-        BadConfiguration: the directory has changed since it was surveyed, or its server runs.
-        StorageDamaged, StorageFailed, StorageFull: the disk refused.
+        BadConfiguration: the directory has changed since it was surveyed, or its node is running.
+        StorageDamaged, StorageFailed, StorageFull: the files could not be read or written.
     """
     with claimed(intended.survey.path) as directory:
         carry_out(intended, directory.path, directory.identity, RealFiles(keys))
 
 
 def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, files: Files) -> None:
-    """Do as `recover` does with a directory that the caller has locked."""
+    """Like `recover`, for a directory that the caller has locked."""
     if surveyed(path, identity, files) != intended.survey:
-        raise BadConfiguration(f"{path} has changed since it was looked at; begin anew")
+        raise BadConfiguration(f"{path} has changed since it was surveyed; run the recovery again")
     renamed = evolve(identity, cluster_id=intended.note.cluster_id)
     pending = Pending(
         int(identity.incarnation, 16),
@@ -373,9 +373,9 @@ class Wreck:
 
     Attributes:
         identity: the owner of the directory.
-        error: the damage that keeps its server from starting.
+        error: the damage that keeps its node from starting.
         salvaged: the readable parts of the log, on both sides of the damage.
-        helpless: why the other servers cannot repair it; empty if they can.
+        helpless: why the other nodes cannot repair it; empty if they can.
     """
 
     identity: DirectoryIdentity
@@ -385,9 +385,9 @@ class Wreck:
 
 
 def wreck(path: str, error: StorageDamaged, keys: Keyring = NO_KEYS) -> Wreck:
-    """Look at a data directory whose survey ended with `error`; change nothing in it.
+    """Inspect a data directory whose survey failed with `error`, changing nothing in it.
 
-    Raises what `survey` raises, if not even that can be told.
+    Raises what `survey` raises if the directory cannot be inspected at all.
     """
     files = RealFiles(keys)
     with claimed(path) as directory:
@@ -405,9 +405,9 @@ def wreck(path: str, error: StorageDamaged, keys: Keyring = NO_KEYS) -> Wreck:
 
 
 def _startable(path: str, files: Files, error: StorageDamaged) -> Repair | None:
-    """Return the last repair; raise if a start fails on something else than the log."""
+    """Return the latest repair; raise if startup would fail on something other than the log."""
     if survivor.is_pending(files, path):
-        # A start finishes it before it reads the log, and fails there.
+        # Startup finishes a pending recovery before any repair, and would fail at that step.
         raise error
     read_divergence(files, path)
     return load(files, path)
@@ -416,7 +416,7 @@ def _startable(path: str, files: Files, error: StorageDamaged) -> Repair | None:
 def look(
     paths: Sequence[str], keys: Keyring = NO_KEYS
 ) -> Iterator[tuple[str, Survey | Wreck | RaftError]]:
-    """Yield each path with its content, or the readable part of it, or the reason for neither."""
+    """Yield each path with its `Survey`, its `Wreck` if it is damaged, or else the error."""
     for path in paths:
         found: Survey | Wreck | RaftError
         try:

@@ -288,7 +288,7 @@ class PeerNetwork:
         connection.give_up_unacknowledged(self.limits.unacknowledged_seconds)
         self.counters.connected += 1
         link.handshake_received()
-        self.counters.log.tell(
+        self.counters.log.info(
             "Connected to node {peer} at {address}",
             link.peer,
             peer=link.peer,

@@ -438,7 +438,7 @@ class PeerLink:
         # Log a repeated failure once, and not for each attempt.
         if reason != self._logged_reason:
             self._logged_reason = reason
-            self._log.tell(
+            self._log.info(
                 "No connection to node {peer} at {address} ({reason}); trying again",
                 self.peer,
                 peer=self.peer,

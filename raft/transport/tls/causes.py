@@ -50,8 +50,7 @@ def verification_cause(error: int, depth: int, certificate: CertificateFacts) ->
     if error == _NOT_YET:
         return (
             f"{which} is not valid yet, only from {moment(certificate.begins_at)}, "
-            f"and {clock}; compare "
-            "the clocks"
+            f"and {clock}; compare the clocks"
         )
     return "its certificate " + _X509.get(error, f"does not verify (X509 error {error})")
 

@@ -178,7 +178,7 @@ def test_what_is_no_regular_file_is_refused_and_not_waited_for(tmp_path: Path) -
     """Nobody wrote to the pipe: the command hung, and could not be interrupted."""
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", tmp_path):
-        with pytest.raises(BadBackup, match="is no regular file"):
+        with pytest.raises(BadBackup, match="is not a regular file"):
             verify(str(path))
 
 
