@@ -49,6 +49,6 @@ def place_warning(directory: Path) -> str:
     if kind in NETWORK_FILESYSTEMS:
         return (
             f"{directory} is on a network file system ({kind}): its locks and fsyncs may be "
-            "unreliable; put node.data_directory on a local disk"
+            "unreliable; put node.data_directory on a disk of this host"
         )
     return ""

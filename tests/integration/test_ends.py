@@ -64,7 +64,7 @@ def test_a_directory_of_another_server_ends_twistd(shared: ProcessCluster, tmp_p
     shutil.copytree(other.data_directory, tmp_path / node.data_directory.name, ignore=ignored)
     line = refusal(run_node(copy_of(node, tmp_path)))
     assert "belongs to node 'node2', not 'node1'" in line
-    assert "a data directory of its own" in line
+    assert "an empty data directory of its own" in line
 
 
 def test_a_port_in_use_ends_twistd(shared: ProcessCluster, tmp_path: Path) -> None:

@@ -64,7 +64,7 @@ def test_a_directory_without_a_cluster_takes_the_configured_one(path):
 
 def test_another_server_s_directory_is_refused(path):
     opened(path, "a")
-    with pytest.raises(BadConfiguration, match="belongs to server 'a', not 'b'"):
+    with pytest.raises(BadConfiguration, match="belongs to node 'a', not 'b'"):
         opened(path, "b")
     opened(path, "a")
 
@@ -155,7 +155,7 @@ def test_the_name_of_a_directory_below_a_link_is_synced(tmp_path, monkeypatch, i
 def test_a_file_in_the_directory_s_place_is_refused(path):
     with open(path, "w"):
         pass
-    with pytest.raises(BadConfiguration, match="no directory"):
+    with pytest.raises(BadConfiguration, match="not a directory"):
         opened(path, "a")
 
 

@@ -391,7 +391,7 @@ def outcome(files):
     try:
         return reopened(ImaginedDisk.holding(files))
     except StorageDamaged as error:
-        if not error.path or "server" not in str(error):
+        if not error.path or "empty directory" not in str(error):
             raise
         return None
 

@@ -72,7 +72,7 @@ def test_room_that_is_used_up_is_held_back_again_once_there_is_some(tmp_path: Pa
     begin_life(disk, str(tmp_path))
     (tmp_path / ROOM_NAME).unlink()
     disk.free = 0
-    with pytest.raises(StorageFull, match="no room while noting the start"):
+    with pytest.raises(StorageFull, match="no space while recording this start"):
         begin_life(disk, str(tmp_path))
     assert not (tmp_path / ROOM_NAME).exists()
     disk.free = 20

@@ -282,6 +282,7 @@ async def test_every_question_is_answered_by_its_declaration(place: Any) -> None
         "address": "127.0.0.1:1",
         "members": None,
         "querying": None,
+        "forwards": None,
     }
     members = (Member("a", "", "p", "c"), Member("b", voter=False))
     packed = pack_members(members)

@@ -15,7 +15,7 @@ from raft.transport import commands
 from raft.transport.client.dialling import dial
 from raft.transport.commands import Question
 
-ANSWERED = [request for request in commands.QUESTIONS if request is not commands.Hello]
+ANSWERED = [declaration for declaration in commands.QUESTIONS if declaration is not commands.Hello]
 BY_HAND = {commands.Write, commands.Read, commands.Wait}
 ROLES = {
     "reader": {"Status", "Leader", "Read", "Wait"},
@@ -24,38 +24,40 @@ ROLES = {
 UNKNOWN = bytes(16)
 
 
-def arguments_of(request: type[Question]) -> set[str]:
+def arguments_of(declaration: type[Question]) -> set[str]:
     """Return the names of a question's arguments, but for its time-out."""
-    return {name.decode() for name, _ in request.arguments} - {"timeout_ms"}
+    return {name.decode() for name, _ in declaration.arguments} - {"timeout_ms"}
 
 
-@pytest.mark.parametrize("request", ANSWERED, ids=lambda request: request.__name__)
+@pytest.mark.parametrize("declaration", ANSWERED, ids=lambda declaration: declaration.__name__)
 def test_each_question_tells_what_a_node_and_its_clients_must_know(
-    request: type[Question],
+    declaration: type[Question],
 ) -> None:
     """Its role stands in the table itself, so that no new question gets one by mistake."""
     interfaces = [
         each
         for each in (IClientService, IRescueService, IUpgradeService, IWaitService)
-        if request.method in each
+        if declaration.method in each
     ]
     assert len(interfaces) == 1
-    assert "role" in vars(request)
-    listed = next((role for role, names in ROLES.items() if request.__name__ in names), "admin")
-    assert request.role == listed
-    assert request.takes.keys() <= arguments_of(request)
-    if request not in BY_HAND:
-        assert request.gives.keys() == {name.decode() for name, _ in request.response}
-        taken = set(interfaces[0][request.method].positional) - {"timeout_seconds"}
-        assert taken == arguments_of(request)
+    assert "role" in vars(declaration)
+    listed = next((role for role, names in ROLES.items() if declaration.__name__ in names), "admin")
+    assert declaration.role == listed
+    assert declaration.takes.keys() <= arguments_of(declaration)
+    if declaration not in BY_HAND:
+        assert declaration.gives.keys() == {name.decode() for name, _ in declaration.response}
+        taken = set(interfaces[0][declaration.method].positional) - {"timeout_seconds"}
+        assert taken == arguments_of(declaration)
 
 
 @pytest.mark.parametrize("owner", [RaftService, RaftClient])
-@pytest.mark.parametrize("request", ANSWERED, ids=lambda request: request.__name__)
-def test_a_public_method_takes_what_its_question_has(owner: type, request: type[Question]) -> None:
+@pytest.mark.parametrize("declaration", ANSWERED, ids=lambda declaration: declaration.__name__)
+def test_a_public_method_takes_what_its_question_has(
+    owner: type, declaration: type[Question]
+) -> None:
     """Only where a method of that name is public: a client's `backup` asks several questions."""
-    method = getattr(owner, request.method, None)
-    if method is None or (owner, request) in {
+    method = getattr(owner, declaration.method, None)
+    if method is None or (owner, declaration) in {
         # The session of a client is its own affair; and it asks any server for its status.
         (RaftClient, commands.OpenSession),
         (RaftClient, commands.Status),
@@ -65,11 +67,11 @@ def test_a_public_method_takes_what_its_question_has(owner: type, request: type[
     }:
         return
     parameters = set(inspect.signature(method).parameters) - {"self", "timeout"}
-    assert parameters == arguments_of(request)
+    assert parameters == arguments_of(declaration)
 
 
 @pytest.mark.parametrize(
-    ("request", "arguments", "expected"),
+    ("declaration", "arguments", "expected"),
     [
         (commands.OpenSession, {"nonce": b"short"}, errors.BadCommand),
         (commands.KeepSessions, {"sessions": b"\xc1"}, errors.BadCommand),
@@ -94,7 +96,7 @@ def test_a_public_method_takes_what_its_question_has(owner: type, request: type[
 )
 @pytest_twisted.ensureDeferred
 async def test_a_node_answers_with_the_errors_of_the_table(
-    request: type[Question], arguments: dict[str, Any], expected: type[errors.RaftError]
+    declaration: type[Question], arguments: dict[str, Any], expected: type[errors.RaftError]
 ) -> None:
     from twisted.internet import reactor
 
@@ -103,9 +105,9 @@ async def test_a_node_answers_with_the_errors_of_the_table(
         status: dict[str, Any] = api.status(name)
         client = await dial(reactor, status["members"][0]["client_address"], 5.0)
         with pytest.raises(errors.RaftError) as caught:
-            await client.call(request, **arguments)
+            await client.call(declaration, **arguments)
         client.close()
     finally:
         await api.stop_node(name)
     assert type(caught.value) is expected
-    assert isinstance(caught.value, request.raises)
+    assert isinstance(caught.value, declaration.raises)

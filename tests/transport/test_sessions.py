@@ -98,7 +98,7 @@ WRITE = {"commands": encode([encode(1)])}
 
 
 @pytest.mark.parametrize(
-    ("request", "arguments"),
+    ("declaration", "arguments"),
     [
         (commands.Write, {**WRITE, "session": SESSION}),
         (commands.Write, {**WRITE, "session": SESSION, "first_sequence": 1}),
@@ -116,7 +116,7 @@ WRITE = {"commands": encode([encode(1)])}
 @pytest_twisted.ensureDeferred
 async def test_what_names_no_session_is_refused_and_the_connection_lives(
     place: Any,  # noqa: F811
-    request: Any,
+    declaration: Any,
     arguments: Any,
 ) -> None:
     from twisted.internet import reactor
@@ -126,7 +126,7 @@ async def test_what_names_no_session_is_refused_and_the_connection_lives(
     stock = await endpoints.connectProtocol(endpoint, amp.AMP())
     for _ in range(2):
         with pytest.raises(BadCommand):
-            await stock.callRemote(request, **arguments)
+            await stock.callRemote(declaration, **arguments)
     assert not here.service.batches
     assert not here.service.asked
     stock.transport.loseConnection()
