@@ -1,7 +1,8 @@
-"""One node of a cluster, around its core.
+"""One node of a cluster: everything that runs around the Raft core.
 
-`service` has the public class, `components` what it is made of, and `assembly` builds those. `turn`
-moves the core: events in, one step, its outputs carried out. `log` has the bytes of entries,
-`requests` what waits for an answer, and `snapshots` the states that travel. `callers` takes
-requests, `members` knows the other servers, `health` watches the node, and `rescue` has backups.
+`service` has the public class, `components` holds its parts, and `assembly` builds them. `turn`
+steps the core and carries out its outputs. `log` has the bytes of the entries, `requests` the
+pending writes and reads, and `snapshots` takes and transfers snapshots. `frontend` accepts requests
+from callers, `members` tracks the other nodes, `health` monitors this node, `watchdog` covers slow
+state machine calls, and `recovery` has backups, restores and skipping.
 """

@@ -1,4 +1,4 @@
-"""The builder of a node's components: the order in which they are made and started."""
+"""Builds and starts the components of a node, in the order that their dependencies require."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ StorageFactory = Callable[[NodeSettings, str], IStorage]
 
 @frozen
 class Assembly:
-    """Fills the `Components` of one node: `build`, then open the ports, then `begin`.
+    """Fills in the `Components` of one node. Call `build`, open the ports, then call `begin`.
 
     Attributes:
         api: serves the requests of clients.
@@ -85,11 +85,12 @@ class Assembly:
     diverged: Callable[[DivergenceFound], None]
 
     def build(self) -> Recovered:
-        """Recover the log and make all components; nothing runs yet."""
+        """Recover the log and create all components, without starting any."""
         node, directory = self.node, self.directory
         node.storage = self.make_storage(node.settings, directory.identity.incarnation)
         recovered = _recover(node, directory)
-        # In this order: the start syncs the directory, and so what is read here is durable.
+        # The order matters: recording this start fsyncs the directory, which makes the histories
+        # that are read here durable.
         noted = directory.peer_start_histories()
         identity = _identity(node, directory)
         rng = random.Random(secrets.randbits(128))
@@ -113,15 +114,15 @@ class Assembly:
         node.pending, node.snapshots = node.turn.pending, node.turn.snapshots
         node.turn.log.encoding.date = self.date
         node.checkpoints = CheckpointWriter(node.context, directory, node.snapshots.threads.call)
-        _follow_members(node, noted, self.diverged)
+        _build_membership(node, noted, self.diverged)
         _remember_copied_state(node, directory)
-        _serve_callers(node, self.api, self.date)
-        _watch_service(node)
+        _build_frontend(node, self.api, self.date)
+        _build_health_checks(node)
         node.network.attach(handshakes=HandshakePolicy(node), events=PeerEvents(node))
         return recovered
 
     def begin(self, recovered: Recovered, built_from: float) -> None:
-        """Take part in the cluster; `built_from` is the time at which `build` began."""
+        """Start taking part in the cluster. `built_from` is the time at which `build` began."""
         node = self.node
         started_at = node.clock()
         node.slow_calls.start()
@@ -157,7 +158,7 @@ class Assembly:
 
 
 def _identity(node: Components, directory: DataDirectory) -> Identity:
-    """Return what this node says of itself, from this start of its directory on."""
+    """Record this start in the data directory, and return the identity for handshakes."""
     found, versions = directory.identity, node.replica.versions
     return Identity(
         found.cluster_id,
@@ -194,10 +195,10 @@ def _recover(node: Components, directory: DataDirectory) -> Recovered:
     return recovered
 
 
-def _follow_members(
+def _build_membership(
     node: Components, noted: PeerStartHistories, diverged: Callable[[DivergenceFound], None]
 ) -> None:
-    """Make the components that know the other servers."""
+    """Create the components that track the other nodes."""
     context, network = node.context, node.network
     node.founding = FoundingWatch(context)
     node.clones = ClonedDirectories(node.clock, network)
@@ -238,8 +239,8 @@ def _remember_copied_state(node: Components, directory: DataDirectory) -> None:
     node.copied_state = CopiedState(directory, node.snapshots.threads.call, is_copied, was_copied)
 
 
-def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) -> None:
-    """Make the components that take requests."""
+def _build_frontend(node: Components, api: NodeApi, date: Callable[[], float]) -> None:
+    """Create the components that accept requests."""
     context, serving, pending, log = node.context, node.serving, node.pending, node.turn.log
     node.writes = LocalWrites(context, pending, node.replica.codec)
     node.reads = LocalReads(context)
@@ -280,8 +281,8 @@ def _serve_callers(node: Components, api: NodeApi, date: Callable[[], float]) ->
     )
 
 
-def _watch_service(node: Components) -> None:
-    """Make the components that tell whether clients are served, and act if they are not."""
+def _build_health_checks(node: Components) -> None:
+    """Create the components that detect whether clients are served, and react if not."""
     context, tls = node.context, node.tls
     client_port = ClientPortCheck(
         context,
@@ -299,10 +300,11 @@ def _watch_service(node: Components) -> None:
 
 
 def _identity_for_clients(node: Components, identity: Identity) -> Identity:
-    """Return what this node tells clients, which stay with the first cluster that they find.
+    """Return the identity that this node shows to clients.
 
-    It names none before a leader has committed an entry: a node with a misspelt line in its
-    file may found one by itself. Once a survivor went on alone, it says when: see `OneCluster`.
+    A client sticks to the first cluster id that it sees. The id is therefore left empty until an
+    entry is committed, because a node with a misspelt configuration may bootstrap a cluster of its
+    own. After a disaster recovery, the identity also carries the recovery's time; see `OneCluster`.
     """
     founded, recovery = has_committed(node.context.server), node.replica.recovery
     return evolve(
@@ -325,7 +327,7 @@ _log = Logger()
 @implementer(IHandshakePolicy)
 @frozen
 class HandshakePolicy:
-    """See `IHandshakePolicy`."""
+    """The node's `IHandshakePolicy`, which decides which peers may connect."""
 
     node: Components
 
@@ -360,7 +362,7 @@ class HandshakePolicy:
 
 @implementer(IPeerEvents)
 class PeerEvents:
-    """See `IPeerEvents`. Its methods are those of the components, which saves a call a message."""
+    """The node's `IPeerEvents`. It binds the components' methods to save a call per message."""
 
     def __init__(self, node: Components) -> None:
         self._turns = node.turns

@@ -1,7 +1,8 @@
-"""What may wait inside one node, and when it takes snapshots.
+"""Limits on the queues of a node, and the thresholds at which it takes snapshots.
 
-What is too much is refused with `Overloaded` before anything is spent on it, and is definitely not
-applied. One thing alone always fits, however large (`raft.transport.overload.is_too_much`).
+A request that exceeds a limit is refused with `Overloaded` before any work is done, and is
+definitely not applied. An empty queue accepts one request of any size
+(`raft.transport.overload.is_too_much`).
 """
 
 from __future__ import annotations
@@ -11,29 +12,33 @@ from attrs import frozen
 
 @frozen
 class Bounds:
-    """What may wait inside one node, and when it takes snapshots; sizes in bytes.
+    """The limits on a node's queues, and its snapshot thresholds. Sizes are in bytes.
 
     Attributes:
-        queued_bytes: commands that wait for the next turn, and queries that have no answer.
-        unapplied_bytes: committed entries that the state machine has not applied. Above it the
-            node takes no more.
-        forwarded_bytes: writes that wait for a connection to the leader.
-        early_bytes: commands of all sessions that wait for the numbers before them.
-        early_batches: the same of one session, as a number of boxes.
-        session_batches: boxes of one session without an answer.
-        opening_sessions: sessions that are being opened.
-        waiting_queries: queries that wait for a change, such as watches.
-        long_queries: batches of queries that run in other threads at once; further ones wait.
-        backups: backups that are being read.
-        cache_bytes: entries kept in memory after they are applied and saved.
-        snapshot_factor: a snapshot is taken if the log since the last one is this many times as
-            large as that one; 0 for never.
-        snapshot_floor_bytes: but not for less log than this.
-        snapshot_entries: a snapshot is taken after this many entries, too; 0 for never.
-        trailing_entries: entries that a snapshot leaves in the log for nodes that are nearly there.
-        trailing_bytes: the most log left for them, and for followers that were heard lately.
-        snapshot_bytes_per_second: of all snapshots that are being sent, together; 0 for no limit.
-        quota_bytes: the quota that this node wants for the state; 0 to derive it from its memory.
+        queued_bytes: the limit for commands that wait for the next turn, and separately for
+            unanswered queries.
+        unapplied_bytes: the limit for entries that the state machine has not applied. Above it, the
+            node accepts no further entries.
+        forwarded_bytes: the limit for writes that wait for a connection to the leader.
+        early_bytes: the limit for commands that wait for lower sequence numbers, over all sessions.
+        early_batches: the maximum number of such boxes in one session.
+        session_batches: the maximum number of unanswered boxes in one session.
+        opening_sessions: the maximum number of sessions that are being opened at once.
+        waiting_queries: the maximum number of queries that wait for a change, such as watches.
+        long_queries: how many batches of queries may run in other threads at once. Others wait.
+        backups: the maximum number of backups that are being read at once.
+        cache_bytes: how much of the log stays in memory after it is applied and saved.
+        snapshot_factor: take a snapshot when the log since the last snapshot is this many times as
+            large as that snapshot; 0 for never.
+        snapshot_floor_bytes: the minimum size of the log at which `snapshot_factor` applies.
+        snapshot_entries: also take a snapshot after this many entries; 0 for never.
+        trailing_entries: how many entries stay in the log after a snapshot, for followers that lag
+            slightly.
+        trailing_bytes: the size limit for those entries, and for entries that are kept because a
+            recently active follower lacks them.
+        snapshot_bytes_per_second: the combined rate limit for sending snapshots; 0 for no limit.
+        quota_bytes: the quota for the state's size that this node proposes; 0 to derive it from the
+            node's memory.
     """
 
     queued_bytes: int = 64 << 20

@@ -1,6 +1,6 @@
 """The components of one node, and the calls that pass between them.
 
-`raft.node.assembly` makes them, and `RaftService` is their public interface.
+`raft.node.assembly` creates them, and `RaftService` is their public interface.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ from raft.transport.tls.node_side import NodeTls
 _log = Logger()
 
 CLOSE_SECONDS = 10.0
-"""How long a stop waits for the disk."""
+"""How long a stopping node waits for its files and sockets to close."""
 
 
 @cache
@@ -74,7 +74,7 @@ def _watchdog_of(_reactor: MonotonicReactor) -> Watchdog:
 
 
 class Components:
-    """All that a node is made of. What is only declared here exists from the start on."""
+    """The parts of a node. Attributes that are only declared here are set when the node starts."""
 
     # Storage and the core.
     storage: IStorage
@@ -122,7 +122,7 @@ class Components:
     def __init__(
         self, settings: NodeSettings, reactor: Any, clock: Callable[[], float], replica: Replica
     ) -> None:
-        """Make what needs no data directory."""
+        """Create the components that need no data directory."""
         self.settings, self.reactor, self.clock, self.replica = settings, reactor, clock, replica
         self.machine_calls = MachineCalls(replica, clock)
         if isinstance(reactor, MonotonicReactor):
@@ -135,11 +135,11 @@ class Components:
         self.directory: DataDirectory | None = None
 
     def is_member(self, id: str) -> bool:
-        """Tell whether a server is in the latest configuration."""
+        """Return whether node `id` is in the latest configuration."""
         return self.context.server.configuration.member(id) is not None
 
     def changed(self, change: out.Change) -> None:
-        """Pass an event of the core on."""
+        """Pass an event of the core to the interested components and to the observers."""
         if isinstance(change, out.LogRepaired):
             self.log_repair.ended()
         elif isinstance(change, out.RoleChanged):
@@ -148,7 +148,7 @@ class Components:
         self.observers.tell(change)
 
     def turned(self) -> None:
-        """A turn is over: write the answers, and call the components that it may concern."""
+        """Finish a turn: flush the answers, and run the components that the turn may concern."""
         if self.listener.unflushed or self.listener.reading.end is not None:
             self.listener.flush()
         if self.turns.is_open:
@@ -171,7 +171,7 @@ class Components:
             if self.ticks is not None:
                 self.ticks.append_due()
             if self.parked is not None:
-                self.parked.follow()
+                self.parked.wake_changed()
         if self.waiters.waiting:
             self.waiters.check()
         if self.listener.unflushed:
@@ -180,19 +180,22 @@ class Components:
     def transfer_leadership(
         self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
     ) -> Deferred[str]:
-        """Transfer the leadership to `target`, or to the best of `transfer_targets` or of all voters."""
+        """Transfer leadership to `target`, or else to the best of `transfer_targets`.
+
+        If those are empty too, all voters are candidates.
+        """
         core = self.pending.core
         return transfer_leadership(
             self.context, core, self.waiters, target, seconds, transfer_targets
         )
 
     def note_peers(self, peers: PeerStartHistories) -> None:
-        """Note durably what was seen of other servers' starts."""
+        """Durably record the start histories of the peers."""
         if self.directory is not None:
             self.directory.note_peers(peers)
 
     def take_cluster_id(self, cluster_id: str) -> None:
-        """Belong to `cluster_id` from here on, durably."""
+        """Adopt `cluster_id` as the id of this node's cluster, and record it durably."""
         if self.directory is None:
             raise NodeStopped()
         self.directory.set_cluster_id(cluster_id)
@@ -201,7 +204,7 @@ class Components:
         self.network.review(self.members.is_another)
 
     def park(self, batch: ReadBatch) -> None:
-        """Take an encoded query that waits."""
+        """Accept an encoded query that waits until the state machine has an answer."""
         if not self.serving.is_on:
             batch.finish(self.serving.refusal())
         elif self.parked is None:
@@ -210,7 +213,7 @@ class Components:
             self.parked.take(batch)
 
     def read_batch(self, batch: ReadBatch) -> None:
-        """Take encoded queries."""
+        """Accept encoded queries, or refuse them if only the leader may answer them."""
         context = self.context
         leads = context.server.role is out.Role.LEADER
         if leads or context.settings.forward or batch.terms.on_any_node:
@@ -219,14 +222,14 @@ class Components:
             batch.finish(refusal(context.server, out.Refusal.NOT_LEADER))
 
     def has_answered(self) -> bool:
-        """Tell whether no write is in flight that a leader could still bring to its end."""
+        """Return whether no write is in flight that a leader could still complete."""
         server = self.context.server
         if not self.forwarder.follows and server.configuration.voters != {self.settings.id}:
             return True
         return not self.pending.writes.appended and self.forwarder.is_idle
 
     def abandon(self) -> None:
-        """Undo a start that failed."""
+        """Stop and close whatever a failed start has already opened."""
         for name in ("slow_calls", "log_repair", "founding", "turn", "network", "listener", "tls"):
             part = getattr(self, name, None)
             if part is not None:
@@ -263,10 +266,14 @@ class Components:
         results = await closing.addTimeout(CLOSE_SECONDS, self.reactor)
         for closed, failure in results:
             if not closed:
-                _log.failure("{id} did not close all it had open", failure, id=self.settings.id)
+                _log.failure(
+                    "{id} could not close all of its files and sockets",
+                    failure,
+                    id=self.settings.id,
+                )
         if self.serving.failure is None:
             self.checkpoints.finish()
         self.machine_calls.run("close", self.replica.close)
-        # If a thread may still write, the lock stays until the process ends.
+        # If a thread may still be writing, keep the directory locked until the process exits.
         if self.directory is not None and all(closed for closed, _ in results[: len(files)]):
             self.directory.release()

@@ -1,6 +1,6 @@
-"""What a part of a node may know of it, and how it asks for a turn.
+"""The state that a node's components share, and the queue that schedules its turns.
 
-Nothing in here leads to the whole node.
+Nothing here refers to the node as a whole, so a component depends only on what it is given.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ T = TypeVar("T")
 
 
 class Network(Protocol):
-    """What a turn asks of the transport (`raft.transport.peer.network.PeerNetwork` has more).
+    """The part of `raft.transport.peer.network.PeerNetwork` that a turn uses.
 
     Attributes:
-        identity: what this node says of itself.
-        gathers: set while more is sent and `flush` follows at once; `flush` ends it.
+        identity: the identity that this node presents in handshakes.
+        gathers: set it to buffer messages until `flush`, which must follow and resets it.
     """
 
     identity: Identity
@@ -50,34 +50,34 @@ class Network(Protocol):
         records: bytes = b"",
         chunk: SnapshotChunk | None = None,
     ) -> bool:
-        """Send, or drop and return False."""
+        """Send a message to `peer`. Return False if it had to be dropped."""
 
     def flush(self) -> None:
-        """Write what was sent in this turn."""
+        """Write the messages that were buffered in this turn."""
 
     def is_connected(self, peer: str) -> bool:
-        """Tell whether messages to `peer` can be sent."""
+        """Return whether messages can be sent to `peer`."""
 
 
 @define(eq=False)
 class TurnQueue:
-    """What the next turn gets, and when it is taken.
+    """Collects the events for the next turn, and decides when that turn runs.
 
-    Requests go at once if nothing is under way, and gather until the end of the reactor's turn if
-    something is: Nagle's rule (RFC 896), for turns.
+    Like Nagle's algorithm (RFC 896), it starts a turn for a request immediately if nothing is in
+    flight, and otherwise batches requests until the end of the reactor iteration.
 
     Attributes:
-        is_open: whether turns are taken: from the start of the node to its end.
-        events: what the next step of the core gets.
-        is_due: whether a turn follows already.
-        is_held: whether a turn that becomes due waits for `release`, which follows at once.
-        is_taking: whether a turn is under way that has yet to flush the answers to clients.
-        review_at: the first turn from this time on is a general one, after which all parts of the
-            node look at their matters. They do not after an ordinary turn.
-        wake_at: a turn is taken by this time, even if nothing happens.
-        take: takes a turn; its argument says whether the sockets were read after a stall.
-        may_go: tells whether requests wait, and nothing is under way.
-        fail: stops the node because of an error: better stopped than wrong.
+        is_open: whether turns run, which they do from the node's start until it stops.
+        events: the events for the next step of the core.
+        is_due: whether a turn is already scheduled.
+        is_held: whether a newly scheduled turn waits for `release`, which the holder calls shortly.
+        is_taking: whether a turn is running that has yet to flush the answers to clients.
+        review_at: the first turn from this time on takes a full step, after which all components
+            run their checks. They do not run after a fast-path turn.
+        wake_at: a turn runs by this time even if there are no events.
+        take: runs a turn. Its argument says whether the sockets have been read after a stall.
+        may_go: returns whether requests are queued and nothing is in flight.
+        fail: stops the node because of an error.
     """
 
     reactor: Any
@@ -99,23 +99,23 @@ class TurnQueue:
         self.schedule()
 
     def schedule(self, has_read: bool = False) -> None:
-        """Let a turn follow, at the end of this reactor turn at the latest."""
+        """Schedule a turn, for the end of this reactor iteration at the latest."""
         if not self.is_due and self.is_open:
             self.is_due = True
             if not self.is_held:
                 self._call = self.reactor.callLater(0, self._take, has_read)
 
     def review(self) -> None:
-        """Let a general turn follow: something has changed outside the core."""
+        """Schedule a turn with a full step, because something has changed outside the core."""
         self.review_at = -math.inf
         self.schedule()
 
     def review_by(self, deadline: float) -> None:
-        """Let the first turn after `deadline` be a general one."""
+        """Make the first turn after `deadline` take a full step."""
         self.review_at = min(self.review_at, deadline)
 
     def release(self, at_once: bool = True) -> None:
-        """End `is_held`. If a turn has become due, take it at once or let it follow."""
+        """Clear `is_held`. If a turn has become due, run it immediately or schedule it."""
         self.is_held = False
         if self.is_due and self._call is None:
             self.is_due = False
@@ -129,7 +129,7 @@ class TurnQueue:
         self.take(has_read)
 
     def close(self) -> None:
-        """Take no more turns."""
+        """Stop running turns."""
         self.is_open = self.is_due = False
         call, self._call = self._call, None
         if call is not None:
@@ -138,12 +138,12 @@ class TurnQueue:
 
 @define(eq=False)
 class Serving:
-    """Whether a node serves callers, and why it does not.
+    """Whether a node is serving callers, and the reason if it is not.
 
     Attributes:
-        timeout_seconds: of a call that names no time.
-        is_begun: whether the service was started, and not stopped since.
-        failure: what stopped the node, or None.
+        timeout_seconds: the default timeout of a call.
+        is_begun: whether the service has been started and not stopped since.
+        failure: the error that stopped the node, or None.
     """
 
     turns: TurnQueue
@@ -153,11 +153,11 @@ class Serving:
 
     @property
     def is_on(self) -> bool:
-        """Whether it serves."""
+        """Whether the node is serving callers."""
         return self.is_begun and self.turns.is_open
 
     def refusal(self) -> RaftError:
-        """Return why nothing is served."""
+        """Return the error that callers get while the node is not serving."""
         return self.failure if isinstance(self.failure, RaftError) else NodeStopped()
 
     def check_thread(self) -> None:
@@ -165,11 +165,11 @@ class Serving:
         check_thread(self.turns.reactor, "A node")
 
     def seconds_of(self, timeout: float | None) -> float:
-        """Return the time that a call may take.
+        """Check that a call may be made now, and return its timeout in seconds.
 
         Raises:
-            NodeStopped, NodeFailed: nobody is served.
-            BadCommand: `timeout` is no time.
+            NodeStopped, NodeFailed: the node is not serving.
+            BadCommand: `timeout` is not a non-negative number.
             WrongThread: see `check_thread`.
         """
         check_thread(self.turns.reactor, "A node")
@@ -182,7 +182,7 @@ class Serving:
         return timeout
 
     def call(self, timeout: float | None, begin: Callable[[float], Deferred[T]]) -> Deferred[T]:
-        """Let `begin` do what may take `timeout`; fails as `seconds_of` raises."""
+        """Call `begin` with the timeout in seconds. Errors of `seconds_of` fail the Deferred."""
         try:
             seconds = self.seconds_of(timeout)
         except RaftError as error:
@@ -192,18 +192,19 @@ class Serving:
     def run(
         self, timeout: float | None, work: Callable[[float], Coroutine[Any, Any, T]]
     ) -> Deferred[T]:
-        """Do as `call`, for a coroutine."""
+        """Like `call`, but `work` is a coroutine function."""
         return self.call(timeout, lambda seconds: Deferred.fromCoroutine(work(seconds)))
 
 
 @define(eq=False)
 class NodeContext:
-    """What a part may know of its node. Read a field each time, and keep no copy of it.
+    """The state that a node's components share. Read a field on each use, and do not cache it.
 
     Attributes:
         server: the core.
         calls: makes every call into the state machine.
-        complaints: says once in a while what is wrong with what others send.
+        complaints: a rate-limited log for problems that could otherwise flood it, such as invalid
+            messages.
     """
 
     settings: NodeSettings
@@ -221,7 +222,7 @@ class NodeContext:
         lambda self: MachineCalls(self.replica, self.clock), takes_self=True
     )
     id: str = field(init=False, default=Factory(lambda self: self.settings.id, takes_self=True))
-    """The server's id."""
+    """The node's id."""
 
     @classmethod
     def recovered(
@@ -236,7 +237,7 @@ class NodeContext:
         network: Network,
         turns: TurnQueue,
     ) -> NodeContext:
-        """Go on from what `storage` has `found`; the replica holds the snapshot's state already."""
+        """Resume from `found`, the recovered storage. `replica` has restored the snapshot."""
         snapshot = None
         if (meta := found.snapshot) is not None:
             snapshot = (meta.index, meta.term, meta.configuration, meta.configuration_index)
@@ -259,5 +260,5 @@ class NodeContext:
 
     @property
     def identity(self) -> Identity:
-        """What this node says of itself to others."""
+        """The identity that this node presents in handshakes."""
         return self.network.identity

@@ -6,8 +6,8 @@
     result = await node.write(command)
     answer = await node.read(query)
 
-Nothing is opened before `startService`: the lock, the threads and the ports belong to
-the process that runs, not to the one that only reads its configuration.
+Nothing is opened before `startService`, so that a process can read the configuration without taking
+the lock, starting threads or binding ports.
 
 All public calls are here, and delegate to `raft.node.components`.
 """
@@ -71,17 +71,17 @@ if TYPE_CHECKING:
 _log = Logger()
 
 STOP_SECONDS = 1.0
-"""How long a stop waits for the leadership to be handed over, and then for results."""
+"""How long a stopping node waits for the leadership transfer, and then for pending results."""
 CHANGE_SECONDS = 60.0
-"""The default timeout of a change of members: a newcomer has to catch up first."""
+"""The default timeout of a membership change, in which a new member has to catch up."""
 BACKUP_SECONDS = 60.0
-"""The default timeout for the beginning of a backup."""
+"""The default timeout for starting a backup."""
 RESTORE_SECONDS = 60.0
 """The default timeout for each chunk of a restore."""
 SKIP_SECONDS = 10.0
 
 DirectoryOpener = Callable[[str, str, str], DataDirectory]
-"""Opens the data directory at a path, for a server's id and a cluster's; see `DataDirectory`."""
+"""Opens a data directory, given its path, the node id and the cluster id; see `DataDirectory`."""
 
 
 def _write_ahead_log(settings: NodeSettings, incarnation: str) -> IStorage:
@@ -94,20 +94,20 @@ def _write_ahead_log(settings: NodeSettings, incarnation: str) -> IStorage:
 
 
 class RaftService(Service):
-    """One node of a cluster: it serves its state machine to this process and to clients.
+    """One node of a cluster, which serves its state machine to this process and to clients.
 
-    Call it from the reactor's thread only. `raft.make_node` makes one from a configuration file.
+    Call it only from the reactor thread. `raft.make_node` creates one from a configuration file.
 
     Attributes:
-        settings: its configuration.
+        settings: the node's configuration.
         replica: the state machine, and how far it has applied the log.
-        peer_port: the port for other nodes, from the start on.
-        client_port: the port for clients, or None; from the start on.
-        usage: returns the resources that the process has used, for the status. `twistd raft` sets
-            it; in an application it would describe the application.
+        peer_port: the listening port for other nodes, once the node has started.
+        client_port: the listening port for clients or None, once the node has started.
+        usage: returns the process's resource usage, for the status. Only `twistd raft` sets it,
+            because in an embedded node it would describe the whole application.
         date: returns the wall clock for entries and ticks; a test may set it before the start.
         ended: fires with None after a stop, or with the exception that stopped the node. A node
-            with a diverged state still tells its status, and ends when it is stopped.
+            with a diverged state still reports its status, and ends only when it is stopped.
     """
 
     def __init__(
@@ -121,21 +121,21 @@ class RaftService(Service):
         make_storage: StorageFactory = _write_ahead_log,
         open_directory: DirectoryOpener = DataDirectory.open,
     ) -> None:
-        """Check what was given; open nothing.
+        """Validate the arguments. No files or ports are opened yet.
 
         Args:
             settings: see `NodeSettings`.
             machine: provides `raft.interfaces.IStateMachine`, in its initial state.
             reactor: the global one by default.
-            codec: for an application's own command types; by default the machine's `codec`, or
-                plain values.
-            clock: seconds that no wall clock moves. `time.monotonic` stands for the default:
-                it may stand still while the computer sleeps, and a lease would outlast its time.
-            make_storage: what to keep the log in.
-            open_directory: where the identity and the lock are.
+            codec: encodes an application's own command types. The default is the state machine's
+                `codec`, or else plain values.
+            clock: a monotonic clock, in seconds. `time.monotonic` is replaced by the default,
+                because it may stop while the host is suspended, which would prolong a lease.
+            make_storage: creates the storage for the log and the snapshots.
+            open_directory: opens the data directory, which holds the node's identity and lock.
 
         Raises:
-            BadConfiguration: the machine or the settings are wrong.
+            BadConfiguration: the state machine or the settings are invalid.
         """
         if reactor is None:
             from twisted.internet import reactor
@@ -177,70 +177,69 @@ class RaftService(Service):
         *,
         session: SessionCall | None = None,
     ) -> Deferred[Any]:
-        """Replicate and apply `command`; fires with the machine's result.
+        """Replicate and apply `command`, and fire with the state machine's result.
 
-        It has then been saved by a majority and applied here. Writes are appended in the
-        order of the calls. Cancelling before the end of this reactor turn is definite:
-        nothing is appended. Later, or if this node passes it on, the outcome is unknown,
-        and cancelling undoes nothing; in a session the number of what was cancelled counts as
-        answered.
+        By then a majority has saved the command, and this node has applied it. Writes are appended
+        in the order of the calls. If you cancel a write before the end of this reactor turn,
+        nothing is appended. If you cancel it later, or if this node forwards it, the outcome is
+        unknown and nothing is undone. In a session, the sequence number of a cancelled write counts
+        as answered.
 
         Args:
-            command: what the machine understands.
+            command: a command of the state machine.
             timeout: in seconds, 3 by default.
-            session: the command's number in a session (`open_session`): written again with
-                the same one, here or on another node, it takes effect once, and every copy has
-                the same result.
+            session: the command's sequence number in a session (see `open_session`). If the command
+                is written again with the same number, on any node, it is applied exactly once and
+                every attempt gets the same result.
 
         Raises:
             NotLeader, ElectionInProgress, Overloaded, StorageFull, NotAppended: definitely
                 not applied by this call.
             Timeout: `appended` says whether the outcome is unknown.
-            OutcomeUnknown: the leadership was lost after the append. `StaleSequence` and
-                `ResultDropped` are the kinds of it that sessions know.
-            SessionExpired: the session has ended; not applied, if this was the first try.
-            CommandError, CommandFailed, BadCommand, CommandTooLarge: refused.
+            OutcomeUnknown: leadership was lost after the append. In a session, this may also be one
+                of the subclasses `StaleSequence` and `ResultDropped`.
+            SessionExpired: the session has ended. If this was the first attempt, the command was
+                not applied.
         """
         return self._write(command, timeout, session, False)
 
     def write_once(self, command: object, timeout: float | None = None) -> Deferred[Any]:
-        """Apply `command` once, whatever happens to leaders and answers; fires with its result.
+        """Apply `command` exactly once, even across leader changes, and fire with its result.
 
-        It is written again until there is an answer or its time is over, within a session that this
-        node opens for all of these writes. They are applied in the order of the calls, unless the
-        session ends meanwhile, after an hour without a write. A node that does not lead passes them
-        on, whether or not it is set to `forward`: all members need client addresses for that.
+        The node retries the command until it is answered or times out, within a session that it
+        opens for all such writes. They are applied in the order of the calls, unless the session
+        expires in between, which happens after an hour without a write. A node that does not lead
+        forwards them regardless of the `forward` setting, so all members need client addresses.
 
         Args:
-            command: what the machine understands.
-            timeout: in seconds, for all tries together; that of `write` by default.
+            command: a command of the state machine.
+            timeout: in seconds, for all attempts together. The default is that of `write`.
 
         Raises:
             Timeout: `appended` says whether the outcome is unknown.
             OutcomeUnknown: the session ended, this node stopped, or the call was cancelled,
                 before there was an answer.
-            NotLeader: another node leads, which has no client address.
-            NodeStopped, NodeFailed: this node does not run; definitely not applied.
-            CommandError, CommandFailed, BadCommand, CommandTooLarge: refused.
+            NotLeader: another node leads, and it has no client address.
         """
         return self.serving.call(
             timeout, lambda seconds: self.components.write_once.write(command, seconds)
         )
 
     def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
-        """Apply each of `commands` as `write_once` does, in their order; not atomically.
+        """Apply each of `commands` as `write_once` does, in order but not atomically.
 
-        Nothing is written until the result is iterated with `async for`, or awaited. It gives each
-        command's result or `RaftError`, and takes commands only as fast as they are answered and
-        consumed. See `RaftClient.write_many`.
+        Nothing is written until the result is awaited, or iterated with `async for`. It yields each
+        command's result or `RaftError`, and reads commands only as fast as their results arrive and
+        are consumed. See `RaftClient.write_many`.
 
         Args:
             commands: any iterable. It runs in the reactor's thread, and must not block.
-            timeout: seconds for each command from when it is taken; that of `write` by default.
+            timeout: in seconds, for each command from the time that it is read. The default is that
+                of `write`.
 
         Raises:
-            NodeStopped, NodeFailed: this node does not run; nothing was taken.
-            BadCommand: `timeout` is no number of seconds.
+            NodeStopped, NodeFailed: this node is not running, and no command was read.
+            BadCommand: `timeout` is not a number of seconds.
         """
         seconds = self.serving.seconds_of(timeout)
         return self.components.write_once.write_many(commands, seconds)
@@ -252,16 +251,16 @@ class RaftService(Service):
         *,
         session: SessionCall | None = None,
     ) -> Deferred[Indexed]:
-        """Do as `write` does; fires with the result and the index of its entry in the log.
+        """Like `write`, but fire with the result and the log index of the command's entry.
 
-        A read with that as `min_index`, on any server, sees the write.
+        A read on any node that passes this index as `min_index` sees the write.
         """
         return self._write(command, timeout, session, True)
 
     def write_anywhere(
         self, command: object, seconds: float, session: SessionCall
     ) -> Deferred[Any]:
-        """Write here, or pass it on to the leader that is known, whatever the settings say."""
+        """Like `write`, but forward to a known leader regardless of the `forward` setting."""
         if self.components.forwarder.follows:
             return self._forward(command, seconds, session, False)
         return self.write(command, seconds, session=session)
@@ -300,28 +299,27 @@ class RaftService(Service):
     ) -> Deferred[Any]:
         """Answer `query` from applied state that is as current as `consistency` says.
 
-        Always safe to retry. Without `consistency` it is `linearizable`, and a follower
-        answers `NotLeader`, unless it is set to forward.
+        A read is always safe to retry. Without `consistency` it is `linearizable`, but a follower
+        answers `NotLeader` unless it has the `forward` setting.
 
         Args:
-            query: what the machine understands.
+            query: a query of the state machine.
             timeout: in seconds, 3 by default.
-            consistency: `linearizable` sees every write that was answered before this call,
-                by any node; a follower or learner asks the leader how far it must be, and
-                answers itself. `lease` is the same without asking anyone, on a leader whose
-                lease is valid (`Options.clock_drift_bound` is set); elsewhere it is as none.
-                `local` is whatever this node has applied. `bounded` is `local` if that is
-                no older than `max_age`; till then it waits.
-            min_index: wait until this entry is applied here: what `write_indexed` or
-                `read_indexed` told, by whichever node.
+            consistency: `linearizable` sees every write that any node acknowledged before this
+                call; a follower or learner asks the leader for a read index, and then answers
+                itself. `lease` gives the same guarantee without a round trip, on a leader with a
+                valid leader lease (`Options.clock_drift_bound` is set); otherwise it behaves like
+                the default. `local` reads whatever this node has applied. `bounded` is like
+                `local`, but waits until the state is no older than `max_age`.
+            min_index: wait until this node has applied this entry. Pass an index that
+                `write_indexed` or `read_indexed` returned on any node.
             max_age: in seconds, for `bounded`.
-            retry: wait through an election, until `timeout`. A follower then answers a read
-                without `consistency` too.
+            retry: keep retrying during an election, until `timeout`. With it, a follower also
+                answers a read that has no `consistency`.
 
         Raises:
             NotLeader, ElectionInProgress, Overloaded: try again, elsewhere or later.
-            Timeout: there was no answer in time, or no state that is new enough.
-            CommandError, CommandFailed, BadCommand, CommandTooLarge: refused.
+            Timeout: there was no answer in time, or the state did not become recent enough.
         """
         read = self._retry_read if retry else self._read
         return read(query, timeout, consistency, min_index, max_age, False)
@@ -336,7 +334,7 @@ class RaftService(Service):
         max_age: float | None = None,
         retry: bool = False,
     ) -> Deferred[Indexed]:
-        """Do as `read` does; fires with the answer, and the index and age of its state."""
+        """Like `read`, but fire with the answer and the index and age of its state."""
         read = self._retry_read if retry else self._read
         return read(query, timeout, consistency, min_index, max_age, True)
 
@@ -374,13 +372,14 @@ class RaftService(Service):
     def wait(self, query: object, timeout: float = 10.0, *, min_index: int = 0) -> Deferred[Any]:
         """Answer `query` from this node's state, once an `IWaitingStateMachine` has an answer.
 
-        After `timeout` seconds, 60 at most, it fires with the answer as it is then.
+        After `timeout` seconds, and 60 at most, it fires with the current answer instead.
 
         Raises:
-            ElectionInProgress: this node has no news from a leader, and may miss the change.
-            Overloaded: too many queries wait.
+            ElectionInProgress: this node has not heard from a leader, and could miss the change.
+            Overloaded: too many queries are waiting.
             Timeout: entry `min_index` was not applied in time.
-            Refused: and its leaves; also if the machine has no queries that wait.
+            Refused: the query was refused, possibly with a subclass, or the state machine does not
+                support waiting queries.
         """
         try:
             terms = ReadTerms("local", min_index)
@@ -394,21 +393,22 @@ class RaftService(Service):
     def open_session(
         self, timeout: float | None = None, nonce: bytes | None = None
     ) -> Deferred[OpenedSession]:
-        """Open a session; fires with its id, and with what the servers remember for it.
+        """Open a session, and fire with its id and the limits on its stored results.
 
-        Within a session a command is applied exactly once, however often and at whichever node it
+        Within a session a command is applied exactly once, however often and on whichever node it
         is written. Number the commands with a `raft.Numbering`, and give each `write` its
         `SessionCall`. It is safe to repeat this call, `keep_sessions` and `close_sessions`.
 
-        A session that nobody uses or keeps for its timeout ends, so one
-        without an answer to its opening costs nothing.
+        A session expires if it is neither used nor kept alive for its timeout, so a call whose
+        answer is lost leaks nothing.
 
         Args:
             timeout: in seconds, 3 by default.
-            nonce: 8 bytes that nobody else would draw; drawn here if there are none.
+            nonce: 8 unique random bytes. By default the node generates them.
 
         Raises:
-            Overloaded: besides queues, there are as many sessions as may be, all in use.
+            Overloaded: a queue is full, or the session limit is reached and all sessions are in
+                use.
         """
         return self.serving.call(
             timeout, lambda seconds: self.components.session_entries.open(seconds, nonce)
@@ -417,12 +417,12 @@ class RaftService(Service):
     def keep_sessions(
         self, sessions: Sequence[bytes], timeout: float | None = None
     ) -> Deferred[list[bool]]:
-        """Keep sessions alive that are not used; fires with whether each is there.
+        """Keep idle sessions alive, and fire with whether each of them exists.
 
-        At most 1,000 ids. A third of the session's timeout is a good interval.
+        Pass at most 1,000 ids. A third of the session timeout is a good interval between calls.
 
         Raises:
-            BadCommand: one of them is no session's id, or there are too many.
+            BadCommand: an id is malformed, or there are too many.
         """
         return self.serving.call(
             timeout, lambda seconds: self.components.session_entries.keep(sessions, seconds)
@@ -431,12 +431,12 @@ class RaftService(Service):
     def close_sessions(
         self, sessions: Sequence[bytes], timeout: float | None = None
     ) -> Deferred[list[bool]]:
-        """End sessions; fires with whether each was there.
+        """Close sessions, and fire with whether each of them existed.
 
-        At most 1,000 ids. What is written in them afterwards is `SessionExpired`.
+        Pass at most 1,000 ids. Later writes in these sessions fail with `SessionExpired`.
 
         Raises:
-            BadCommand: one of them is no session's id, or there are too many.
+            BadCommand: an id is malformed, or there are too many.
         """
         return self.serving.call(
             timeout, lambda seconds: self.components.session_entries.close(sessions, seconds)
@@ -453,43 +453,43 @@ class RaftService(Service):
         expected_index: int | None = None,
         force: bool = False,
     ) -> Deferred[None]:
-        """Add or update `members`; with `replace`, make them the cluster, and nobody else.
+        """Add or update `members`. With `replace`, also remove all other members.
 
-        Call it at the leader. An empty node founds a cluster of `members` and mints its id; members
-        that are empty join as soon as the leader reaches them.
+        Call it on the leader. On an empty node it bootstraps a cluster of `members` and generates
+        the cluster id. Other empty members join as soon as the leader reaches them.
 
-        Every change is one of the whole configuration, and fires once the last of its steps is
-        committed. Newcomers that are to vote are learners until they have caught up. A change can
-        fail in these ways:
+        A change always concerns the whole configuration, and the Deferred fires when its last step
+        is committed. New voters are learners until they have caught up. A change can fail in these
+        ways:
 
         - NotLeader, ElectionInProgress: this node does not lead. Nothing was done.
-        - ConfigurationInProgress: another change is under way, or the configuration is not the
+        - ConfigurationInProgress: another change is in progress, or the configuration is not the
           expected one. Nothing was done.
         - NotAppended: this node belongs to no cluster, and an index was expected. Nothing was done.
-        - BadConfiguration: the members make no cluster, or would leave it without a majority that
-          is alive. Nothing was done.
-        - ConfigurationAbandoned: a newcomer did not catch up, or too few of the voters that were
-          to be were heard. The members are those before.
-        - Superseded: another leader's entry stands in its place. The members are those before.
-        - Timeout: `appended` says whether the change is under way, and goes on.
+        - BadConfiguration: the members do not form a valid cluster, or no majority of them is
+          alive. Nothing was done.
+        - ConfigurationAbandoned: a new member did not catch up, or too few of the new voters
+          responded. The members are unchanged.
+        - Superseded: another leader's entry replaced the change. The members are unchanged.
+        - Timeout: `appended` says whether the change has begun, in which case it continues.
         - OutcomeUnknown: the node stopped, or others have changed the members since.
 
-        Cancelling forgets the caller. A change that has begun goes on.
+        Cancelling only stops the wait. A change that has begun continues.
 
         Args:
-            members: the same id updates a member. Addresses that are empty stay as they are.
-            timeout: seconds.
-            replace: remove all others.
-            expected_index: the index of the configuration from which the caller computed the
-                members (`configuration_index` in the status); another one is refused.
-            force: begin even if too few of the voters that are to be are heard.
+            members: an existing id updates that member. An empty address keeps the current one.
+            timeout: in seconds.
+            replace: remove all members that are not in `members`.
+            expected_index: refuse the change unless the current configuration has this index
+                (`configuration_index` in the status).
+            force: begin even if too few of the new voters are responding.
         """
         given = tuple(members)
 
         async def change(seconds: float) -> None:
             if self.components.changes.is_empty:
                 if expected_index:
-                    # The cluster is elsewhere: a client goes on to its leader.
+                    # This error makes a client try other nodes until it finds the cluster's leader.
                     raise NotAppended(
                         f"this node belongs to no cluster yet, so it has no configuration "
                         f"{expected_index}: ask a member"
@@ -502,26 +502,26 @@ class RaftService(Service):
         return self.serving.run(timeout, change)
 
     def add(self, member: Member, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Add a voter: a learner at first, promoted once it has caught up."""
+        """Add a voter. It joins as a learner, and is promoted once it has caught up."""
         return self.set_configuration([member], timeout)
 
     def add_learner(self, member: Member, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Add a server that gets the log and never votes, until somebody promotes it."""
+        """Add a learner, which receives the log but does not vote until it is promoted."""
         return self._edit(partial(edits.with_learner, learner=member), timeout)
 
     def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Let the learner `id` vote, once it has caught up; `NotFound` if it is no member."""
+        """Make learner `id` a voter once it has caught up, or fail with `NotFound`."""
         return self._edit(partial(edits.promoted, id=id), timeout)
 
     def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Remove the member `id`; `NotFound` if it is none.
+        """Remove the member `id`, or fail with `NotFound` if there is no such member.
 
-        A leader that removes itself hands the leadership over once that is committed.
+        A leader that removes itself transfers leadership once the removal is committed.
         """
         return self._edit(partial(edits.without, id=id), timeout)
 
     def replace(self, old: str, new: Member, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        """Add `new`, and remove `old` in the same step that makes `new` a voter."""
         return self._edit(partial(edits.replaced, old=old, new=new), timeout)
 
     def _edit(self, edit: Edit, timeout: float) -> Deferred[None]:
@@ -541,8 +541,7 @@ class RaftService(Service):
         """Fire with the leader's id as soon as this node knows one.
 
         Raises:
-            Timeout: it knew none.
-            NodeStopped, NodeFailed: the node has ended.
+            Timeout: no leader was known in time.
         """
         self.serving.check_thread()
         if self._closing is not None:
@@ -550,15 +549,15 @@ class RaftService(Service):
         return self.components.waiters.wait(self.leader, timeout, "no leader was elected")
 
     def transfer_leadership(self, target: str | None = None, timeout: float = 3.0) -> Deferred[str]:
-        """Hand the leadership to `target` (or the best voter); fires with the new leader's id.
+        """Transfer leadership to `target` or the best voter, and fire with the new leader's id.
 
         If `target` is this leader, it fires at once.
 
         Raises:
             NotLeader, ElectionInProgress: this node does not lead.
-            BadConfiguration: the target is no voter, or there is no other one.
-            NotAppended: a transfer is under way already.
-            Timeout: the target did not take over in time; this node leads on, as a rule.
+            BadConfiguration: the target is not a voter, or there is no other voter.
+            NotAppended: another transfer is in progress.
+            Timeout: the target did not take over in time. This node usually remains the leader.
         """
         self.serving.check_thread()
         return (
@@ -570,23 +569,23 @@ class RaftService(Service):
     # -- Snapshots, backups and repair ---------------------------------------------------
 
     def take_snapshot(self) -> Deferred[int]:
-        """Take a snapshot now; fires with the index up to which the log may be compacted."""
+        """Take a snapshot now, and fire with the index up to which the log may be compacted."""
         self.serving.check_thread()
         return self.components.snapshots.take() if self.serves else fail(self.not_running())
 
     def backup(self, path: str, timeout: float = BACKUP_SECONDS) -> Deferred[BackupMeta]:
-        """Save the state of this moment or later to the new file `path`; fires once it is durable.
+        """Write a backup of the current state to the new file `path`, and fire once it is durable.
 
-        The leader and followers can do that alike: whatever was answered before this call, by any
-        node, is in the backup. The node goes on serving. `timeout` is in seconds and for the
-        beginning: for the cluster to confirm how far the state must be.
+        Any node can do this, and continues to serve meanwhile. The backup contains every write that
+        any node acknowledged before this call. `timeout`, in seconds, covers only the start, at
+        which the cluster confirms how recent the state must be.
 
         Raises:
             NotLeader, ElectionInProgress, Timeout: there is no leader, or no majority.
             BadConfiguration: the file exists already.
             OSError: the file cannot be written.
             RestoreInProgress: a backup is being restored.
-            RaftError: no snapshot could be taken; the text says why.
+            RaftError: no snapshot could be taken; the message says why.
         """
         return self.serving.run(
             timeout, lambda seconds: self.components.backups.save(path, seconds)
@@ -595,23 +594,22 @@ class RaftService(Service):
     def restore(
         self, path: str, timeout: float = RESTORE_SECONDS, *, replace: bool = False
     ) -> Deferred[int]:
-        """Let the state be that of the backup `path`, on all servers; fires with the entry's index.
+        """Replace the state on all nodes with the backup `path`, and fire with the entry's index.
 
-        Only the leader can. The file is read through before anything is done. The backup then
-        travels through the log beside other writes; what was written before its last entry is
-        replaced, what comes behind that is not. All sessions of clients end. Until the last
-        entry nothing is changed, and a new leader ends the restoration: begin it anew there.
+        Call it on the leader. The whole file is verified first. The backup is then replicated
+        through the log, interleaved with other writes. Its last entry replaces the state, including
+        the effect of all earlier writes, and ends all client sessions. Nothing changes before that
+        entry. A change of leader aborts the restore, so start it again on the new leader.
 
         Args:
-            path: of a file that `backup` made, of this cluster or of another one.
-            timeout: seconds that each piece may take.
-            replace: allow it if commands have changed the state before.
+            path: a file that `backup` wrote, in this cluster or in another.
+            timeout: in seconds, for each chunk.
+            replace: allow the restore even if commands have already changed the state.
 
         Raises:
-            BadBackup: the file is damaged, or of a machine that this cluster does not run.
-            WouldReplace: there is a state already, and `replace` is not set.
-            NotLeader, ElectionInProgress, RestoreInProgress, RestoreAbandoned: nothing was changed.
-            OutcomeUnknown, Timeout: if the last entry was appended, it may be restored yet.
+            BadBackup: the file is damaged, or belongs to a state machine that this cluster does not
+                run.
+            WouldReplace: the cluster already has a state, and `replace` is not set.
             OSError: the file cannot be read.
         """
         parts = self.components
@@ -621,35 +619,35 @@ class RaftService(Service):
         )
 
     def skip(self, index: int, timeout: float = SKIP_SECONDS) -> Deferred[int]:
-        """Let no server execute the command of entry `index`, at which all of them stop.
+        """Make all nodes skip the command of entry `index`, which would otherwise stop them.
 
-        The leader can do that, if it holds its machine (`NodeSettings.hold`), as a majority
-        of the cluster should. Fires with the index of the entry that says so, once that is
-        committed; then start the nodes as usual. A caller that waits for the command, or repeats it
-        in its session, gets `CommandFailed("Skipped")`.
+        Call it on the leader, which must run with `NodeSettings.hold`, as a majority of the cluster
+        should. It fires with the index of the skip entry once that is committed. Then restart the
+        nodes without `hold`. A caller that waits for the command, or retries it in its session,
+        gets `CommandFailed("Skipped")`.
 
-        A server that has applied the command stops where it comes to know, and stays so until it
-        joins again with empty directories: see that there is none.
+        First make sure that no node has applied the command. Such a node stops when it reaches the
+        skip entry, and can only join again with empty directories.
 
         Raises:
             NotLeader, ElectionInProgress, NotAppended: nothing was done; try again.
             NotFound: the entry is not committed, or is in a snapshot.
-            Refused: it is no command, this server has applied it, or does not hold its machine.
-            Timeout, OutcomeUnknown: it may be skipped yet. Asking again does no harm.
+            Refused: the entry is not a command, this node has applied it, or this node does not run
+                with `hold`.
         """
         return self.serving.run(
             timeout, lambda seconds: self.components.skipping.skip(index, seconds)
         )
 
     def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> Deferred[bool]:
-        """Switch to the version or schema that all members run; fires with whether one was waiting.
+        """Switch to the version or schema that all members run, and fire with whether one was due.
 
-        Call it at the leader, if a member has manual upgrades (`NodeSettings.upgrades`). Afterwards
-        the former release cannot start.
+        Call it on the leader if any member has manual upgrades (`NodeSettings.upgrades`).
+        Afterwards the previous release can no longer start.
 
         Raises:
             NotLeader, ElectionInProgress: this node does not lead; ask the leader.
-            Refused: a member runs other code, or is not connected.
+            Refused: a member runs different code, or is not connected.
             Timeout: the switch may still happen; it is safe to ask again.
         """
         return self.serving.run(timeout, lambda seconds: self.components.upgrades.finalize(seconds))
@@ -658,27 +656,27 @@ class RaftService(Service):
 
     @property
     def id(self) -> str:
-        """The server's id."""
+        """The node's id."""
         return self.settings.id
 
     @property
     def failure(self) -> BaseException | None:
-        """What stopped the node, or None."""
+        """The error that stopped the node, or None."""
         return self.serving.failure
 
     @property
     def is_set_aside(self) -> bool:
-        """Whether its state has diverged: it answers what it knows of itself, and nothing else."""
+        """Whether the node's state has diverged, so that it only reports its status."""
         return isinstance(self.failure, Diverged)
 
     @property
     def serves(self) -> bool:
-        """Whether it runs, and has not failed."""
+        """Whether the node is running and has not failed."""
         return self.serving.is_on
 
     @property
     def forwards(self) -> bool:
-        """Whether writes go on to the leader: set so, and another server leads."""
+        """Whether writes are forwarded now: `forward` is set, and another node leads."""
         return self.components.forwarder.is_needed
 
     def status(self) -> dict[str, object]:
@@ -688,23 +686,22 @@ class RaftService(Service):
         return stopped_status(self.id, self.replica, self.failure)
 
     def unready(self) -> str:
-        """Return why this node does not serve clients as promised; empty if it does."""
+        """Return the reason why this node is not ready to serve clients, or "" if it is ready."""
         if self.failure is not None:
             return f"it has failed: {self.failure}"
         return str(self.status()["unready"]) if self.serves and self.running else "it does not run"
 
     @property
     def histograms(self) -> Mapping[str, Histogram]:
-        """What the node has measured since its start, by the name of the metric."""
+        """The histograms that the node has recorded since it started, by metric name."""
         return self.components.self_check.measurements.histograms if self._has_run else {}
 
     def entry(self, index: int) -> dict[str, object]:
         """Return the committed entry at `index` as a dict of plain values.
 
         Raises:
-            NotFound: it is compacted away, or not committed (yet).
-            BadCommand: it cannot be decoded.
-            NodeStopped, NodeFailed: the node does not run.
+            NotFound: the entry has been compacted or is not committed.
+            BadCommand: the entry cannot be decoded.
         """
         self.checked_seconds(None)
         return entry_at(self.context, self.turn.log, self.codec, index)
@@ -717,32 +714,32 @@ class RaftService(Service):
             return fail(error)
 
     def observe(self, observer: Observer) -> Callable[[], None]:
-        """Call `observer` with each event after it is carried out; return what ends that.
+        """Call `observer` after each event, and return a function that unsubscribes it.
 
-        Events are `RoleChanged`, `ConfigurationCommitted` and the other changes of
-        `raft.core.outputs`, and `ServingEnded`. What an observer raises is logged, and touches
-        nothing.
+        The events are `RoleChanged`, `ConfigurationCommitted`, the other changes in
+        `raft.core.outputs`, and `ServingEnded`. An exception from an observer is logged and has no
+        other effect.
         """
         return self.components.observers.add(observer)
 
     @property
     def identity(self) -> Identity:
-        """What this node says of itself to others; from the start on."""
+        """The identity that this node presents in handshakes, once it has started."""
         return self.components.network.identity
 
     @property
     def tls(self) -> NodeTls | None:
-        """Its certificates, from the start on; None without TLS."""
+        """The node's TLS state once it has started, or None without TLS."""
         return self.components.tls
 
     @property
     def context(self) -> NodeContext:
-        """What all its components share, the core among it; from the start on."""
+        """The state that the node's components share, including the core, once it has started."""
         return self.components.context
 
     @property
     def turn(self) -> Turn:
-        """What moves the core; from the start on."""
+        """The component that steps the core, once the node has started."""
         return self.components.turn
 
     # -- Start and stop ------------------------------------------------------------------
@@ -752,16 +749,17 @@ class RaftService(Service):
         super().setServiceParent(parent)  # type: ignore[no-untyped-call]
 
     def startService(self) -> None:
-        """Lock and recover the data directory, then listen and take part.
+        """Lock and recover the data directory, open the ports, and take part in the cluster.
 
         Raises:
-            RaftError: the directory is in use, damaged or another server's; a port is taken.
-            NodeStopped: it has run before. What has run keeps its state: make a new one.
+            RaftError: the directory is in use, is damaged or belongs to another node, or a port is
+                in use.
+            NodeStopped: this service has run before. It cannot be restarted, so create a new one.
         """
         if self.running:
             return
         if self._closing is not None:
-            raise NodeStopped("a node runs once; make a new RaftService")
+            raise NodeStopped("a node runs once and cannot be restarted; create a new RaftService")
         settings, parts = self.settings, self.components
         if settings.tls is not None:
             parts.tls = NodeTls(
@@ -783,7 +781,8 @@ class RaftService(Service):
             parts.abandon()
             raise
         if self.failure is not None and not self.is_set_aside:
-            # The cluster knows this server with another data directory.
+            # The node failed while starting, for example because the cluster knows it with another
+            # data directory.
             raise self.failure
         super().startService()  # type: ignore[no-untyped-call]
         self._has_run = self.serving.is_begun = True
@@ -801,7 +800,7 @@ class RaftService(Service):
                 self.components.listener.listen(settings.client_endpoint), "listen.clients"
             )
         if settings.http_endpoint:
-            # Without it, nothing pays for importing a web server.
+            # Imported here so that a node without HTTP does not pay for loading a web server.
             from raft.ops.http import HttpServer
 
             self.ops = HttpServer(self, self.reactor, self._api() if settings.http_api else None)
@@ -826,7 +825,7 @@ class RaftService(Service):
         self.components.network.identity = evolve(self.identity, address=address)
 
     def stopService(self) -> Deferred[None]:
-        """Hand over the leadership, answer everybody, close everything; fires when done."""
+        """Transfer leadership, answer pending requests and close everything. Fires when done."""
         self.serving.check_thread()
         if self._has_run and self._stopping is None:
             super().stopService()  # type: ignore[no-untyped-call]
@@ -848,11 +847,15 @@ class RaftService(Service):
             try:
                 await self.components.transfer_leadership(None, STOP_SECONDS, transfer_targets)
             except RaftError as error:
-                _log.info("{id} stops without a successor: {error}", id=self.id, error=error)
+                _log.info(
+                    "{id} is stopping without transferring leadership: {error}",
+                    id=self.id,
+                    error=error,
+                )
         if self.components.turns.is_open:
             with suppress(RaftError):
                 await self.components.waiters.wait(
-                    self.components.has_answered, STOP_SECONDS, "answers are missing"
+                    self.components.has_answered, STOP_SECONDS, "some writes are still unanswered"
                 )
         await self._close_ops()
         await self._close()
@@ -860,7 +863,7 @@ class RaftService(Service):
         self._end(None if self.is_set_aside else self.failure)
 
     def _close_ops(self) -> Deferred[None]:
-        """Close the HTTP server, which stays open when the node fails, to say so."""
+        """Close the HTTP server. It stays open after a failure so that it can report that."""
         server, self.ops = self.ops, None
         return server.stop() if server else succeed(None)
 
@@ -873,7 +876,7 @@ class RaftService(Service):
         return following(self._closing)
 
     def _failed(self, error: BaseException) -> None:
-        """The node is ill: stop serving and say why; the process may live on."""
+        """Stop serving because of a fatal error, and log it. The process may keep running."""
         if isinstance(error, MemoryError):
             error = out_of_memory()
         self.components.serving.failure = error
@@ -886,7 +889,7 @@ class RaftService(Service):
         self.components.observers.tell(ServingEnded(error))
 
     def _set_aside(self, found: DivergenceFound) -> None:
-        """This server's state has diverged: mark its directory, and serve no more [sc-SM4]."""
+        """Handle a diverged state: mark the data directory, and stop serving [sc-SM4]."""
         self.components.network.flush()
         ours, theirs = f"{found.value:016x}", f"{found.majority_value:016x}"
         _log.critical(
@@ -907,7 +910,7 @@ class RaftService(Service):
                     Divergence(*where, ours, theirs, found.majority)
                 )
         except RaftError as error:
-            # It stops all the same; started again, it is compared again.
+            # The node stops anyway. After a restart its digest is compared again.
             _log.critical("{id} cannot be marked as diverged: {error}", id=self.id, error=error)
         self.turn.fail(Diverged(found.index, found.is_exact))
 
@@ -920,25 +923,25 @@ class RaftService(Service):
     # -- Low-level calls, which applications do not need ---------------------------------
 
     def not_running(self) -> RaftError:
-        """Return why nothing is served."""
+        """Return the error that callers get while the node is not serving."""
         return self.serving.refusal()
 
     def checked_seconds(self, timeout: float | None) -> float:
-        """Return the time that a call may take; raise if there can be none."""
+        """Return a call's timeout in seconds. Raise if it is invalid or the node is stopped."""
         return self.serving.seconds_of(timeout)
 
     def park(self, batch: ReadBatch) -> None:
-        """Take an encoded query that waits."""
+        """Accept an encoded query that waits until the state machine has an answer."""
         self.components.park(batch)
 
     def read_batch(self, batch: ReadBatch) -> None:
-        """Take encoded queries."""
+        """Accept a batch of encoded queries."""
         self.components.read_batch(batch)
 
     def note_peers(self, peers: PeerStartHistories) -> None:
-        """Note durably what was seen of other servers' starts."""
+        """Durably record the start histories of the peers."""
         self.components.note_peers(peers)
 
     def take_cluster_id(self, cluster_id: str) -> None:
-        """Belong to `cluster_id` from here on, durably."""
+        """Adopt `cluster_id` as the id of this node's cluster, and record it durably."""
         self.components.take_cluster_id(cluster_id)

@@ -1,4 +1,4 @@
-"""What one node is told: by a file, an application or a test."""
+"""The settings of one node, which come from a configuration file, an application or a test."""
 
 from __future__ import annotations
 
@@ -22,46 +22,49 @@ from raft.transport.peer.network import PeerLimits
 from raft.transport.server.listener import ClientLimits
 
 OLDEST_TWISTED: Final = (24, 11)
-"""Older ones lack fixes for their web server, and TLS is not tested with them."""
+"""Older versions lack fixes to the web server, and TLS is not tested with them."""
 
 
 @frozen
 class NodeSettings:
-    """What one node is told; times in seconds, sizes in bytes.
+    """The settings of one node. Times are in seconds, and sizes in bytes.
 
     Attributes:
-        id: the server's id within its cluster.
-        data_directory: where its log, snapshots and identity live.
-        peer_endpoint: listens for other servers, an endpoint string (port 0 chooses one).
-        client_endpoint: listens for clients, or empty: then only this process can call.
-        http_endpoint: answers health, status and metrics (`raft.ops`), or empty for none.
-        peer_address: where other servers dial this one; found out if it is empty and
-            the endpoint names a host.
-        first_members: the first configuration, the same on every first member; empty for a
-            node that waits for `set_configuration` or for a leader.
-        cluster_id: of the cluster that `first_members` found; required with them.
-        forward: pass clients' writes on to the leader instead of naming it.
-        allow_plaintext: listen without TLS on more than loopback and Unix sockets.
-        timeout_seconds: of `write` and `read` if a call names none.
-        hold: vote and replicate, and let the machine apply nothing: while an entry is skipped at
-            which every server stops (`RaftService.skip`).
-        repair: let a log that is found damaged at the start be repaired by the other servers.
-        session_limits: what the sessions of the cluster are bounded by while this node leads,
-            from the next session on that is opened.
-        tls: the files of mutual TLS for peers and clients, or None. `allow_plaintext` then lets
-            plaintext in beside it, with all rights.
-        keys: encrypt the log, the snapshots and the backups that this node writes.
-        cluster_name: what people call the cluster.
-        reports: take figures once a second, and exchange them with the other members. Without it
-            histograms stay empty, and a slow leader does not hand over.
-        slow_disk_seconds: a leader hands over if its syncs keep taking longer. None for half an
-            election timeout, 0 for never.
-        slow_reactor_seconds: the same if its process keeps standing still for longer.
-        http_hosts: more names and addresses under which `http_endpoint` answers, for probes and
-            proxies. `*.example.com` stands for any first label, and `*` for every host.
-        http_api: take writes and reads as JSON at `http_endpoint`.
-        upgrades: with `manual` on any member, a new version or schema comes into force only by
-            `RaftService.finalize_upgrade`. Until then the former release can start again.
+        id: the node's id within its cluster.
+        data_directory: the directory for the node's log, snapshots and identity.
+        peer_endpoint: the endpoint string on which to listen for other nodes. Port 0 picks a free
+            port.
+        client_endpoint: the endpoint for clients. If it is empty, only this process can make
+            requests.
+        http_endpoint: the endpoint for health, status and metrics (`raft.ops`), or empty for none.
+        peer_address: the address at which other nodes reach this one. If it is empty, it is derived
+            from `peer_endpoint`, provided that this names a host.
+        first_members: the initial configuration, which must be the same on all of its members.
+            Leave it empty for a node that waits for `set_configuration` or for a leader to add it.
+        cluster_id: the id of the cluster that `first_members` bootstrap. It is required with them.
+        forward: forward clients' writes to the leader instead of redirecting the clients.
+        allow_plaintext: allow listening without TLS on addresses other than loopback and Unix
+            sockets.
+        timeout_seconds: the default timeout of `write` and `read`.
+        hold: vote and replicate, but apply nothing. Use it to skip an entry that stops every node
+            (`RaftService.skip`).
+        repair: if the log is found damaged at the start, repair it from the other nodes.
+        session_limits: the limits for all sessions of the cluster. They take effect when this node,
+            as leader, opens a session.
+        tls: the credentials for mutual TLS with peers and clients, or None. If `allow_plaintext` is
+            also set, plaintext connections are accepted too, and have all rights.
+        keys: the keys that encrypt the log, the snapshots and the backups that this node writes.
+        cluster_name: a human-readable name for the cluster.
+        reports: take measurements once per second, and exchange them with the other members.
+            Without this, histograms stay empty, and a slow leader does not transfer leadership.
+        slow_disk_seconds: the leader transfers leadership if its fsyncs keep taking longer than
+            this. None means half an election timeout, and 0 means never.
+        slow_reactor_seconds: the same threshold for stalls of the leader's process.
+        http_hosts: additional host names and addresses that `http_endpoint` accepts, for probes and
+            proxies. `*.example.com` matches any first label, and `*` matches every host.
+        http_api: accept writes and reads as JSON at `http_endpoint`.
+        upgrades: if any member has `manual`, a new version or schema takes effect only through
+            `RaftService.finalize_upgrade`. Until then the previous release can be started again.
     """
 
     id: str
@@ -94,10 +97,10 @@ class NodeSettings:
 
 
 def check_settings(settings: NodeSettings) -> None:
-    """Refuse what a node could not start with.
+    """Check that a node can start with `settings`.
 
     Raises:
-        BadConfiguration: says what is wrong, and what would be right.
+        BadConfiguration: a setting is invalid. The message names it and the remedy.
     """
     if (twisted.version.major, twisted.version.minor) < OLDEST_TWISTED:  # type: ignore[attr-defined]
         raise BadConfiguration(
@@ -130,7 +133,7 @@ def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:
     address = parse_listen(endpoint)
     if settings.tls is not None:
         if address.kind not in ("tcp", "tcp6", "unix", "systemd"):
-            raise BadConfiguration(f"{endpoint!r} does not go with [tls]; write tcp:PORT")
+            raise BadConfiguration(f"{endpoint!r} cannot be combined with [tls]; write tcp:PORT")
     elif not settings.allow_plaintext:
         if address.is_encrypted and (settings.http_api or endpoint != settings.http_endpoint):
             raise BadConfiguration(f"{endpoint!r} {UNCHECKED_TLS}")
@@ -138,9 +141,10 @@ def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:
 
 
 def peer_limits() -> PeerLimits:
-    """Return limits under which every message passes that a node may have to send.
+    """Return peer limits that admit every message that a node may have to send.
 
-    One command may have to travel by itself, and another member's file may allow larger ones.
+    A message must hold at least one command, and another member may be configured to allow larger
+    commands than this node.
     """
     limits = PeerLimits()
     message_bytes = LARGEST_COMMAND_BYTES + (1 << 20)
@@ -148,7 +152,7 @@ def peer_limits() -> PeerLimits:
 
 
 def client_limits(settings: NodeSettings, command_bytes: int) -> ClientLimits:
-    """Return limits under which a client's question may hold a command of `command_bytes`."""
+    """Return client limits under which a request can hold a command of `command_bytes`."""
     limits = settings.client_limits
-    # A question holds at most one command of the largest size, and what is around it.
+    # A request holds at most one command of the maximum size, plus the fields around it.
     return evolve(limits, box_bytes=max(limits.box_bytes, command_bytes + (64 << 10)))

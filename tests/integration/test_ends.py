@@ -96,7 +96,7 @@ async def test_a_leader_that_is_told_to_end_hands_over_first(shared: ProcessClus
     assert node.exit_code == -signal.SIGTERM
     told = node.log[before:]
     assert "Traceback" not in told
-    assert "without a successor" not in told
+    assert "without transferring leadership" not in told
     assert f"{leader} is follower" in told
     successor = await shared.wait_for_leader(other_than=leader)
     assert f"{successor} is leader" in shared.node(successor).log

@@ -36,7 +36,7 @@ async def test_a_rolling_restart_is_hardly_noticed(
         leader = await cluster.wait_for_leader()
         start = len(cluster.node(id).log)
         assert await terminate(cluster, id) == -15
-        assert "without a successor" not in cluster.node(id).log[start:]
+        assert "without transferring leadership" not in cluster.node(id).log[start:]
         if id == leader:
             await cluster.wait_for_leader(other_than=id)
         await load.progress()

@@ -99,8 +99,8 @@ def wiped(cluster, id):
 
 def blocked_client_port(cluster, id):
     number = int(f"710{id[1:]}")
-    port = cluster._room.ports.pop(number)
-    return lambda: cluster._room.ports.update({number: port})
+    port = cluster._network.ports.pop(number)
+    return lambda: cluster._network.ports.update({number: port})
 
 
 def refused_certificate(cluster, id):

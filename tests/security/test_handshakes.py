@@ -269,5 +269,5 @@ async def test_a_unix_socket_is_private_and_needs_no_certificate(nodes):
 def test_an_ssl_endpoint_does_not_pass_for_mutual_tls(nodes):
     with pytest.raises(BadConfiguration, match=r"does not require a certificate.*\[tls\]"):
         nodes.start("a", tls=None, client_endpoint="ssl:0:interface=127.0.0.1")
-    with pytest.raises(BadConfiguration, match="does not go with"):
+    with pytest.raises(BadConfiguration, match="cannot be combined with"):
         nodes.start("a", http_endpoint="ssl:0:interface=127.0.0.1")

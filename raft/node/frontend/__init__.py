@@ -1,5 +1,6 @@
-"""Calls of this process and of clients: they become requests, or go on to the leader.
+"""The entry points for requests from this process and from clients.
 
-In come commands, queries and sessions; out go answers, packed for the wire or as values. Nothing
-here touches the log or the machine.
+Commands, queries and session requests become pending batches, or are forwarded to the leader. Their
+answers are returned as values, or packed for the wire. Nothing here writes to the log or applies
+commands.
 """

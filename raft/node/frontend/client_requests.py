@@ -1,4 +1,4 @@
-"""Boxes of encoded commands and queries in, packed results out."""
+"""Turns clients' boxes of encoded commands and queries into batches, and packs the results."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from raft.numbering import SessionCall
 
 
 def packing(answer: StatedAnswer) -> Callable[[list[Outcome] | RaftError], None]:
-    """Return what takes a batch's outcomes and gives `answer` their packed form."""
+    """Return a callback that packs a batch's outcomes and passes them to `answer`."""
 
     def packed(result: list[Outcome] | RaftError) -> None:
         answer(result if isinstance(result, RaftError) else pack_outcomes(result))
@@ -34,10 +34,10 @@ def packing(answer: StatedAnswer) -> Callable[[list[Outcome] | RaftError], None]
     return packed
 
 
-def _stating(
+def _packing_with_index(
     answer: StatedAnswer, batches: list[Batch]
 ) -> Callable[[list[Outcome] | RaftError], None]:
-    """Return what gives `answer` the packed outcomes, with the index of the last command."""
+    """Like `packing`, but the callback also reports the log index of the last command."""
 
     def stated(result: list[Outcome] | RaftError) -> None:
         end = max(batch.end for batch in batches)
@@ -52,19 +52,19 @@ def _stating(
 def _numbered(
     commands: list[bytes], refused: dict[int, Outcome], session: SessionCall
 ) -> list[bytes]:
-    """Return the payloads of those commands that are not refused; each keeps its number."""
+    """Return the session payloads of the commands that are not refused, keeping their numbers."""
     payloads = session_payloads(session.id, session.sequence, session.low_mark, commands)
     if not refused:
         return payloads
     return [payload for at, payload in enumerate(payloads) if at not in refused]
 
 
-def places_of(
+def ranges_of(
     parts: list[list[bytes]], count: int, refused: dict[int, Outcome], session: SessionCall
 ) -> Iterator[SequenceRange]:
-    """Yield the place of each part of a box of `count` commands in `session`.
+    """Yield the sequence range of each part of a box of `count` commands in `session`.
 
-    Numbers of commands that are refused belong to the part before them, or to the first one.
+    The number of a refused command belongs to the part before it, or else to the first part.
     """
     accepted = [at for at in range(count) if at not in refused] if refused else range(count)
     begin = reached = 0
@@ -80,11 +80,12 @@ def places_of(
 
 @define(eq=False)
 class ClientRequests:
-    """Takes what clients write and read.
+    """Validates clients' writes and reads, and queues or forwards them.
 
     Attributes:
-        take: takes queries, or refuses them if this node may not answer.
-        only_queues: tells whether a command may wait for the next one; None if none may.
+        take: accepts a batch of queries, or refuses it if this node may not answer it.
+        only_queues: returns whether a command may be delayed until the next one. It is None if no
+            command may be.
     """
 
     context: NodeContext
@@ -97,10 +98,10 @@ class ClientRequests:
     _writes: JoinedWrites = field(init=False)
     _reads: JoinedReads = field(init=False)
     _withheld: WithheldResults = field(init=False)
-    """How often clients have asked for the leader."""
+    """The results that did not fit into their response, kept for the clients' retries."""
 
     def __attrs_post_init__(self) -> None:
-        """Join what comes alone."""
+        """Create the components that batch single requests and keep oversized results."""
         self._writes = JoinedWrites(self.context, self.pending)
         self._reads = JoinedReads(self.context, self.pending, self.take)
         self._withheld = WithheldResults(self.context.clock)
@@ -114,14 +115,14 @@ class ClientRequests:
         session: SessionCall | None = None,
         caller: NamedCaller | None = None,
     ) -> None:
-        """Check, then append; or pass on to the leader if this node is set to forward."""
+        """Validate and queue commands, or forward them to the leader if `forward` is set."""
         if not self.serving.is_on:
             raise NodeStopped()
         if self._withheld.kept and self._answers_retry(session, len(commands), answer):
             return
         overloaded = self.pending.backlog.refusal(timeout_seconds, len(commands))
         if overloaded is not None:
-            # Before anything is spent on the commands: there are many of these.
+            # Refuse before any work is done, because an overload causes many refusals.
             raise overloaded
         check = self.codec.check if caller is None else caller.check
         forwards = self.forwarder.is_needed
@@ -132,16 +133,17 @@ class ClientRequests:
         deadline = self.context.clock() + timeout_seconds
         accepted, refused = checked(commands, check)
         if forwards and (session is not None or (accepted and (caller or not refused))):
-            # The leader must hear of all numbers of a session, of bad commands too.
+            # The leader must see every sequence number of a session, even those of invalid
+            # commands.
             self.forwarder.write_batch(
                 commands, timeout_seconds, answer, with_index, session, caller
             )
         elif not accepted:
             packing(answer)([refused[at] for at in sorted(refused)])
             if session is not None:
-                # The numbers count as answered: what follows them has its turn all the same.
-                places = places_of([[]], len(commands), refused, session)
-                self._write_in_session([Batch([], deadline, nobody)], places)
+                # Queue an empty batch for these numbers, so that later ones are still in order.
+                ranges = ranges_of([[]], len(commands), refused, session)
+                self._write_in_session([Batch([], deadline, nobody)], ranges)
         else:
             self._append(commands, accepted, refused, deadline, answer, with_index, session)
 
@@ -157,31 +159,33 @@ class ClientRequests:
     ) -> None:
         """Write the accepted commands of a box, in parts that share one answer."""
         batches: list[Batch] = []
-        tell = _stating(answer, batches) if with_index else packing(answer)
+        notify = _packing_with_index(answer, batches) if with_index else packing(answer)
         if session is not None:
             accepted = _numbered(commands, refused, session)
-            tell = partial(self._withheld.answer, session, tell) if len(commands) > 1 else tell
+            notify = (
+                partial(self._withheld.answer, session, notify) if len(commands) > 1 else notify
+            )
         parts = list(parts_of(accepted))
-        # All parts are known before the first can be answered.
-        batches += map(Batch, parts, repeat(deadline), gathered(tell, refused, parts))
+        # Register all parts before queueing any, because a part may be answered immediately.
+        batches += map(Batch, parts, repeat(deadline), gathered(notify, refused, parts))
         if session is None:
             for batch in batches:
                 self.pending.write(batch)
         else:
             if self.only_queues is not None and len(commands) == 1:
                 batches[0].lingers = self.only_queues(commands[0])
-            places = places_of(parts, len(commands), refused, session)
-            self._write_in_session(batches, places)
+            ranges = ranges_of(parts, len(commands), refused, session)
+            self._write_in_session(batches, ranges)
 
     def _answers_retry(self, session: SessionCall | None, count: int, answer: StatedAnswer) -> bool:
-        """Answer a request for results that an earlier answer had no room for, if it is one."""
+        """Answer a retry from the withheld results, and return whether that was possible."""
         outcomes = None if session is None else self._withheld.retried(session, count)
         if outcomes is not None:
             answer(Stated(pack_outcomes(outcomes), self.context.replica.last_applied))
         return outcomes is not None
 
     def _passes(self, payload: bytes, answer: StatedAnswer, check: Callable[[bytes], None]) -> bool:
-        """Tell whether the one item of a box may be taken; `answer` hears why not."""
+        """Return whether the only item of a box is valid. If not, pass the error to `answer`."""
         try:
             check(payload)
         except RaftError as error:
@@ -189,13 +193,13 @@ class ClientRequests:
             return False
         return True
 
-    def _write_in_session(self, batches: list[Batch], places: Iterable[SequenceRange]) -> None:
-        """Write the parts of a box in their order; behind one that is refused none goes."""
+    def _write_in_session(self, batches: list[Batch], ranges: Iterable[SequenceRange]) -> None:
+        """Queue the parts of a box in order. Once one is refused, refuse all later ones."""
         refused = False
-        for batch, sequence_range in zip(batches, places, strict=True):
+        for batch, sequence_range in zip(batches, ranges, strict=True):
             batch.kind, batch.sequence_range = Kind.SESSION_COMMAND, sequence_range
             if refused:
-                batch.finish(NotAppended("what comes before it was refused"))
+                batch.finish(NotAppended("an earlier command of the same session was refused"))
             else:
                 self.pending.write(batch)
                 refused = batch.answered
@@ -203,7 +207,7 @@ class ClientRequests:
     def read_batch(
         self, queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
     ) -> None:
-        """Answer from a state as `terms` say, and tell which it was."""
+        """Answer queries with the consistency in `terms`, and report the state's index and age."""
         if not self.serving.is_on:
             raise NodeStopped()
         if len(queries) == 1 and terms is PLAIN_TERMS:
@@ -216,20 +220,20 @@ class ClientRequests:
             packing(answer)([refused[at] for at in sorted(refused)])
             return
 
-        def tell(result: list[Outcome] | RaftError) -> None:
+        def notify(result: list[Outcome] | RaftError) -> None:
             if isinstance(result, RaftError):
                 answer(result)
             else:
                 packed = pack_outcomes(result, TOO_LARGE)
                 answer(Stated(packed, batch.index, batch.age_seconds))
 
-        (take,) = gathered(tell, refused, [accepted])
+        (take,) = gathered(notify, refused, [accepted])
         batch = ReadBatch(accepted, deadline, take, terms, caller=answer)
         self.take(batch)
 
 
 PART_BYTES = 1 << 20
-"""Commands of one part: followers get them in messages of this order, however uneven they are."""
+"""The maximum size of one part of a box, which bounds the size of messages to followers."""
 
 
 def checked(
@@ -273,7 +277,7 @@ def parts_of(payloads: list[bytes]) -> Iterator[list[bytes]]:
 def gathered(
     answer: Answered, refused: dict[int, Outcome], parts: list[list[bytes]]
 ) -> list[Answered]:
-    """Return what takes the result of each part, so that `answer` gets one for all of them."""
+    """Return a callback for each part, which together give `answer` one combined result."""
     if len(parts) == 1 and not refused:
         return [answer]
     collector = OutcomeCollector(answer, refused)

@@ -1,4 +1,4 @@
-"""What a node offers to its clients: each call is passed on to the part that does it."""
+"""The node interface for the client listener, which delegates each call to a component."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ class NodeApi(Protocol):
         """Return the committed entry at `index` as a dict of plain values."""
 
     def take_snapshot(self) -> Deferred[int]:
-        """Take a snapshot; fires with its last index."""
+        """Take a snapshot, and fire with its last index."""
 
     def transfer_leadership(self, target: str | None, timeout: float) -> Deferred[str]:
-        """Transfer the leadership; fires with the new leader's id."""
+        """Transfer leadership, and fire with the new leader's id."""
 
     def skip(self, index: int, timeout: float) -> Deferred[int]:
-        """Let no server execute the command of an entry."""
+        """Make all nodes skip the command of entry `index`."""
 
     def finalize_upgrade(self, timeout: float) -> Deferred[bool]:
         """Switch to the new version or schema."""
@@ -71,13 +71,13 @@ class NodeApi(Protocol):
         expected_index: int | None,
         force: bool,
     ) -> Deferred[None]:
-        """Add or update `members`, or make them the cluster."""
+        """Add or update `members`. With `replace`, also remove all other members."""
 
 
 @implementer(IClientService, IRescueService, IUpgradeService, IWaitService)
 @define(eq=False)
 class ClientService:
-    """Stands between the client listener and one node."""
+    """Implements the service interfaces of the client listener for one node."""
 
     requests: ClientRequests
     node: NodeApi
@@ -86,10 +86,10 @@ class ClientService:
     restorations: Restorations
     park: Callable[[ReadBatch], None]
     querying: Callable[[], list[str]] = list
-    """Returns the members that are in a slow query."""
+    """Returns the members that are busy with a slow query."""
 
     def on_behalf_of(self, name: Principal, tls: NodeTls) -> ClientService:
-        """Return the same service for a client with a proven name."""
+        """Return a variant of this service that authorizes requests for the client `name`."""
         requests = self.requests
         caller = NamedCaller(name, tls, requests.codec, requests.context.calls)
         return NamedService(**asdict(self, recurse=False), caller=caller)
@@ -114,9 +114,9 @@ class ClientService:
     def wait_for(
         self, query: bytes, timeout_seconds: float, min_index: int, answer: StatedAnswer
     ) -> None:
-        """Answer a query when the machine has an answer."""
+        """Answer a query once the state machine has an answer to it."""
 
-        def tell(result: list[Outcome] | RaftError) -> None:
+        def notify(result: list[Outcome] | RaftError) -> None:
             if isinstance(result, RaftError):
                 answer(result)
             else:
@@ -124,7 +124,7 @@ class ClientService:
 
         deadline = self.requests.context.clock() + timeout_seconds
         terms = ReadTerms("local", min_index) if min_index else PLAIN_TERMS
-        batch = ReadBatch([query], deadline, tell, terms)
+        batch = ReadBatch([query], deadline, notify, terms)
         self.park(batch)
 
     def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
@@ -150,9 +150,9 @@ class ClientService:
     def leader(self) -> tuple[str, str, list[str], list[str], bool]:
         """See `IClientService`.
 
-        A server that was removed names the address of a member, and no leader. A leader that is no
-        member of what has come here so far has no address for the client: it is better off with the
-        word of another node.
+        A node that has been removed returns no leader, but the address of a member. It does the
+        same if the leader is not in the configuration that it has received so far, because it then
+        has no address for the leader, and the client should ask another node.
         """
         leader, server = self.node.leader(), self.requests.context.server
         members = [each.client_address for each in server.configuration.members]
@@ -169,7 +169,7 @@ class ClientService:
         expected_index: int | None = None,
         force: bool = False,
     ) -> Deferred[None]:
-        """Add or update `members`, or make them the cluster."""
+        """Add or update `members`. With `replace`, also remove all other members."""
         return self.node.set_configuration(
             members, timeout_seconds, replace=replace, expected_index=expected_index, force=force
         )
@@ -179,7 +179,7 @@ class ClientService:
         return self.node.entry(index)
 
     def transfer_leadership(self, target: str | None, timeout_seconds: float) -> Deferred[str]:
-        """Hand the leadership on."""
+        """Transfer leadership, and fire with the new leader's id."""
         return self.node.transfer_leadership(target, timeout_seconds)
 
     def take_snapshot(self) -> Deferred[int]:
@@ -187,7 +187,7 @@ class ClientService:
         return self.node.take_snapshot()
 
     def skip(self, index: int, timeout_seconds: float) -> Deferred[int]:
-        """Let no server execute the command of an entry."""
+        """Make all nodes skip the command of entry `index`."""
         return self.node.skip(index, timeout_seconds)
 
     def finalize_upgrade(self, timeout_seconds: float) -> Deferred[bool]:
@@ -199,35 +199,38 @@ class ClientService:
         return Deferred.fromCoroutine(self.backups.begin(timeout_seconds))
 
     def backup_piece(self, name: str, number: int) -> Deferred[bytes]:
-        """Return a piece of a backup."""
+        """Fire with chunk `number` of the backup `name`."""
         return Deferred.fromCoroutine(self.backups.chunk(name, number))
 
     def end_backup(self, name: str) -> None:
-        """Forget a backup."""
+        """Release the backup `name`, which the client no longer reads."""
         self.backups.end(name)
 
     def begin_restore(self, id: bytes, meta: bytes, replace: bool) -> None:
-        """Take the pieces of a backup from here on."""
+        """Begin a restore, so that the chunks of its backup are accepted."""
         self.restorations.begin(id, meta, replace)
 
     def restore_piece(
         self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float
     ) -> Deferred[None]:
-        """Append a piece of a backup."""
+        """Append a chunk of the backup that is being restored."""
         piecewise = self.restorations.chunk(id, offset, chunk, timeout_seconds)
         return Deferred.fromCoroutine(piecewise)
 
     def end_restore(
         self, id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float
     ) -> Deferred[int]:
-        """Let a backup replace the state."""
+        """Finish a restore: append the entry that replaces the state with the backup."""
         ending = self.restorations.end(id, size_bytes, digest, timeout_seconds)
         return Deferred.fromCoroutine(ending)
 
 
 @define(eq=False)
 class NamedService(ClientService):
-    """Keeps a client to its own sessions, and names it in what is passed on to the leader."""
+    """The service for an authenticated client, which may use only its own sessions.
+
+    Requests that are forwarded to the leader carry the client's name.
+    """
 
     caller: NamedCaller = field(kw_only=True)
 
@@ -246,7 +249,7 @@ class NamedService(ClientService):
         self.requests.write_batch(commands, timeout_seconds, answer, with_index, session, caller)
 
     def open_session(self, nonce: bytes, timeout_seconds: float) -> Deferred[OpenedSession]:
-        """Open a session that is the caller's."""
+        """Open a session that belongs to the caller."""
         entries, marked = self.sessions, self.caller.marked(nonce)
         return self.requests.serving.call(
             timeout_seconds, lambda seconds: entries.open(seconds, marked, caller=self.caller)

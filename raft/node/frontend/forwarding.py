@@ -1,4 +1,4 @@
-"""Passing on to the leader what only it can write, for nodes that are set to do so."""
+"""Forwards writes and session requests from a follower to the leader."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raft.transport.overload import is_too_much
 from raft.transport.tls.node_side import NodeTls
 
 HOP_SECONDS = 0.05
-"""What each hop takes off the time-out: two nodes that each think the other leads end soon."""
+"""Each hop reduces the timeout by this much, so that a forwarding loop ends quickly."""
 DIAL_SECONDS = 2.0
 
 
@@ -32,10 +32,10 @@ T = TypeVar("T")
 
 @define(eq=False)
 class Forwarded:
-    """A question on its way to another node.
+    """A request that is being forwarded to the leader.
 
-    `ask` asks it over a connection, and is told how many milliseconds are left; `refuse` takes the
-    error if it cannot be asked. `deadline` is in monotonic seconds.
+    `ask` sends it over a connection, given the milliseconds that are left. `refuse` is called with
+    the error if it cannot be sent. `deadline` is in monotonic seconds.
     """
 
     size_bytes: int
@@ -48,12 +48,12 @@ class Forwarded:
 
 @define(eq=False)
 class Forwarder:
-    """One connection to the present leader's client address, made when it is needed.
+    """Forwards requests over one connection to the leader's client port, opened on demand.
 
     Attributes:
-        client_address: returns where clients reach a member, or nothing.
-        tls: the node's. With it each question names its caller, or else this node.
-        failed_dials: how often it could not connect to the leader.
+        client_address: returns a member's client address, or "" if it has none.
+        tls: the node's TLS state. With TLS, each request names its caller, or else this node.
+        failed_dials: the number of failed attempts to connect to the leader.
     """
 
     context: NodeContext
@@ -67,23 +67,23 @@ class Forwarder:
 
     @property
     def follows(self) -> bool:
-        """Whether this node knows another server that leads."""
+        """Whether another node is known to be the leader."""
         leader = self.context.server.leader_id
         return leader is not None and leader != self.context.id
 
     @property
     def is_needed(self) -> bool:
-        """Whether writes go on to the leader: set so, and another server leads."""
+        """Whether writes must be forwarded: `forward` is set, and another node leads."""
         return self.context.settings.forward and self.follows
 
     @property
     def is_idle(self) -> bool:
-        """Whether no question waits for the leader's answer."""
+        """Whether no request is waiting for the leader's answer."""
         return not self._waiting and not (self._connection and self._connection.outstanding)
 
     @property
     def leader_address(self) -> str:
-        """The leader's client address, or nothing if it is not known."""
+        """The leader's client address, or "" if it is not known."""
         leader = self.context.server.leader_id
         return self.client_address(leader) if leader else ""
 
@@ -96,7 +96,7 @@ class Forwarder:
         session: SessionCall | None = None,
         caller: NamedCaller | None = None,
     ) -> None:
-        """Write through the leader; whatever it answers is the answer."""
+        """Forward commands to the leader, and pass its response to `answer`."""
 
         def ask(connection: ClientConnection, timeout_ms: int) -> None:
             connection.write_batch(commands, timeout_ms, with_index, session).addCallbacks(
@@ -112,7 +112,7 @@ class Forwarder:
         ask: Callable[[ClientConnection, int], Deferred[T]],
         caller: NamedCaller | None = None,
     ) -> Deferred[T]:
-        """Let `ask` ask the leader; fires, or fails, with its answer."""
+        """Call `ask` with a connection to the leader, and fire or fail with its result."""
         asked: Deferred[T] = Deferred()
 
         def asking(connection: ClientConnection, timeout_ms: int) -> None:
@@ -122,7 +122,7 @@ class Forwarder:
             )
 
         def refuse(error: RaftError) -> None:
-            # A caller that cancelled has its answer.
+            # The Deferred has already fired if the caller cancelled it.
             if not asked.called:
                 asked.errback(error)
 
@@ -139,7 +139,7 @@ class Forwarder:
     ) -> None:
         left, address = timeout_seconds - HOP_SECONDS, self.leader_address
         if not address or left <= 0:
-            refuse(NotAppended("the leader cannot be reached from here in time"))
+            refuse(NotAppended("this node cannot forward the request to the leader in time"))
             return
         if address != self._address:
             self.close()
@@ -152,7 +152,7 @@ class Forwarder:
             size_bytes,
             self.context.settings.bounds.forwarded_bytes,
         ):
-            refuse(Overloaded("the connection with the leader is not made yet"))
+            refuse(Overloaded("too many writes are waiting for the connection to the leader"))
         else:
             self._wait(request, left)
 
@@ -161,14 +161,14 @@ class Forwarder:
         self._waiting.append(request)
         if self._dialling is None:
             dialled = dial(self.context.reactor, self._address, DIAL_SECONDS, tls=self.tls)
-            # `close` cancels it, and both are told.
+            # If `close` cancels the attempt, `_failed` refuses the waiting requests.
             self._dialling = dialling = dialled.addCallbacks(self._connected, self._failed)
             if dialling.called:
                 self._dialling = None
 
     def _expire(self, request: Forwarded) -> None:
         self._waiting.remove(request)
-        request.refuse(Timeout(False, "the connection with the leader was not made in time"))
+        request.refuse(Timeout(False, "this node could not connect to the leader in time"))
 
     def _taken(self) -> list[Forwarded]:
         taken, self._waiting = self._waiting, []
@@ -203,7 +203,7 @@ class Forwarder:
         request.ask(connection, timeout_ms)
 
     def close(self) -> None:
-        """Close the connection; what is outstanding ends with its own outcome."""
+        """Close the connection, which fails the requests that are still pending."""
         connection, self._connection = self._connection, None
         dialling, self._dialling = self._dialling, None
         self._address = ""

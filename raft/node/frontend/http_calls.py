@@ -1,4 +1,4 @@
-"""The calls of the JSON API: they reach the leader from any node, within the caller's rights."""
+"""The node interface for the JSON API, which authorizes calls and routes them to the leader."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ T = TypeVar("T")
 
 @frozen
 class HttpCalls:
-    """See `raft.ops.api.server.Calls`. A call raises at once what the caller may not do."""
+    """Implements `raft.ops.api.server.Calls`. An unauthorized call raises synchronously."""
 
     once: WriteOnce
     read_batch: Callable[[ReadBatch], None]
     tls: NodeTls | None
 
     def watched(self, function: Callable[[bytes], T], content: bytes) -> T:
-        """Call `function` as the state machine is called, so that keepalives leave meanwhile."""
+        """Call `function` under the watchdog, so that keepalives are sent if it is slow."""
         with collector_paused() if len(content) > WIDE_BYTES else nullcontext():
             return self.once.context.calls.run("decode", function, content)
 
@@ -49,7 +49,7 @@ class HttpCalls:
         return NamedCaller(name, self.tls, self.once.codec, self.once.context.calls)
 
     def _retried(self, timeout: float | None, send: Callable[[float], Deferred[T]]) -> Deferred[T]:
-        """Send to the leader until a try may have had an effect."""
+        """Send to the leader, and retry as long as the attempts definitely had no effect."""
 
         def attempt(seconds: float) -> Deferred[Any]:
             return maybeDeferred(self.once.attempt, send, seconds)
@@ -90,7 +90,7 @@ class HttpCalls:
         return once.serving.call(timeout, partial(once.retries.retried, read))
 
     def open(self, timeout: float | None, name: Principal | None) -> Deferred[OpenedSession]:
-        """Open a session that is the caller's."""
+        """Open a session that belongs to the caller."""
         caller, nonce = self._writer(name, "OpenSession"), secrets.token_bytes(NONCE_BYTES)
         nonce = caller.marked(nonce) if caller else nonce
         return self._retried(

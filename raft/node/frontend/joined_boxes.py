@@ -1,8 +1,8 @@
-"""Commands and queries that come one by one: those of one turn are one batch for all callers.
+"""Merges the single commands or queries of many callers into one batch per turn.
 
-A thousand clients that ask for one thing at a time are the rule, not the exception, and so is an
-application that writes in a loop. What a batch costs on its way to the log, or to the state, and
-back is paid for a hundred of them together; what is left for each is its command, and its answer.
+It is common for a thousand clients to send one request each, or for an application to write in a
+loop. Merging pays the fixed cost of a batch once for many such requests. Only the command and its
+answer are handled individually.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from raft.node.requests.reads import ReadBatch
 _log = Logger()
 
 MOST_QUERIES: Final = 128
-"""How many queries are joined: all of their callers are answered at once."""
+"""The maximum number of queries in one merged batch, whose callers are answered together."""
 JOINING_SHARE: Final = 0.02
-"""A command that comes later than this share of its time-out gets a batch with its own deadline."""
+"""A request joins a batch only if the batch is younger than this share of its timeout."""
 
 
-Teller = Callable[[Sequence[Any], int, list[Outcome] | RaftError], None]
-"""Tells callers, in their order, what became of their commands; the first one has that index."""
+Notifier = Callable[[Sequence[Any], int, list[Outcome] | RaftError], None]
+"""Answers the callers of a batch, given the callers, the first log index and the result."""
 
 
 def answer_each(
@@ -43,9 +43,9 @@ def answer_each(
     result: list[Outcome] | RaftError,
     unfit: Outcome = DROPPED,
 ) -> None:
-    """Give each of `waiting` the outcome of its own item; what one of them raises harms nobody.
+    """Pass each callback in `waiting` its own packed outcome, and log any exceptions.
 
-    One that is too large to be sent is replaced by `unfit`.
+    An outcome that is too large to send is replaced by `unfit`.
     """
     results: Iterable[bytes | RaftError] = (
         repeat(result)
@@ -56,51 +56,51 @@ def answer_each(
         try:
             answer(packed)
         except Exception:
-            _log.failure("An answer could not be given: this is a bug")
+            _log.failure("The callback for a request's answer raised an exception; this is a bug")
 
 
 @define(eq=False)
 class JoinedCommands(Batch):
-    """Commands of several callers, which need not be answered together: `tell` answers them."""
+    """A batch of commands from independent callers, who are answered through `notify`."""
 
-    tell: Teller = answer_each
+    notify: Notifier = answer_each
     waiting: list[Any] = Factory(list)
     cancel: Callable[[Any], None] | None = None
-    """The one canceller of all its Deferreds: one for each would cost garbage collections."""
+    """The canceller that all of its Deferreds share, to avoid garbage collection overhead."""
 
     def cut(self, index: int) -> Batch:
-        """Keep the entries below `index`; return the others, with their own callers."""
+        """Split off and return the entries from `index` on, together with their callers."""
         count = index - self.start
-        rest = JoinedCommands([], self.deadline, nobody, tell=self.tell)
+        rest = JoinedCommands([], self.deadline, nobody, notify=self.notify)
         rest.waiting, self.waiting = self.waiting[count:], self.waiting[:count]
         rest.taken, rest.term, rest.start, rest.end = True, self.term, index, self.end
         self.end = index
         return rest
 
     def close(self) -> Answered:
-        """Count as answered, keep nothing more, and return what takes the answer."""
+        """Mark the batch as answered, release its data, and return its answer callback."""
         super().close()
         waiting, self.waiting, self.cancel = self.waiting, [], None
-        return partial(self.tell, waiting, self.start)
+        return partial(self.notify, waiting, self.start)
 
 
 @define(eq=False)
 class JoinedWrites:
-    """Joins commands of one time-out, as long as no other batch comes between them."""
+    """Merges consecutive commands that have the same timeout into one batch."""
 
     context: NodeContext
     pending: PendingRequests
-    tell: Teller = answer_each
+    notify: Notifier = answer_each
     _open: JoinedCommands | None = None
     _timeout_seconds: float = 0.0
     _until: float = 0.0
     _size_bytes: int = 0
 
     def write(self, payload: bytes, timeout_seconds: float) -> JoinedCommands:
-        """Queue `payload` behind all that was written before; its caller joins the `waiting`.
+        """Queue `payload` and return its batch. The caller must add itself to `waiting`.
 
         Raises:
-            Overloaded, NodeStopped: it is not queued.
+            Overloaded, NodeStopped: the command was not queued.
         """
         context, pending, batch = self.context, self.pending, self._open
         if not context.turns.is_open:
@@ -126,7 +126,7 @@ class JoinedWrites:
 
     def _begin(self, timeout_seconds: float) -> JoinedCommands:
         now = self.context.clock()
-        batch = self._open = JoinedCommands([], now + timeout_seconds, nobody, tell=self.tell)
+        batch = self._open = JoinedCommands([], now + timeout_seconds, nobody, notify=self.notify)
         self._timeout_seconds, self._size_bytes = timeout_seconds, 0
         self._until = now + JOINING_SHARE * timeout_seconds
         self.pending.writes.queue(batch)
@@ -136,29 +136,29 @@ class JoinedWrites:
 
 @define(eq=False)
 class JoinedQueries(ReadBatch):
-    """Queries of several callers, which need not be answered from one state."""
+    """A batch of queries from independent callers, which may be split if it is slow."""
 
     waiting: list[StatedAnswer] = Factory(list)
 
     @property
     def size_bytes(self) -> int:
-        """What keeping it costs, about: as much as one batch for each query."""
+        """The approximate memory that the batch uses, counting each query as its own batch."""
         return sum(map(len, self.queries)) + READ_BYTES * len(self.queries)
 
     def add(self, query: bytes, answer: StatedAnswer) -> None:
-        """Take one more, while it is queued."""
+        """Add a query to the batch, which must still be queued."""
         self.queries.append(query)
         self.waiting.append(answer)
         if self.reads is not None:
             self.reads.waiting_bytes += len(query) + READ_BYTES
 
     def close(self) -> Answered:
-        """Count as answered, keep nothing more, and return what takes the answer."""
+        """Mark the batch as answered, release its data, and return its answer callback."""
         answer, self.waiting = super().close(), []
         return answer
 
     def apart(self) -> list[ReadBatch]:
-        """Return a batch for each query; this one counts as answered."""
+        """Return a separate batch for each query, and mark this one as answered."""
         singles: list[ReadBatch] = [
             ReadBatch(
                 [query],
@@ -175,7 +175,7 @@ class JoinedQueries(ReadBatch):
 
 @define(eq=False)
 class JoinedReads:
-    """Joins queries of one time-out that ask for nothing special."""
+    """Merges consecutive queries with default consistency and the same timeout into one batch."""
 
     context: NodeContext
     pending: PendingRequests
@@ -185,7 +185,7 @@ class JoinedReads:
     _until: float = 0.0
 
     def read(self, query: bytes, timeout_seconds: float, answer: StatedAnswer) -> None:
-        """Answer `query` from a state that is current; `answer` takes its packed result."""
+        """Queue a linearizable `query`. `answer` is called with its packed result."""
         context, batch, reads = self.context, self._open, self.pending.reads
         if (
             batch is None

@@ -1,4 +1,4 @@
-"""Calls from within this process: one Deferred each, one batch a turn."""
+"""Writes and reads from within the node's own process, each with its own Deferred."""
 
 from __future__ import annotations
 
@@ -50,13 +50,15 @@ def decoded(
         return decode(content)
     except Exception as error:
         # The application's result type or decode hook may raise anything.
-        said = error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
-        failure = unreadable(said)
+        message = (
+            error.args[0] if type(error) is BadCommand else f"{type(error).__name__} in decoding"
+        )
+        failure = unreadable(message)
         failure.__cause__ = error
         return failure
 
 
-def tell(
+def fire(
     context: NodeContext,
     deferred: Deferred[Any],
     outcome: Outcome,
@@ -64,9 +66,9 @@ def tell(
     age_seconds: float = 0.0,
     unreadable: type[RaftError] = ResultDropped,
 ) -> None:
-    """Fire `deferred` with what `outcome` says; with `unreadable` if it cannot be decoded.
+    """Fire `deferred` with `outcome`, or fail it with `unreadable` if that cannot be decoded.
 
-    With `index` it fires with an `Indexed`.
+    If `index` is given, the value is wrapped in an `Indexed`.
     """
     value = error_of(outcome) if outcome[0] else decoded(context, outcome[1], unreadable)
     if isinstance(value, RaftError):
@@ -78,19 +80,19 @@ def tell(
 
 
 class LocalWrites:
-    """Gathers the writes of one turn into batches: of one time-out, session and kind of answer."""
+    """Batches a turn's local writes that have the same timeout, session and result type."""
 
     def __init__(self, context: NodeContext, pending: PendingRequests, codec: Codec) -> None:
-        """Let `pending` have what is written."""
+        """Prepare to queue writes in `pending`."""
         self.context = context
         self.pending = pending
         self.codec = codec
-        self._plain = JoinedWrites(context, pending, partial(_tell_each, context))
-        self._indexed = JoinedWrites(context, pending, partial(_tell_each_index, context))
+        self._plain = JoinedWrites(context, pending, partial(_fire_each, context))
+        self._indexed = JoinedWrites(context, pending, partial(_fire_each_index, context))
         self._open: Batch | None = None
-        """The last batch of a session."""
+        """The latest batch of a session, to which further commands may be added."""
         self._open_for = (0.0, False, b"")
-        """Its time-out, whether indexes are told, and the session."""
+        """The (timeout, whether indexes are reported, session id) of that batch."""
         self._open_bytes = 0
         self._waiting: list[Deferred[Any]] = []
 
@@ -101,7 +103,7 @@ class LocalWrites:
         indexed: bool = False,
         session: SessionCall | None = None,
     ) -> Deferred[Any]:
-        """Queue `command`; fires with its result, `indexed` with an `Indexed`."""
+        """Queue `command`, and fire with its result, or with an `Indexed` if `indexed` is set."""
         try:
             payload = self.codec.encode(command)
             if session is not None:
@@ -110,7 +112,7 @@ class LocalWrites:
             batch = joined.write(payload, timeout_seconds)
         except RaftError as error:
             return fail(error)
-        # What a session writes next comes after this command, not into the batch before it.
+        # A session's next command must come after this one, so it may not join the earlier batch.
         self._open = None
         if batch.cancel is None:
             batch.cancel = partial(self._cancel, batch, batch.waiting)
@@ -121,7 +123,7 @@ class LocalWrites:
     def _write_in_session(
         self, payload: bytes, timeout_seconds: float, indexed: bool, session: SessionCall
     ) -> Deferred[Any]:
-        """Queue a command with a number; consecutive numbers of a turn are one batch."""
+        """Queue a command of a session. Consecutive numbers within a turn share a batch."""
         if not self.context.turns.is_open:
             raise NodeStopped()
         (payload,) = session_payloads(session.id, session.sequence, session.low_mark, [payload])
@@ -130,7 +132,7 @@ class LocalWrites:
         begins = (
             batch is None
             or self._open_for != open_for
-            or not _goes_on(batch, session)
+            or not _continues(batch, session)
             or self._open_bytes + size_bytes > BATCH_BYTES
         )
         if begins and (overloaded := self.pending.backlog.refusal(timeout_seconds)) is not None:
@@ -183,43 +185,45 @@ class LocalWrites:
     def _begin(self, open_for: tuple[float, bool, bytes]) -> Batch:
         timeout_seconds, indexed, _ = open_for
         waiting: list[Deferred[Any]] = []
-        tell = _tell_each_index if indexed else _tell_each
+        fire = _fire_each_index if indexed else _fire_each
         batch = Batch([], self.context.clock() + timeout_seconds, nobody, Kind.SESSION_COMMAND)
-        batch.answer = lambda result: tell(self.context, waiting, batch.start, result)
+        batch.answer = lambda result: fire(self.context, waiting, batch.start, result)
         self._open, self._open_for, self._open_bytes = batch, open_for, 0
         self._waiting = waiting
         return batch
 
     def _cancel(self, batch: Batch, waiting: list[Deferred[Any]], deferred: Deferred[Any]) -> None:
-        """Before the batch is taken nothing is appended; later the outcome is unknown."""
+        """Cancel a write. It is withdrawn if it is still queued; else its outcome is unknown."""
         sequence_range = batch.sequence_range
         if batch.taken or batch.answered:
             deferred.errback(OutcomeUnknown("cancelled after it was handed to the log"))
             return
         if sequence_range is not None and (sequence_range.is_copy or sequence_range.copies):
-            deferred.errback(OutcomeUnknown("cancelled while a copy is on its way"))
+            deferred.errback(
+                OutcomeUnknown("cancelled while a duplicate of the command is in flight")
+            )
             return
         at = waiting.index(deferred)
         if sequence_range is not None and sequence_range.is_early:
-            # It is alone in its batch, and counts as queued nowhere.
+            # An early batch has only this command, and is not counted in `queued_bytes`.
             batch.finish(NotAppended("cancelled"))
             return
         self.pending.writes.queued_bytes -= len(batch.payloads[at]) + HEADER_BYTES
         del waiting[at], batch.payloads[at]
         if sequence_range is not None:
-            # The number counts as answered: those behind it keep their turn.
+            # The number counts as answered, so later numbers are still in order.
             sequence_range.whole = False
         deferred.errback(NotAppended("cancelled"))
 
     def forward(
         self, command: object, write_batch: Callable[[bytes, StatedAnswer], None], indexed: bool
     ) -> Deferred[Any]:
-        """Let `write_batch` write `command` elsewhere; fires as `write` does."""
+        """Forward `command` to the leader through `write_batch`, and fire as `write` does."""
         try:
             payload = self.codec.encode(command)
         except RaftError as error:
             return fail(error)
-        unknown = OutcomeUnknown("cancelled after it was passed on")
+        unknown = OutcomeUnknown("cancelled after it was forwarded to the leader")
         deferred: Deferred[Any] = Deferred(lambda waiting: waiting.errback(unknown))
 
         def answer(packed: bytes | Stated | RaftError) -> None:
@@ -234,18 +238,21 @@ class LocalWrites:
                 is_result = packed.startswith(_ONE_RESULT)
                 result = packed[len(_ONE_RESULT) :] if is_result else unpack_results(packed)[0]
             if indexed and index is None and not isinstance(result, RaftError):
-                result = OutcomeUnknown("written, but the leader's older release tells no index")
+                result = OutcomeUnknown(
+                    "the command was written, but the leader runs an older release that does not "
+                    "report its index"
+                )
             if isinstance(result, RaftError):
                 deferred.errback(result)
             else:
-                tell(self.context, deferred, ("", result), index)
+                fire(self.context, deferred, ("", result), index)
 
         write_batch(payload, answer)
         return deferred
 
 
-def _goes_on(batch: Batch, session: SessionCall) -> bool:
-    """Tell whether the next number of `batch`, which is queued, is that of `session`."""
+def _continues(batch: Batch, session: SessionCall) -> bool:
+    """Return whether `batch` is still open and `session` has its next sequence number."""
     sequence_range = batch.sequence_range
     return (
         sequence_range is not None
@@ -254,7 +261,7 @@ def _goes_on(batch: Batch, session: SessionCall) -> bool:
     )
 
 
-def _tell_each(
+def _fire_each(
     context: NodeContext,
     waiting: Sequence[Deferred[Any]],
     _: int,
@@ -272,26 +279,26 @@ def _tell_each(
         if outcome is NOTHING and is_plain:
             deferred.callback(None)
         else:
-            tell(context, deferred, outcome)
+            fire(context, deferred, outcome)
 
 
-def _tell_each_index(
+def _fire_each_index(
     context: NodeContext,
     waiting: Sequence[Deferred[Any]],
     start: int,
     result: list[Outcome] | RaftError,
 ) -> None:
     if isinstance(result, RaftError):
-        _tell_each(context, waiting, start, result)
+        _fire_each(context, waiting, start, result)
         return
     for index, (deferred, outcome) in enumerate(zip(waiting, result, strict=True), start):
         if not deferred.called:
-            tell(context, deferred, outcome, index)
+            fire(context, deferred, outcome, index)
 
 
 @define(eq=False)
 class LocalReads:
-    """Reads of this process: each a batch of one; the core joins those of a turn anyway."""
+    """Reads from this process. Each is its own batch, since a turn confirms them together."""
 
     context: NodeContext
 
@@ -303,7 +310,7 @@ class LocalReads:
         terms: ReadTerms = PLAIN_TERMS,
         indexed: bool = False,
     ) -> Deferred[Any]:
-        """Ask `query`; fires with its answer (an `Indexed`). Cancelling forgets it."""
+        """Queue `query`, and fire with its answer, or with an `Indexed` if `indexed` is set."""
         try:
             payload = self.context.replica.codec.encode(query)
         except RaftError as error:
@@ -315,7 +322,7 @@ class LocalReads:
                 deferred.errback(result)
             else:
                 index = batch.index if indexed else None
-                tell(self.context, deferred, result[0], index, batch.age_seconds, BadCommand)
+                fire(self.context, deferred, result[0], index, batch.age_seconds, BadCommand)
 
         batch = ReadBatch([payload], deadline, answer, terms)
         read_batch(batch)

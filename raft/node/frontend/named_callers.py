@@ -1,8 +1,8 @@
-"""What a client with a name may do within a write: its own sessions, and commands of its role.
+"""Authorization of writes: a client may use only its own sessions and its role's commands.
 
-A session's id ends in the nonce of its opening. The node replaces the second half of that nonce by
-a hash of the first half and the caller's name. So every node can tell whose session it is, and
-neither the log nor a snapshot needs to know.
+A session id ends with the nonce with which the session was opened. The node replaces the second
+half of that nonce with a hash of the first half and the caller's name. Every node can thus check
+who owns a session, without storing owners in the log or in snapshots.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ _HALF: Final = NONCE_BYTES // 2
 
 
 class NamedCaller:
-    """One client, by its proven name.
+    """An authenticated client, identified by the name in its certificate.
 
     Attributes:
         check: raises a RaftError for an encoded command that this caller may not write.
-        last_session: the last one that was found to be its own.
+        last_session: the last session that was verified to belong to this caller.
     """
 
     def __init__(self, name: Principal, tls: NodeTls, codec: Codec, calls: MachineCalls) -> None:
@@ -60,11 +60,11 @@ class NamedCaller:
         try:
             return RANKS[self._role_of(command)] <= RANKS[self.name.role]
         except Exception:
-            # A command that the machine cannot judge is left to admins.
+            # If the state machine cannot classify a command, only admins may write it.
             return False
 
     def marked(self, nonce: bytes) -> bytes:
-        """Return the nonce of a session that is this caller's; a second time changes nothing."""
+        """Return `nonce` marked with this caller's name. Marking is idempotent."""
         drawn = nonce[:_HALF]
         return drawn + hashlib.sha256(drawn + str(self.name).encode()).digest()[:_HALF]
 
@@ -72,7 +72,7 @@ class NamedCaller:
         """Raise Unauthorized unless this caller opened all `sessions`."""
         for session in sessions:
             nonce = session[-NONCE_BYTES:]
-            # On the way to TLS, sessions are older than names.
+            # During a migration to TLS, sessions may have been opened without a name.
             if nonce != self.marked(nonce) and not self._tls.allow_plaintext:
                 self._refuse(command, f"the session was not opened by {self.name}")
             self.last_session = session

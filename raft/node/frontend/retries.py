@@ -1,7 +1,8 @@
 """Retries of an embedded node's requests, which wait through an election.
 
-Thousands of requests that each retried by themselves would keep the reactor too busy to elect the
-leader that they wait for. So they wait together until there is one, and go on a few at a time.
+If thousands of requests retried independently, they would keep the reactor too busy to elect the
+leader that they are waiting for. So they wait together until a leader is known, and then resume a
+few at a time.
 """
 
 from __future__ import annotations
@@ -26,12 +27,12 @@ T = TypeVar("T")
 
 @define(eq=False)
 class Retries:
-    """The requests of one node that wait for their next try."""
+    """The requests of one node that are waiting for their next attempt."""
 
     context: NodeContext
     serving: Serving
     _paused: dict[Deferred[None], float] = Factory(dict)
-    """With their deadlines."""
+    """The waiting requests, each with its deadline."""
     _due: dict[Deferred[None], float] = Factory(dict)
     _timer: Any = None
 
@@ -40,7 +41,7 @@ class Retries:
         paused: Deferred[None] = Deferred(self._forget)
         self._paused[paused] = deadline
         if self._timer is None:
-            self._timer = self.context.reactor.callLater(PAUSE_SECONDS, self._go_on)
+            self._timer = self.context.reactor.callLater(PAUSE_SECONDS, self._resume)
         return paused
 
     def _forget(self, paused: Deferred[None]) -> None:
@@ -50,7 +51,7 @@ class Retries:
             self._timer.cancel()
             self._timer = None
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         if not self._due:
             is_time = not self.serving.is_on or self.context.server.leader_id is not None
             near = self.context.clock() + PAUSE_SECONDS
@@ -62,10 +63,10 @@ class Retries:
         self._timer = None
         if self._due or self._paused:
             delay = 0 if self._due else PAUSE_SECONDS
-            self._timer = self.context.reactor.callLater(delay, self._go_on)
+            self._timer = self.context.reactor.callLater(delay, self._resume)
 
     def retried(self, send: Callable[[float], Deferred[T]], seconds: float) -> Deferred[T]:
-        """Call `send` with the seconds that are left, for as long as it fails with `NotApplied`."""
+        """Call `send` with the remaining seconds, and retry while it fails with `NotApplied`."""
         clock, is_cancelled = self.context.clock, False
         deadline = clock() + seconds
 
@@ -74,7 +75,7 @@ class Retries:
                 try:
                     return await send(max(0.0, deadline - clock()))
                 except NotApplied as error:
-                    # A cancelled request fails as one that was refused.
+                    # A cancelled request fails with `NotApplied` too, but must not be retried.
                     if is_cancelled:
                         raise CancelledError from None
                     if not self.serving.is_on:

@@ -1,8 +1,7 @@
 """The part of a node's Deferred API that opens, keeps and closes sessions.
 
-Each of these is an entry of the log. The leader puts into a registration what all sessions
-are bounded by, from its own settings, if that differs from what is in force: clients have
-no say in it.
+Each of these operations is a log entry. If the leader's session limits differ from those in force,
+it includes them in the entry that opens a session. Clients cannot influence the limits.
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ _log = Logger()
 T = TypeVar("T")
 
 SPARED_SECONDS: Final = 60.0
-"""A session used within this time does not make room for a new one, if that can be helped."""
+"""The leader refuses a new session rather than evict one that was used within this time."""
 
 WARNING_SECONDS: Final = 60.0
-"""How often, at most, it is told that sessions are refused."""
+"""The minimum interval between two warnings about refused sessions."""
 
 _decode_registered = msgspec.msgpack.Decoder(tuple[int, int, int, int]).decode
 _decode_present = msgspec.msgpack.Decoder(list[bool]).decode
@@ -51,16 +50,16 @@ _decode_present = msgspec.msgpack.Decoder(list[bool]).decode
 
 @define(eq=False)
 class SessionEntries:
-    """Writes the entries of sessions at a leader, or lets the leader write them."""
+    """Appends the entries that manage sessions, or forwards the requests to the leader."""
 
     context: NodeContext
     pending: PendingRequests
     forwarder: Forwarder
     cluster_time_us: Callable[[], int]
     opening: int = 0
-    """Registrations that are on their way."""
+    """The number of sessions that are being opened."""
     refused_count: int = 0
-    """Registrations that found no room."""
+    """The number of sessions that were refused because of a limit."""
     _warned_at: float = -WARNING_SECONDS
 
     def open(
@@ -70,7 +69,7 @@ class SessionEntries:
         anywhere: bool = False,
         caller: NamedCaller | None = None,
     ) -> Deferred[OpenedSession]:
-        """See `RaftService.open_session`; `anywhere` passes it on whatever the settings say."""
+        """See `RaftService.open_session`. `anywhere` forwards it regardless of the settings."""
         drawn = secrets.token_bytes(NONCE_BYTES) if nonce is None else nonce
 
         def read(encoded: bytes) -> OpenedSession:
@@ -86,7 +85,7 @@ class SessionEntries:
                     seconds, lambda to, left: to.open_session(drawn, left), caller
                 )
             if self.context.server.role is Role.LEADER:
-                self._check_room()
+                self._check_capacity()
         except RaftError as error:
             return fail(error)
         self.opening += 1
@@ -99,16 +98,16 @@ class SessionEntries:
 
     def _registration(self, nonce: bytes) -> bytes:
         limits = self.context.settings.session_limits
-        # What is applied may lag behind the log: limits that are stated twice change nothing.
+        # The applied limits may lag behind the log, but stating the same limits twice is harmless.
         in_force = self.context.replica.sessions.limits
         return encode_registration(nonce, None if limits == in_force else limits)
 
-    def _check_room(self) -> None:
-        """Refuse a session for which one that is in use would have to make room.
+    def _check_capacity(self) -> None:
+        """Refuse a new session if too many are being opened, or if it would evict one in use.
 
-        At the limit the one unused for longest ends, by the rule that is the same on every
-        server. This is not part of that rule: it keeps one client that opens sessions in a loop
-        from ending everybody else's within seconds.
+        At the session limit, every node deterministically evicts the least recently used session.
+        This check runs only on the leader and is not part of that rule. It keeps a client that
+        opens sessions in a loop from evicting everybody else's within seconds.
         """
         sessions, limits = self.context.replica.sessions, self.context.settings.session_limits
         if self.opening >= self.context.settings.bounds.opening_sessions:
@@ -119,7 +118,9 @@ class SessionEntries:
         oldest = next(islice(sessions, ending, None), None)
         spared_us = min(int(SPARED_SECONDS * 1_000_000), limits.timeout_us // 3)
         if oldest is None or self.cluster_time_us() - oldest.touched_us < spared_us:
-            self._refuse(f"all {limits.sessions} sessions that there may be are in use")
+            self._refuse(
+                f"the limit of {limits.sessions} sessions is reached, and all of them are in use"
+            )
 
     def _refuse(self, reason: str) -> None:
         self.refused_count += 1
@@ -127,8 +128,8 @@ class SessionEntries:
         if now - self._warned_at >= WARNING_SECONDS:
             self._warned_at = now
             _log.warn(
-                "{id} opens no more sessions: {reason}. Raise limits.sessions, or find the client "
-                "that opens them and does not close them.",
+                "{id} is refusing new sessions: {reason}. Raise limits.sessions, or find the "
+                "client that opens sessions without closing them.",
                 id=self.context.id,
                 reason=reason,
             )
@@ -174,7 +175,9 @@ class SessionEntries:
     ) -> Deferred[list[bool]]:
         try:
             if len(sessions) > SESSION_IDS_LIMIT:
-                raise BadCommand(f"{len(sessions)} sessions; name {SESSION_IDS_LIMIT} at most")
+                raise BadCommand(
+                    f"the request names {len(sessions)} sessions; name {SESSION_IDS_LIMIT} at most"
+                )
             payload = encode_sessions([checked_session(each) for each in sessions])
         except RaftError as error:
             return fail(error)
@@ -185,26 +188,26 @@ class SessionEntries:
     def _append(
         self, kind: int, payload: bytes, seconds: float, read: Callable[[bytes], T]
     ) -> Deferred[T]:
-        """Append one entry; fires with what `read` makes of its result."""
+        """Append one entry, and fire with its result as decoded by `read`."""
 
         def cancel(_: object) -> None:
             if not batch.taken:
                 batch.finish(NotAppended("cancelled"))
-            elif not told.called:
-                told.errback(OutcomeUnknown("cancelled after it was handed to the log"))
+            elif not answered.called:
+                answered.errback(OutcomeUnknown("cancelled after it was handed to the log"))
 
         def answer(result: list[Outcome] | RaftError) -> None:
-            if told.called:
+            if answered.called:
                 return
             if isinstance(result, RaftError):
-                told.errback(result)
+                answered.errback(result)
             elif result[0][0]:
-                told.errback(error_of(result[0]))
+                answered.errback(error_of(result[0]))
             else:
-                told.callback(read(result[0][1]))
+                answered.callback(read(result[0][1]))
 
-        told: Deferred[T] = Deferred(cancel)
+        answered: Deferred[T] = Deferred(cancel)
         batch = Batch([payload], self.context.clock() + seconds, nobody, kind)
         batch.answer = answer
         self.pending.write(batch)
-        return told
+        return answered

@@ -1,7 +1,7 @@
-"""Queries that wait until the machine has an answer (`IWaitingStateMachine`).
+"""Queries that wait until the state machine has an answer (`IWaitingStateMachine`).
 
-They are kept by topic, so a command costs nothing for the queries that it does not concern. Those
-that it wakes are answered a few milliseconds at a time, and writes go on between.
+The queries are indexed by topic, so a command costs nothing for those that it does not concern.
+Woken queries are answered for a few milliseconds at a time, so that writes proceed in between.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from raft.node.turn.turn import Turn
 SERVE_SECONDS: Final = 0.005
 """How long queries are answered before the reactor gets a turn."""
 
-LOOK_SECONDS: Final = 0.25
-"""The interval at which deadlines are looked at, while queries wait."""
+CHECK_SECONDS: Final = 0.25
+"""The interval at which deadlines are checked while queries are waiting."""
 
 STALE_TIMEOUTS: Final = 3
-"""After this number of election timeouts without news, a node sends its queries elsewhere."""
+"""After this many election timeouts without a leader, a node refuses its waiting queries."""
 
 QUEUEING_BYTES: Final = 1024
-"""A longer command is not decoded to ask whether it only joins a queue."""
+"""A larger command is never delayed, which avoids decoding it for `only_queues`."""
 
 _ANY_ENTRY: Final = None
 """The topic of queries that wait for their `min_index`."""
@@ -50,18 +50,18 @@ class ParkedQueries:
     _by_topic: dict[str | None, dict[ReadBatch, None]] = Factory(dict)
     _woken: deque[ReadBatch] = Factory(deque)
     _sizes: dict[ReadBatch, int] = Factory(dict)
-    """All queries, parked or woken."""
+    """The size of every unanswered query, whether it is parked or woken."""
     _size_bytes: int = 0
     _deadlines: list[tuple[float, int, ReadBatch]] = Factory(list)
     _numbers: count[int] = Factory(count)
     _applied: int = 0
     _replaced: tuple[int, int] = (0, 0)
     _serving: Any = None
-    _looking: Any = None
+    _check_call: Any = None
 
     @classmethod
     def of(cls, turn: Turn) -> ParkedQueries | None:
-        """Return the part of a node whose machine has queries that wait, or None."""
+        """Return the `ParkedQueries` for a node, or None if its state machine has none."""
         machine = turn.context.replica.machine
         if not IWaitingStateMachine.providedBy(machine):
             return None
@@ -73,12 +73,12 @@ class ParkedQueries:
         return len(self._sizes)
 
     def take(self, batch: ReadBatch) -> None:
-        """Answer `batch` when the machine has an answer, or as it is at its deadline."""
+        """Answer `batch` once the state machine has an answer, or else at its deadline."""
         context, bounds = self.context, self.context.settings.bounds
         if context.settings.hold:
             batch.finish(MachineHeld())
         elif len(self._sizes) >= bounds.waiting_queries or self._size_bytes >= bounds.queued_bytes:
-            batch.finish(Overloaded(f"{len(self._sizes)} queries wait at this node already"))
+            batch.finish(Overloaded(f"{len(self._sizes)} queries are already waiting at this node"))
         else:
             batch.deadline = min(batch.deadline, context.clock() + LONGEST_WAIT_SECONDS)
             self._sizes[batch] = batch.size_bytes
@@ -88,7 +88,7 @@ class ParkedQueries:
             self._plan()
 
     def only_queues(self, payload: bytes) -> bool:
-        """Tell whether the machine lets an encoded command wait for the next one."""
+        """Return whether the state machine allows a command to be delayed until the next one."""
         if not self._topics or len(payload) > QUEUEING_BYTES:
             return False
         machine, replica = self.machine, self.context.replica
@@ -104,7 +104,7 @@ class ParkedQueries:
             # The command itself will report the error.
             return False
 
-    def follow(self) -> None:
+    def wake_changed(self) -> None:
         """Answer the queries whose topics have changed. Call it after each apply."""
         replica = self.context.replica
         if replica.last_applied == self._applied or self.turn.snapshots.installing.is_active:
@@ -125,10 +125,10 @@ class ParkedQueries:
 
     def stop(self) -> None:
         """Refuse all queries."""
-        for call in (self._serving, self._looking):
+        for call in (self._serving, self._check_call):
             if call is not None:
                 call.cancel()
-        self._serving = self._looking = None
+        self._serving = self._check_call = None
         self._wake(list(self._topics))
         while self._woken:
             self._finish(self._woken.popleft(), NodeStopped())
@@ -145,11 +145,11 @@ class ParkedQueries:
     def _plan(self) -> None:
         if self._woken and self._serving is None:
             self._serving = self.context.reactor.callLater(0, self._serve)
-        if self._sizes and self._looking is None:
-            self._looking = self.context.reactor.callLater(LOOK_SECONDS, self._look)
+        if self._sizes and self._check_call is None:
+            self._check_call = self.context.reactor.callLater(CHECK_SECONDS, self._check_deadlines)
 
-    def _look(self) -> None:
-        self._looking = None
+    def _check_deadlines(self) -> None:
+        self._check_call = None
         now, deadlines = self.context.clock(), self._deadlines
         while deadlines and (deadlines[0][0] <= now or deadlines[0][2].answered):
             batch = heapq.heappop(deadlines)[2]
@@ -168,7 +168,7 @@ class ParkedQueries:
         applied, now = context.replica.last_applied, context.clock()
         is_stale = self._is_stale(age_seconds) or context.replica.is_diverged
         is_whole = not self.turn.snapshots.installing.is_active
-        # Many callers ask the same, and the machine answers it once.
+        # Many callers send the same query, so the state machine answers it only once.
         known: dict[bytes, Outcome] = {}
         awaited: dict[bytes, Topics] = {}
         for _ in range(len(self._woken)):
@@ -178,11 +178,15 @@ class ParkedQueries:
             batch = self._woken.popleft()
             batch.index, batch.age_seconds = applied, age_seconds
             if is_stale or batch.answered:
-                self._finish(batch, ElectionInProgress("this node has no news from a leader"))
+                self._finish(
+                    batch, ElectionInProgress("this node has not heard from a leader recently")
+                )
             elif is_whole and batch.terms.min_index <= applied:
                 self._ask(batch, batch.deadline <= now, known, awaited)
             elif batch.deadline <= now:
-                self._finish(batch, Timeout(False, "the state here was not new enough in time"))
+                self._finish(
+                    batch, Timeout(False, "this node's state did not become recent enough in time")
+                )
             else:
                 self._park(batch, (_ANY_ENTRY,))
             if context.clock() - now >= SERVE_SECONDS:

@@ -1,8 +1,8 @@
-"""Results of a session's commands for which an answer has no room.
+"""Keeps the results of a session's commands that do not fit into their response.
 
-A client cannot know how large its results will be, and a session keeps too few bytes to repeat
-them. So the node keeps them, and answers these commands with `OutcomeUnknown`. Clients of every
-release send such a command again with the same number, and that request gets the result.
+A client cannot know how large its results will be, and a session stores too few bytes to repeat
+them. The node therefore keeps them, and answers these commands with `OutcomeUnknown`. Clients of
+every release retry such a command with the same sequence number, and the retry gets the result.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from raft.node.requests.outcome_collector import outcome_of
 from raft.numbering import SessionCall
 
 PART_BYTES: Final = 8 << 20
-"""The results in one of several answers. Copying larger answers would delay heartbeats."""
+"""The size of each response when results are split. Copying more would delay heartbeats."""
 
 KEEP_SECONDS: Final = 30.0
 MOST_BYTES: Final = 1 << 30
 """The limit for all sessions together. Further results are dropped."""
 
-ASK_AGAIN: Final = outcome_of(OutcomeUnknown("the answer has no room for its result"))
+ASK_AGAIN: Final = outcome_of(OutcomeUnknown("the command's result did not fit into the response"))
 
 _FRAME_BYTES: Final = answers.FRAME_BYTES + len(ASK_AGAIN[1])
 _content: Final = itemgetter(1)
@@ -38,7 +38,7 @@ class WithheldResults:
     """The results that wait for their clients' retries.
 
     Attributes:
-        kept: by session and number, with the time until which each is kept; the oldest first.
+        kept: the results by (session, sequence number), each with its expiry time, oldest first.
     """
 
     clock: Callable[[], float]
@@ -52,9 +52,9 @@ class WithheldResults:
         if isinstance(result, RaftError):
             answer(result)
             return
-        room = answers.LARGEST_BYTES - _FRAME_BYTES * len(result)
-        fits = sum(map(len, map(_content, result))) <= room
-        answer(result if fits else self._fitting(session, result, room))
+        free_bytes = answers.LARGEST_BYTES - _FRAME_BYTES * len(result)
+        fits = sum(map(len, map(_content, result))) <= free_bytes
+        answer(result if fits else self._fitting(session, result, free_bytes))
 
     def retried(self, session: SessionCall, count: int) -> list[Outcome] | None:
         """Return the outcomes for a request that repeats a kept command; None for any other."""
@@ -64,20 +64,22 @@ class WithheldResults:
         keys = [(session.id, session.sequence + offset) for offset in range(count)]
         if self.kept.keys().isdisjoint(keys):
             return None
-        # The others of the request go the usual way when they come again.
+        # The request's other commands take the normal path when the client retries them.
         outcomes = [self._take(key) if key in self.kept else ASK_AGAIN for key in keys]
         return self._fitting(session, outcomes, answers.LARGEST_BYTES - _FRAME_BYTES * count)
 
-    def _fitting(self, session: SessionCall, outcomes: list[Outcome], room: int) -> list[Outcome]:
-        found, left, is_first = [], min(room, PART_BYTES), True
+    def _fitting(
+        self, session: SessionCall, outcomes: list[Outcome], free_bytes: int
+    ) -> list[Outcome]:
+        found, left, is_first = [], min(free_bytes, PART_BYTES), True
         for number, outcome in enumerate(outcomes, session.sequence):
             size_bytes = len(outcome[1])
             if outcome is ASK_AGAIN:
                 found.append(outcome)
-            elif size_bytes <= (room if is_first else left):
+            elif size_bytes <= (free_bytes if is_first else left):
                 left, is_first = left - size_bytes, False
                 found.append(outcome)
-            elif size_bytes > room or self._size_bytes + size_bytes > MOST_BYTES:
+            elif size_bytes > free_bytes or self._size_bytes + size_bytes > MOST_BYTES:
                 found.append((outcome[0], answers.NO_FACTS) if outcome[0] else DROPPED)
             else:
                 if (key := (session.id, number)) in self.kept:

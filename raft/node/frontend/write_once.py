@@ -47,7 +47,7 @@ OPEN_SECONDS: Final = 3.0
 T = TypeVar("T")
 
 WriteBatch = Callable[[list[bytes], SessionCall, float], Deferred[list[Outcome]]]
-"""Writes encoded commands within some seconds, here or through the leader."""
+"""Writes encoded commands with a timeout in seconds, here or through the leader."""
 
 
 class WriteOnce:
@@ -134,7 +134,7 @@ class WriteOnce:
             self._queue.send(self._link)
 
     def close(self) -> None:
-        """Fail all writes that have no answer, and leave no timer."""
+        """Fail all unanswered writes, and cancel all timers."""
         self._queue.close(self.serving.refusal())
         self.flush()
         self._deadlines.stop()
@@ -192,7 +192,7 @@ class WriteOnce:
     # Attempts.
 
     def attempt(self, send: Callable[..., Deferred[T]], *arguments: object) -> Deferred[T]:
-        """Try once. A forwarded attempt ends as soon as this node knows of another leader."""
+        """Make one attempt. A forwarded one is aborted as soon as the leader changes."""
         leader = self.context.server.leader_id
         if not self.forwarder.follows:
             return send(*arguments)
@@ -210,7 +210,7 @@ class WriteOnce:
         return sent.addBoth(ended)
 
     def leader_changed(self, leader: str | None) -> None:
-        """End the attempts at a former leader, which would never answer if it hangs."""
+        """Abort the attempts at a former leader, which would never answer if it hangs."""
         for sent, asked in list(self._forwarded.items()):
             if leader is not None and leader != asked and sent in self._forwarded:
                 del self._forwarded[sent]

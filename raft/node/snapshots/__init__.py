@@ -1,5 +1,6 @@
-"""Snapshots: when they are taken, how they are sent and received, and how they are installed.
+"""Snapshots: when they are taken, and how they are sent, received and installed.
 
-In come the machine's chunks or another server's; out go files of the storage and states of the
-machine. Work that is long runs in threads, or in slices of a turn.
+Chunks from the state machine or from the leader are written to snapshot files, and received
+snapshots are restored into the state machine. Long operations run in threads, or in short slices
+across several turns.
 """

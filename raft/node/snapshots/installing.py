@@ -1,11 +1,11 @@
-"""An installed snapshot on its way into the machine: some milliseconds in each turn.
+"""Restores a received snapshot into the state machine, for a few milliseconds in each turn.
 
-The snapshot is durable by then, and the log goes on behind it: entries arrive and are saved
-and acknowledged, heartbeats are answered. Only what needs the machine waits.
+The snapshot is already durable, and the log continues after it: the node saves and acknowledges
+entries, and answers heartbeats. Only work that needs the state machine has to wait.
 
-A machine that is durable by itself takes the snapshot only once its mark in the log is durable
-too: otherwise a crash in between would leave a machine that is ahead of its log, and nobody
-could tell that from a log that was lost.
+An on-disk state machine restores the snapshot only once the snapshot's marker in the log is durable
+too. Otherwise a crash in between would leave the state machine ahead of its log, which could not be
+distinguished from a lost log.
 """
 
 from __future__ import annotations
@@ -18,38 +18,38 @@ from raft.interfaces import SnapshotMeta
 from raft.replica import Replica
 
 STEPS_AT_ONCE = 4
-"""The most steps of a machine in one turn."""
+"""The maximum number of restore steps in one turn."""
 
 
 @define(eq=False)
 class Installing:
-    """Takes the machine's steps; a later snapshot takes an unfinished one's place."""
+    """Runs the steps of a restore. A later snapshot replaces one that is unfinished."""
 
     replica: Replica
     clock: Callable[[], float]
     time_us: int = 0
     """The cluster's time as of the latest snapshot."""
     has_steps: bool = False
-    """Whether a snapshot is on its way into the machine."""
+    """Whether a snapshot is being restored into the state machine."""
     _steps: Iterator[None] | None = None
     _chunks: Iterator[bytes] | None = None
     _held: int = 0
-    """The index of the snapshot that waits for its mark, or 0."""
+    """The index of the snapshot that waits for its log marker to be durable, or 0."""
 
     @property
     def is_active(self) -> bool:
-        """Whether the machine is between two states, because of a snapshot or of a backup."""
+        """Whether a snapshot or a backup is being restored, so that the state is incomplete."""
         return self.has_steps or self.replica.is_restoring
 
     @property
     def is_held(self) -> bool:
-        """Whether nothing can be done before the mark is durable."""
+        """Whether the restore is waiting for the snapshot's log marker to be durable."""
         return self._held != 0
 
     def begin(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
-        """Take the first step, which for most machines is the only one.
+        """Begin a restore with its first step, which for most state machines is the only one.
 
-        For one that is durable by itself it is taken after `marked`.
+        For an on-disk state machine, the first step is taken only after `marked`.
 
         Raises:
             RaftError: as `Replica.restore`.
@@ -65,12 +65,12 @@ class Installing:
             self._step()
 
     def marked(self, index: int) -> None:
-        """The mark of the snapshot up to `index` is durable: go on, if it is the latest."""
+        """Let the restore proceed if it waits for the now durable marker of snapshot `index`."""
         if self._held == index:
             self._held = 0
 
     def advance(self, deadline: float) -> bool:
-        """Take steps until `deadline`, a few at most; tell whether the machine is ready.
+        """Take a few steps, at most until `deadline`. Return whether the restore is complete.
 
         Raises:
             RaftError: as `Replica.restore`.
@@ -90,7 +90,7 @@ class Installing:
             self.drop()
 
     def drop(self) -> None:
-        """Hold nothing more of the snapshot."""
+        """Release the snapshot, abandoning its restore if that is unfinished."""
         chunks, self._steps, self._chunks, self._held = self._chunks, None, None, 0
         self.has_steps = False
         close = getattr(chunks, "close", None)

@@ -1,8 +1,8 @@
-"""When a server takes a snapshot, and how much of the log it leaves [RULES N3, N4].
+"""Decides when a node takes a snapshot, and how much of the log it keeps [RULES N3, N4].
 
-Log is bytes to be read again after a restart, a snapshot is bytes to be written now: a log
-of four times the last snapshot's size keeps both within bounds, whatever the size of the
-state. Below a floor the comparison would only make work.
+A longer log makes a restart slower, while more snapshots cost more writing. By default the log may
+grow to four times the size of the last snapshot, which bounds both costs for a state of any size. A
+minimum log size avoids frequent snapshots of a small state.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ from raft.core.server import Server
 from raft.node.bounds import Bounds
 
 LATEST_SHARE = 0.5
-"""The last server of a cluster waits for so much of a period longer than the first."""
+"""The share of a period over which the snapshots of a cluster's nodes are staggered."""
 
 AFTER_FAILURE_SHARE = 0.1
-"""After a failure the log grows by so much of a period before the next attempt."""
+"""After a failure, the log must grow by this share of a period before the next attempt."""
 
 RECENT_SECONDS = 60.0
-"""A follower that was heard within this time is expected to go on from where it stands."""
+"""The leader keeps entries for a follower that has responded within this time."""
 
 
 @define(eq=False)
 class SnapshotPolicy:
-    """When the next snapshot is due, by what was applied since the last one.
+    """Decides whether a snapshot is due, from what has been applied since the last one.
 
-    A *period* is over when either measure is reached: entries, or bytes of log against the
-    size of the last snapshot. The servers of a cluster apply the same entries, so their
-    periods are equally long. A server that begins one without having ended one
-    before (it has started, was told to take a snapshot, or got one) waits for a part of a period
-    more, by its place among the members: from then on they take turns.
+    A *period* ends when the number of entries, or the size of the log relative to the last
+    snapshot, reaches its threshold. All nodes apply the same entries, so their periods are equally
+    long. After a start, a manual snapshot or a received one, a node extends its period by a share
+    that depends on its position among the members. From then on the nodes take their snapshots at
+    different times.
 
     Attributes:
-        size_bytes: the machine bytes of the last snapshot; 0 if it is not known.
+        size_bytes: the size of the state in the last snapshot, or 0 if it is not known.
     """
 
     bounds: Bounds
@@ -48,7 +48,7 @@ class SnapshotPolicy:
 
     @property
     def period_bytes(self) -> int:
-        """The bytes of log that call for a snapshot; 0 if they never do."""
+        """The log size that triggers a snapshot, or 0 if size never does."""
         if not self.bounds.snapshot_factor:
             return 0
         scaled_bytes = int(self.bounds.snapshot_factor * self.size_bytes)
@@ -56,21 +56,21 @@ class SnapshotPolicy:
 
     @property
     def sending_bytes(self) -> int:
-        """The bytes of log that may wait for a peer that is being sent the last snapshot."""
+        """The log size up to which a snapshot is postponed while the last one is being sent."""
         return self.period_bytes + self.bounds.trailing_bytes
 
     def is_far(self, server: Server, last_applied: int) -> bool:
-        """Tell quickly whether no snapshot can be due; if not, `is_due` decides."""
+        """Return whether a snapshot is certainly not due. This is a cheap test before `is_due`."""
         bounds = self.bounds
         return server.log.held_bytes < bounds.snapshot_floor_bytes and not (
             0 < bounds.snapshot_entries <= last_applied - server.snapshot_index
         )
 
     def is_due(self, server: Server, last_applied: int, sending: bool) -> bool:
-        """Tell whether a snapshot up to `last_applied` should be begun.
+        """Return whether to begin a snapshot up to `last_applied`.
 
-        Not while a peer is `sending` for: a newer snapshot would take from it the log that it
-        needs next. Its time is bounded by `sending_bytes` of log.
+        While the node is `sending` a snapshot, a new one is postponed, because it would compact
+        entries that the receiver needs next. The delay ends when the log reaches `sending_bytes`.
         """
         share = self._share(server, last_applied)
         if share < 1.0:
@@ -94,18 +94,18 @@ class SnapshotPolicy:
         return server.log.size_bytes(server.snapshot_index + 1, last_applied + 1)
 
     def failed(self, server: Server, last_applied: int) -> None:
-        """Put the next attempt off."""
+        """Postpone the next attempt, because a snapshot has failed."""
         self._failed_at = max(1.0, self._share(server, last_applied))
 
     def taken(self, size_bytes: int, by_policy: bool) -> None:
-        """A period begins: a snapshot with `size_bytes` of the machine was taken, or received."""
+        """Begin a new period, after a snapshot of `size_bytes` was taken or received."""
         self.size_bytes = size_bytes
         self._is_in_step = by_policy
         self._failed_at = 0.0
 
 
 def stagger(server: Server) -> float:
-    """Return the share of a period by which this server comes after the cluster's first."""
+    """Return the share of a period by which this node's snapshots follow the first node's."""
     ids = sorted(member.id for member in server.configuration.members)
     return LATEST_SHARE * ids.index(server.id) / len(ids) if server.id in ids else 0.0
 
@@ -113,11 +113,11 @@ def stagger(server: Server) -> float:
 def first_kept(
     server: Server, index: int, bounds: Bounds, sent: Iterable[int], sending_bytes: int
 ) -> int:
-    """Return the first entry that a snapshot up to `index` leaves in the log.
+    """Return the first entry that stays in the log after a snapshot up to `index`.
 
-    It is the first that somebody may still ask for, within bounds in bytes: the last few
-    entries, on every server; on a leader those that a follower lacks which was heard
-    lately; and the entries after the snapshots that are being `sent`, up to `sending_bytes`.
+    Entries are kept, within size limits, if a peer may still need them. Every node keeps the last
+    few entries. A leader also keeps those that a recently active follower lacks, and up to
+    `sending_bytes` of the entries after the snapshots that it is sending, whose indexes are `sent`.
     """
     log, end = server.log, index + 1
     wanted = end - bounds.trailing_entries
@@ -125,11 +125,11 @@ def first_kept(
         for progress in server.state.progress.values():
             following = progress.match_index + 1
             is_recent = server.now - progress.heard_at <= RECENT_SECONDS
-            # A follower that needs what is gone already gets a snapshot, or nothing.
+            # A follower that needs entries which are already compacted holds nothing back.
             if progress.pace in (Pace.PROBE, Pace.REPLICATE) and is_recent:
                 wanted = min(wanted, following if following >= log.first_index else end)
     kept = max(wanted, log.start_within(end, bounds.trailing_bytes))
-    # Behind a snapshot without its log there is nothing to keep; the others still need theirs.
+    # Ignore transfers whose following entries are already gone, but keep those of the others.
     following = min((each + 1 for each in sent if each + 1 >= log.first_index), default=end)
     if following < kept:
         kept = max(following, log.start_within(end, sending_bytes))

@@ -1,4 +1,4 @@
-"""A snapshot that arrives: written as it comes, told to the core once it is durable."""
+"""Writes a snapshot from the leader to disk, and reports it to the core once it is durable."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raft.transport.wire import SnapshotChunk
 
 
 class Origin(msgspec.Struct, array_like=True, frozen=True):
-    """What a snapshot says of itself that the protocol's message does not."""
+    """The metadata of a snapshot that the InstallSnapshot message does not carry."""
 
     time_us: int
     machine: str
@@ -31,76 +31,80 @@ _decode_origin = msgspec.msgpack.Decoder(Origin).decode
 
 
 def read_origin(meta: bytes) -> Origin:
-    """Return what a snapshot says of itself; raise `StateMachineFailed` if it says nothing."""
+    """Decode a snapshot's metadata, or raise `StateMachineFailed` if it is unreadable."""
     try:
         return _decode_origin(meta)
     except UNREADABLE as error:
-        raise StateMachineFailed(f"the snapshot's meta cannot be read: {error}") from error
+        raise StateMachineFailed(f"the snapshot's metadata cannot be read: {error}") from error
 
 
 @define(eq=False)
 class Arrival:
-    """A snapshot that is arriving."""
+    """A snapshot that is being received."""
 
     sender: str
     index: int
     term: int
     writer: ISnapshotWriter
     hash: hashlib._Hash = field(factory=hashlib.sha256, repr=False)
-    """Of all that arrived."""
+    """The hash of all bytes received so far."""
     offset_bytes: int = 0
     finished: bool = False
 
     def write(self, chunk: bytes) -> None:
-        """Add what follows."""
+        """Append the next chunk."""
         self.writer.write(chunk)
         self.hash.update(chunk)
         self.offset_bytes += len(chunk)
 
     def check_whole(self, last: SnapshotChunk) -> None:
-        """Raise `StateMachineFailed` if what arrived is not what was sent, from end to end.
+        """Raise `StateMachineFailed` unless the received bytes are exactly those that were sent.
 
-        Each piece has a checksum; but a leader that was restarted may have another snapshot of
-        the same index and term by now, and the two must not be joined.
+        Each chunk has its own checksum. But a restarted leader may have a different snapshot with
+        the same index and term, and the chunks of the two must not be mixed.
         """
         if self.offset_bytes > last.total_bytes:
-            text = f"{self.offset_bytes} bytes of it arrived, and it has {last.total_bytes}"
+            text = (
+                f"{self.offset_bytes} bytes arrived, but the snapshot has only {last.total_bytes}"
+            )
             raise StateMachineFailed(text)
         if last.digest and last.digest != self.hash.digest():
-            raise StateMachineFailed("its pieces are not of one snapshot: their digest is another")
+            raise StateMachineFailed(
+                "its digest does not match, so its chunks are not of one snapshot"
+            )
 
 
 @define(eq=False)
 class Receiving:
-    """Takes one snapshot at a time; another one takes its place."""
+    """Receives one snapshot at a time. A new one replaces one that is incomplete."""
 
     context: NodeContext
     in_thread: Callable[..., Deferred[object]]
     stored_bytes: int = 0
-    """The size of the last one that was stored."""
+    """The size of the last snapshot that was stored."""
     _arrival: Arrival | None = None
 
     def receive(
         self, sender: str, message: ms.InstallSnapshot, chunk: SnapshotChunk
     ) -> ms.InstallSnapshot:
-        """Write a chunk; return what the core should hear of it at once.
+        """Write a chunk, and return the message that the core should process now.
 
-        The last chunk is told to the core later, when the snapshot is durable.
+        The core learns of the last chunk only later, when the snapshot is durable.
         """
         server = self.context.server
         if message.term < server.current_term:
             return evolve(message, done=False)
         if message.last_included_index <= server.commit_index:
             if self._arrival is not None and self._arrival.index <= server.commit_index:
-                # The rest came by the log, or by another snapshot.
+                # The log or another snapshot has made the partial snapshot unnecessary.
                 self.drop()
             return evolve(message, done=True)
         try:
             self._take_in(sender, message, chunk)
         except RaftError as error:
-            # The leader goes on trying; this server serves what it has. A disk that failed
-            # stops the node by itself.
-            text = "A snapshot of {sender} was dropped: {error}"
+            # The leader will retry, and this node keeps serving its current state. If the disk has
+            # failed, the storage stops the node.
+            text = "A snapshot from {sender} was dropped: {error}"
             self.context.complaints.warn(text, sender, sender=sender, error=error)
             self.drop()
         return evolve(message, done=False)
@@ -109,7 +113,7 @@ class Receiving:
         arrival = self._arrival_of(sender, message, chunk)
         if arrival is None or arrival.finished:
             return
-        # A leader that was restarted may cut its pieces at other places than before.
+        # A restarted leader may use different chunk boundaries than before.
         known_bytes = arrival.offset_bytes - chunk.offset_bytes
         if 0 <= known_bytes < len(chunk.chunk):
             arrival.write(chunk.chunk[known_bytes:])
@@ -154,7 +158,7 @@ class Receiving:
     def _not_stored(self, arrival: Arrival, failure: Failure) -> None:
         self._forget(arrival)
         self.context.complaints.warn(
-            "A snapshot of {sender} could not be stored: {reason}",
+            "A snapshot from {sender} could not be stored: {reason}",
             arrival.sender,
             sender=arrival.sender,
             reason=failure.value,
@@ -165,17 +169,17 @@ class Receiving:
             self._arrival = None
 
     def received_bytes(self, sender: str) -> int:
-        """Return how much of `sender`'s snapshot is here: what its window goes by."""
+        """Return how many bytes of `sender`'s snapshot have arrived, for its flow control."""
         arrival = self._arrival
         return arrival.offset_bytes if arrival and arrival.sender == sender else 0
 
     def drop_unless_of(self, leader: str) -> None:
-        """Give up what another server than `leader` has sent: nobody will send the rest of it."""
+        """Drop a partial snapshot from a node other than `leader`, which will not be completed."""
         if self._arrival is not None and self._arrival.sender != leader:
             self.drop()
 
     def drop(self) -> None:
-        """Give up what is arriving, but for what is being made durable."""
+        """Drop the partial snapshot. One that is complete and being made durable is kept."""
         arrival, self._arrival = self._arrival, None
         if arrival is not None and not arrival.finished:
             arrival.writer.abort()

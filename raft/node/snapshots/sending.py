@@ -1,11 +1,10 @@
-"""Snapshots to peers whose next entry is compacted away [RULES N5].
+"""Sends snapshots to peers whose next entry has been compacted [RULES N5].
 
-A transfer goes by a window of bytes that the receiver acknowledges. If nothing moves for
-a while (a chunk was lost, the connection broke) it goes on from where the receiver stands;
-so it does when the receiver stands before what it had acknowledged, because it restarted.
-How long a while is goes by how fast the receiver was, so that a slow one is not drowned in
-what it has already. A rate may bound all transfers together; time spent waiting for it is
-nobody's delay. A transfer that failed waits before the next try.
+Flow control uses a window of bytes that the receiver acknowledges. A transfer resumes from the
+receiver's offset if it stalls (a chunk was lost, or the connection broke), or if that offset falls
+because the receiver restarted. The stall timeout adapts to the receiver's speed, so that a slow
+receiver is not flooded with duplicates. An optional rate limit covers all transfers together, and
+waiting for it does not count as a stall. A failed transfer is retried after a backoff.
 """
 
 from __future__ import annotations
@@ -36,14 +35,14 @@ _log = Logger()
 CHUNK_BYTES = 256 * 1024
 WINDOW_BYTES = 4 << 20
 CHUNKS_PER_SECOND = 10
-"""If a rate is set, at least this many pieces leave in a second."""
+"""Under a rate limit, chunks are made small enough to send at least this many per second."""
 STALL_SECONDS = 1.0
-"""Without progress for so long, sending goes back to where the receiver stands."""
+"""After at least this long without progress, sending resumes from the receiver's offset."""
 LONGEST_STALL_SECONDS = 10.0
 GIVE_UP_SECONDS = 30.0
-"""Without any progress for so long a transfer has failed, however long it took until then."""
+"""A transfer fails after this long without progress. Its total duration is not limited."""
 MOST_FALLS = 3
-"""A receiver that restarts, or finds that what it has is not one snapshot, so often is let rest."""
+"""A transfer fails if the receiver loses its partial snapshot more often than this."""
 FIRST_BACKOFF_SECONDS = 0.5
 LONGEST_BACKOFF_SECONDS = 10.0
 WAIT_SECONDS = 0.005
@@ -51,63 +50,63 @@ WAIT_SECONDS = 0.005
 
 @define(eq=False)
 class Transfer:
-    """A snapshot that is being sent: the one up to `index`, to `peer`, in `term`."""
+    """The transfer of the snapshot up to `index` to `peer`, in `term`."""
 
     peer: str
     index: int
     term: int
     sequence: int
-    """Of its messages, echoed by the answers: those to an earlier transfer do not count."""
+    """A number that responses echo, so that responses to an earlier transfer can be ignored."""
     moved_at: float
-    """When the receiver came further for the last time."""
+    """The time at which the receiver last made progress."""
     acknowledged_bytes: int = 0
     stall_seconds: float = STALL_SECONDS
     fell_back: bool = False
-    """The receiver has lost what it had acknowledged."""
+    """Whether the receiver has lost bytes that it had acknowledged."""
     falls: int = 0
     installed: bool = False
     running: Deferred[None] | None = None
 
     def moved(self, now: float) -> None:
-        """The receiver came further: what it took for that is what it may take again."""
+        """Record progress, and adapt the stall timeout to the time that it took."""
         gap = now - self.moved_at
         self.moved_at = now
         self.stall_seconds = min(max(STALL_SECONDS, 2 * gap), LONGEST_STALL_SECONDS)
 
-    def check_hope(self, now: float) -> None:
-        """Raise `NotFound` if sending once more would be as vain as before."""
+    def check_progress(self, now: float) -> None:
+        """Raise `NotFound` if the transfer has stalled or restarted too much to continue."""
         if self.installed:
             return
         if now - self.moved_at > GIVE_UP_SECONDS:
-            raise NotFound("the receiver came no further for too long")
+            raise NotFound("the receiver made no progress for too long")
         if self.falls > MOST_FALLS:
-            raise NotFound("the receiver lost what it had again and again")
+            raise NotFound("the receiver repeatedly lost the part that it had received")
 
     def stalled(self) -> None:
-        """The receiver came no further for a while: it may only be slow."""
+        """Double the stall timeout, because the receiver may only be slow."""
         self.stall_seconds = min(2 * self.stall_seconds, LONGEST_STALL_SECONDS)
 
 
 @define(eq=False)
 class Reading:
-    """The chunks of a snapshot file, read one by one in another thread: a disk may take its time.
+    """Reads the chunks of a snapshot file in a thread, so that a slow disk blocks nothing.
 
-    The file is closed when no thread reads it.
+    The file is closed only while no thread is reading it.
     """
 
     _chunks: Iterator[bytes]
     _in_thread: Callable[..., Deferred[object]]
     hash: hashlib._Hash = field(factory=hashlib.sha256, repr=False)
-    """Of all that was read: what the receiver must have in the end, whenever it began."""
+    """The hash of all bytes read, which the receiver compares with its own at the end."""
     _is_reading: bool = False
     _is_closed: bool = False
 
     def next(self) -> Deferred[Any]:
-        """Fire with the next chunk, or None at the end; cancelling only forgets the caller."""
-        told: Deferred[Any] = Deferred()
+        """Fire with the next chunk, or None at the end. Cancelling does not abort the read."""
+        fired: Deferred[Any] = Deferred()
         self._is_reading = True
-        self._in_thread(self._read_next).addBoth(self._read).addBoth(told.callback)
-        return told
+        self._in_thread(self._read_next).addBoth(self._read).addBoth(fired.callback)
+        return fired
 
     def _read_next(self) -> bytes | None:
         found = next(self._chunks, None)
@@ -122,7 +121,7 @@ class Reading:
         return result
 
     def close(self) -> None:
-        """Read no more."""
+        """Close the file, as soon as no thread is reading it."""
         self._is_closed = True
         close = getattr(self._chunks, "close", None)
         if close is not None and not self._is_reading:
@@ -131,27 +130,27 @@ class Reading:
 
 @define(eq=False)
 class SendingSnapshots:
-    """All snapshots that one leader sends, one to a peer."""
+    """The snapshot transfers of a leader, at most one per peer."""
 
     context: NodeContext
     in_thread: Callable[..., Deferred[object]]
     rate_limiter: ByteRateLimiter
     damaged: Callable[[], None]
-    """Is told that the newest snapshot cannot be read."""
+    """Called when the newest snapshot turns out to be damaged."""
     sent_bytes: int = 0
-    """Machine bytes that left, those that were sent again included."""
+    """The number of snapshot bytes sent, including retransmissions."""
     _transfers: dict[str, Transfer] = Factory(dict)
     _failures: dict[str, int] = Factory(dict)
-    """How many transfers to a peer have failed since one was installed."""
+    """The number of failed transfers to each peer since its last successful one."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether a snapshot is being sent to anybody."""
+        """Whether a snapshot is being sent to any peer."""
         return bool(self._transfers)
 
     @property
     def indexes(self) -> list[int]:
-        """Up to where the snapshots reach that are being sent."""
+        """The last index of each snapshot that is being sent."""
         return [transfer.index for transfer in self._transfers.values()]
 
     def begin(self, start: out.StartSnapshot) -> None:
@@ -175,9 +174,9 @@ class SendingSnapshots:
         if failure.check(CancelledError):
             return
         self._failures[peer] = self._failures.get(peer, 0) + 1
-        _log.warn("A snapshot for {peer} failed: {reason}", peer=peer, reason=failure.value)
+        _log.warn("Sending a snapshot to {peer} failed: {reason}", peer=peer, reason=failure.value)
         if failure.check(StorageDamaged):
-            # Nobody can have this one any more; the next attempt gets another.
+            # No peer can use this snapshot, so replace it before the next attempt.
             self.damaged()
 
     def _backoff_seconds(self, peer: str) -> float:
@@ -199,7 +198,7 @@ class SendingSnapshots:
         if wait_seconds := self._backoff_seconds(transfer.peer):
             await self._wait(wait_seconds)
             transfer.moved_at = clock()
-            # Newer ones may have taken the place of the one that was the newest before.
+            # A newer snapshot may have been taken during the backoff.
             transfer.index = self.context.server.snapshot_index
         while not transfer.installed:
             transfer.fell_back = False
@@ -210,14 +209,14 @@ class SendingSnapshots:
                     transfer.stalled()
                     break
                 await self._wait(WAIT_SECONDS)
-            transfer.check_hope(clock())
+            transfer.check_progress(clock())
 
     async def _send_from_there(self, transfer: Transfer) -> None:
-        """Send from where the receiver stands; return when all is sent or nothing moves."""
+        """Send from the receiver's offset, until everything is sent or the transfer stalls."""
         try:
             meta, chunks = self.context.storage.open_snapshot(transfer.index)
         except KeyError:
-            reason = f"the snapshot up to {transfer.index} was removed behind a newer one"
+            reason = f"the snapshot up to {transfer.index} was replaced by a newer one"
             raise NotFound(reason) from None
         reading = Reading(chunks, self.in_thread)
         try:
@@ -233,7 +232,7 @@ class SendingSnapshots:
         while (found := await reading.next()) is not None:
             for chunk in self._chunks(found):
                 offset += len(chunk)
-                # It may have had more than was known when this began, from before a restart here.
+                # The receiver may already have this chunk, from before this node restarted.
                 if offset <= transfer.acknowledged_bytes:
                     continue
                 if delay := self.rate_limiter.claim(len(chunk)):
@@ -249,7 +248,7 @@ class SendingSnapshots:
         network.send(transfer.peer, evolve(message, done=True), b"", last)
 
     async def _has_window(self, transfer: Transfer, end: int) -> bool:
-        """Wait until the piece that ends at byte `end` may leave; False if nothing moves."""
+        """Wait until the window admits the chunk that ends at byte `end`, or return False."""
         clock = self.context.clock
         since = clock()
         while not transfer.fell_back and end - transfer.acknowledged_bytes > WINDOW_BYTES:
@@ -268,7 +267,7 @@ class SendingSnapshots:
         return deferLater(self.context.reactor, seconds, lambda: None)
 
     def acknowledged(self, peer: str, result: ms.InstallSnapshotResult) -> None:
-        """Note how far a receiver has come."""
+        """Record the progress that a receiver reports."""
         transfer = self._transfers.get(peer)
         if transfer is None or result.term != transfer.term:
             return
@@ -284,14 +283,14 @@ class SendingSnapshots:
         transfer.acknowledged_bytes = result.offset_bytes
 
     def role_changed(self, change: out.RoleChanged) -> None:
-        """End what this server sends as a leader it is no more, or of an earlier term."""
+        """Cancel the transfers if this node no longer leads in the term in which they began."""
         for transfer in list(self._transfers.values()):
             leads = change.role is out.Role.LEADER and change.term == transfer.term
             if not leads and transfer.running is not None:
                 transfer.running.cancel()
 
     def stop(self) -> None:
-        """End all."""
+        """Cancel all transfers."""
         for transfer in list(self._transfers.values()):
             if transfer.running is not None:
                 transfer.running.cancel()
@@ -310,7 +309,7 @@ def _message(transfer: Transfer, meta: SnapshotMeta) -> ms.InstallSnapshot:
 
 @define(eq=False)
 class ByteRateLimiter:
-    """Grants bytes in the order of the claims, each when those before have had their time.
+    """A rate limiter that grants bytes in the order in which they are claimed.
 
     Attributes:
         bytes_per_second: 0 for no limit.
@@ -321,7 +320,7 @@ class ByteRateLimiter:
     _free_at: float = -math.inf
 
     def claim(self, size_bytes: int) -> float:
-        """Claim bytes; return in how many seconds they may leave."""
+        """Claim `size_bytes`, and return the seconds to wait before sending them."""
         if not self.bytes_per_second:
             return 0.0
         now = self.clock()

@@ -1,8 +1,8 @@
-"""Snapshots of one server: taken from its machine, sent to peers, received from a leader.
+"""Takes a node's snapshots, and coordinates sending, receiving and installing them.
 
-Taking one goes on beside `apply`: chunks are made in the reactor's thread, a few
-milliseconds at a time, and written in another. `snapshot_sending` and
-`snapshot_receiving` move them between servers.
+The node keeps applying entries while it takes a snapshot. The chunks are produced in the reactor
+thread, a few milliseconds at a time, and written in another thread. The modules `sending` and
+`receiving` transfer snapshots between nodes.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ from raft.replica.snapshot_format import GivenUp
 _log = Logger()
 
 ENTRY_SECONDS = 3.0
-"""How long an entry that makes room for a new snapshot may wait to be applied."""
+"""The timeout of the empty entry that gives a replacement snapshot a new index."""
 
 
 @define(eq=False)
 class Threads:
-    """Calls in the reactor's pool; a file belongs to one such call at a time.
+    """Runs file operations in the reactor's thread pool. Only one call may use a file at a time.
 
-    A call is never given up: its caller waits until it has ended, so that no file
-    is closed under a thread that writes to it.
+    A call is never abandoned. Its caller waits until it has ended, so that no file is closed while
+    a thread is writing to it.
     """
 
     reactor: Any
@@ -51,7 +51,7 @@ class Threads:
     _idle: list[Deferred[None]] = Factory(list)
 
     def call(self, function: Callable[..., object], *arguments: object) -> Deferred[object]:
-        """Fire with what `function` returns in another thread."""
+        """Call `function` in another thread, and fire with its result."""
         self._count += 1
         pool = self.reactor.getThreadPool()
         return deferToThreadPool(self.reactor, pool, function, *arguments).addBoth(self._ended)
@@ -59,18 +59,18 @@ class Threads:
     def _ended(self, result: object) -> object:
         self._count -= 1
         if not self._count:
-            # What awaits this call may at once begin another.
-            self.reactor.callLater(0, self._look)
+            # The caller may start another call immediately, so check for idleness later.
+            self.reactor.callLater(0, self._fire_if_idle)
         return result
 
-    def _look(self) -> None:
+    def _fire_if_idle(self) -> None:
         if not self._count:
             waiting, self._idle = self._idle, []
             for idle in waiting:
                 idle.callback(None)
 
     def idle(self) -> Deferred[None]:
-        """Fire when no call is under way."""
+        """Fire when no call is running."""
         if not self._count:
             return succeed(None)
         idle: Deferred[None] = Deferred(self._idle.remove)
@@ -80,7 +80,7 @@ class Threads:
 
 @define(eq=False)
 class Snapshots:
-    """All snapshot traffic of one server."""
+    """All snapshot activity of one node."""
 
     context: NodeContext
     log: NodeLog
@@ -89,7 +89,7 @@ class Snapshots:
     taken_count: int = 0
     failed_count: int = 0
     last_error: str = ""
-    """Why the last attempt failed; empty once one has succeeded."""
+    """The error of the last attempt to take a snapshot, or "" if it succeeded."""
     sending: SendingSnapshots = field(init=False)
     receiving: Receiving = field(init=False)
     installing: Installing = field(init=False)
@@ -98,10 +98,10 @@ class Snapshots:
     is_taking: bool = False
     _by_policy: bool = False
     _pause: Deferred[None] | None = None
-    """What the taking waits for and may be torn from: a turn, or the mark in the log."""
+    """The cancellable Deferred that `_take` is awaiting: a reactor turn, or the log marker."""
 
     def __attrs_post_init__(self) -> None:
-        """Let nothing be under way."""
+        """Create the components that send, receive and install snapshots."""
         context = self.context
         self.threads = Threads(context.reactor)
         rate = context.settings.bounds.snapshot_bytes_per_second
@@ -123,13 +123,15 @@ class Snapshots:
     def _failed_to_take(self, failure: Failure) -> None:
         if self.context.turns.is_open:
             self.policy.failed(self.context.server, self.context.replica.last_applied)
-            _log.warn("No snapshot was taken: {reason}; the log stays", reason=self.last_error)
+            _log.warn(
+                "No snapshot was taken: {reason}; the log is not compacted", reason=self.last_error
+            )
 
     def take(self) -> Deferred[int]:
-        """Take a snapshot of what is applied; fires with its index once the log is marked.
+        """Take a snapshot of the applied state, and fire with its index once it is in the log.
 
-        A call while one is taken gets the outcome of that one. Cancelling forgets the
-        caller; the snapshot is taken all the same.
+        If a snapshot is already being taken, the caller gets its outcome. Cancelling only stops the
+        wait, and the snapshot is still taken.
         """
         asker: Deferred[int] = Deferred(self._askers.remove)
         self._askers.append(asker)
@@ -139,15 +141,16 @@ class Snapshots:
         return asker
 
     def take_anew(self) -> None:
-        """Let another snapshot take the place of the newest one, which is damaged.
+        """Replace the newest snapshot, which is damaged.
 
-        It needs an index of its own: what a follower has of the old one must not be joined to it.
+        The replacement needs a higher index, so that a follower cannot combine it with chunks of
+        the old one.
         """
         context = self.context
         if context.replica.last_applied > context.server.snapshot_index:
             self.take().addErrback(lambda _: None)
         else:
-            # An entry that changes nothing, for the next attempt.
+            # Append an entry without any effect, so that the next attempt has a higher index.
             payload, deadline = encode_sessions([]), context.clock() + ENTRY_SECONDS
             self.pending.write(Batch([payload], deadline, nobody, Kind.KEEP_ALIVE))
 
@@ -170,7 +173,7 @@ class Snapshots:
             raise Overloaded("the leader's snapshot is being restored")
         if context.replica.last_applied <= context.server.snapshot_index:
             if not context.server.snapshot_index:
-                raise NotFound("nothing is applied yet")
+                raise NotFound("no entry has been applied yet")
             return context.server.snapshot_index
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
         writer, size_bytes = None, 0
@@ -181,7 +184,7 @@ class Snapshots:
                     await self.threads.call(writer.write, chunk)
                     size_bytes += len(chunk)
                 else:
-                    await self._breath()
+                    await self._next_turn()
                 self._check_running()
             await self.threads.call(writer.commit)
             self._check_running()
@@ -191,7 +194,7 @@ class Snapshots:
             await self._give_up(chunks)
             raise
         if meta.index > context.server.snapshot_index:
-            # Otherwise one from the leader has overtaken it, and stands in the log already.
+            # Otherwise a newer snapshot from the leader has been installed in the meantime.
             await self._mark(meta.index, meta.term)
             self.policy.taken(size_bytes, self._by_policy)
             self.taken_count += 1
@@ -201,13 +204,13 @@ class Snapshots:
         return self.context.calls.run("snapshot", lambda: next(chunks, None))
 
     async def _give_up(self, chunks: Iterator[bytes]) -> None:
-        """Let the machine go on without its view, which it may have to tidy up step by step."""
+        """Abort the state machine's snapshot, and let it clean up in steps if it needs to."""
         run = self.context.calls.run
         try:
             if isinstance(chunks, Generator) and self.context.turns.is_open:
                 run("snapshot", chunks.throw, GivenUp())
                 while self.context.turns.is_open:
-                    await self._breath()
+                    await self._next_turn()
                     run("snapshot", chunks.__next__)
         except (GivenUp, StopIteration):
             pass
@@ -218,7 +221,8 @@ class Snapshots:
 
     async def _mark(self, index: int, term: int) -> None:
         context, sent = self.context, self.sending.indexes
-        # The one that put itself off for a transfer must not end it: it goes on to the next one.
+        # A snapshot that was postponed for a transfer must keep the entries that the receiver needs
+        # next, so allow for the log until the following snapshot.
         limit_bytes = 2 * self.policy.sending_bytes
         bounds = context.settings.bounds
         first = first_kept(context.server, index, bounds, sent, limit_bytes)
@@ -227,7 +231,7 @@ class Snapshots:
         await self._until(marked)
         context.turns.post(ev.SnapshotSaved(index, index + 1 - first))
 
-    async def _breath(self) -> None:
+    async def _next_turn(self) -> None:
         await self._until(deferLater(self.context.reactor, 0, lambda: None))
 
     async def _until(self, waited: Deferred[None]) -> None:
@@ -241,21 +245,21 @@ class Snapshots:
         if not self.context.turns.is_open:
             raise NodeStopped()
 
-    # Between servers, and the end.
+    # Transfers between nodes, and stopping.
 
     def installed(self, index: int) -> None:
-        """A leader's snapshot has replaced the state: the next one is counted from it."""
+        """Begin a new snapshot period, because the leader's snapshot has replaced the state."""
         self.context.replica.copied_index = index
         self.policy.taken(self.receiving.stored_bytes, by_policy=False)
 
     def role_changed(self, change: out.RoleChanged) -> None:
-        """Go on with what the new role and term still need, and end the rest."""
+        """Cancel the transfers that the new role, term or leader has made obsolete."""
         self.sending.role_changed(change)
         if change.leader is not None:
             self.receiving.drop_unless_of(change.leader)
 
     def stop(self) -> None:
-        """Give up what is under way. `idle` tells when no thread is busy with it any more."""
+        """Abort all snapshot work. `idle` fires once its threads have finished."""
         self.receiving.drop()
         self.sending.stop()
         if self._pause is not None:
@@ -263,5 +267,5 @@ class Snapshots:
         self.installing.drop()
 
     def idle(self) -> Deferred[None]:
-        """Fire when no other thread works for this node's snapshots."""
+        """Fire when no thread is working on this node's snapshots."""
         return self.threads.idle()

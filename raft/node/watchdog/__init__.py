@@ -1,1 +1,1 @@
-"""The watchdog: a thread that acts for the nodes of a reactor while a state machine blocks it."""
+"""The watchdog: a thread that sends keepalives while a state machine blocks the reactor."""

@@ -3,9 +3,10 @@
 A node makes each call through `MachineCalls.run`, which marks it for the `Watchdog` of the reactor.
 All nodes of a reactor share one watchdog, because a call of one node blocks them all.
 
-While a call is marked, the reactor's thread takes no turn and serves no socket. So the watchdog's
-thread may read the cores and write to the peer connections. It does so under a lock that the
-reactor's thread takes to remove the mark. It never touches the reactor, which the machine may use.
+While a call is marked, the reactor thread takes no turn and serves no socket. The watchdog thread
+may therefore read the cores and write to the peer connections. It does so under a lock that the
+reactor thread takes to remove the mark. It never touches the reactor, which the state machine may
+use.
 
 The thread sleeps on a timer that only a call starts, so it does not wake up in an idle node.
 """
@@ -31,7 +32,7 @@ T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 RETRIES: Final = 10
-"""How many times as often the thread looks while bytes wait for a full socket."""
+"""The thread checks this many times as often while output is waiting for a full socket."""
 
 SWITCH_SECONDS: Final = 0.0001
 """The interpreter's switch interval during a call.
@@ -44,15 +45,16 @@ millisecond would starve the watchdog's thread.
 
 @frozen
 class Call:
-    """A call into a state machine, as far as it has come.
+    """A description of a call into a state machine, which may still be running.
 
     Attributes:
-        replica: the owner of the machine.
-        method: the name of the machine's method. `apply` also stands for the calls around it
-            (`begin`, `commit`, `switch`, `revived`), and `query` for `prepare`.
-        index: the entry that is applied, or else the last one that the state has applied.
-        seconds: the duration.
-        progress_seconds: the part of it up to the last progress that the machine has reported.
+        replica: the owner of the state machine.
+        method: the name of the state machine's method. `apply` also covers the calls around it
+            (`begin`, `commit`, `switch`, `revived`), and `query` covers `prepare`.
+        index: the entry that is being applied, or else the last applied one.
+        seconds: the call's duration so far.
+        progress_seconds: the time from the call's start to the last progress that the state machine
+            reported.
     """
 
     replica: Replica
@@ -68,19 +70,19 @@ class Call:
 
 
 class Watcher(Protocol):
-    """A node's part in the calls of all machines on its reactor.
+    """A node's handler for slow calls into any state machine on its reactor.
 
     Attributes:
-        interval_seconds: the longest time between two looks at a call.
+        interval_seconds: the longest time between two checks of a running call.
     """
 
     interval_seconds: float
 
     def call_lasts(self, call: Call) -> bool:
-        """Act in the watchdog's thread; return whether bytes still wait for a socket."""
+        """Handle a running call, in the watchdog thread. Return whether output is pending."""
 
     def call_ended(self, call: Call) -> None:
-        """Act in the reactor's thread, after each call that was long or that the watchdog saw."""
+        """Handle the end of a slow call, or of one that the watchdog saw, in the reactor thread."""
 
 
 class Watchdog:
@@ -88,15 +90,16 @@ class Watchdog:
 
     Attributes:
         mark: the caller, the method and the start time of the call in progress, or None.
-        lock: held by the watchdog's thread while it acts, and to remove the mark.
-        is_armed: whether the thread will look within the interval, or need not.
+        lock: held by the watchdog thread while it acts, and by the reactor thread to remove the
+            mark.
+        is_armed: whether the thread's timer is running, or there is no thread to wake.
         has_seen: whether the thread has seen the marked call.
-        progress_seconds: see `Call`; of the marked one.
+        progress_seconds: `Call.progress_seconds` of the marked call.
         interval_seconds: the shortest interval of the watchers.
     """
 
     def __init__(self, has_thread: bool = True) -> None:
-        """Start no thread yet, and none at all for a simulated reactor."""
+        """Create no thread until a watcher is added, and never if `has_thread` is false."""
         self.mark: tuple[MachineCalls, str, float] | None = None
         self.lock = threading.RLock()
         self.is_armed = True
@@ -109,7 +112,7 @@ class Watchdog:
         self._timer: Timer | None = None
 
     def add(self, watcher: Watcher) -> None:
-        """Call `watcher` from here on."""
+        """Register `watcher`, and start the thread if it is the first."""
         with self.lock:
             self._watchers.append(watcher)
             self.interval_seconds = min(self.interval_seconds, watcher.interval_seconds)
@@ -120,7 +123,7 @@ class Watchdog:
                 ).start()
 
     def remove(self, watcher: Watcher) -> None:
-        """Call `watcher` no more. A machine may stop its node, so a call may be in progress."""
+        """Unregister `watcher`. This may happen during a call, if that stops the node."""
         with self.lock:
             self._watchers = [each for each in self._watchers if each is not watcher]
             intervals = (each.interval_seconds for each in self._watchers)
@@ -130,13 +133,13 @@ class Watchdog:
                 timer.start(0)
 
     def arm(self) -> None:
-        """Let the thread look after the interval."""
+        """Start the timer, so that the thread checks for a marked call after the interval."""
         if self._timer is not None:
             self.is_armed = True
             self._timer.start(self.interval_seconds)
 
     def disarm(self) -> None:
-        """Let the thread sleep on. No call may be marked."""
+        """Cancel the timer, so that the thread keeps sleeping. No call may be marked."""
         if self._timer is not None:
             self.is_armed = False
             self._timer.cancel()
@@ -158,12 +161,12 @@ class Watchdog:
                 if (mark := self.mark) is not None:
                     self.is_armed = True
                     timer.start(self.interval_seconds)
-                    if self._look(*mark):
+                    if self._check_call(*mark):
                         timer.start(self.interval_seconds / RETRIES)
         timer.close()
 
-    def _look(self, caller: MachineCalls, method: str, began_at: float) -> bool:
-        """Let the watchers act; return whether bytes of theirs still wait."""
+    def _check_call(self, caller: MachineCalls, method: str, began_at: float) -> bool:
+        """Report the running call to the watchers, and return whether output is pending."""
         replica, seconds = caller.replica, caller.clock() - began_at
         if IProgressingStateMachine.providedBy(replica.machine):
             before, self._progress = self._progress, replica.machine.progress
@@ -178,23 +181,24 @@ class Watchdog:
             try:
                 is_waiting |= watcher.call_lasts(call)
             except Exception:
-                _log.failure("No keepalive was sent: this is a bug")
+                _log.failure("The watchdog failed to send a keepalive; this is a bug")
         return is_waiting
 
 
 @define(eq=False)
 class MachineCalls:
-    """Makes the calls of one node into its state machine."""
+    """Makes a node's calls into its state machine, under the watchdog."""
 
     replica: Replica
     clock: Callable[[], float]
     watchdog: Watchdog = Factory(lambda: Watchdog(has_thread=False))
 
     def run(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Return what `function` returns; it calls `method` of the machine, and takes no turn."""
+        """Call `function`, which invokes the state machine's `method` and must not take a turn."""
         watchdog = self.watchdog
         if watchdog.mark is not None:
-            # A machine has called its node, for example to take a snapshot.
+            # This is a nested call: the state machine has called its node, for example to take a
+            # snapshot.
             return function(*arguments)
         began_at = self.clock()
         watchdog.mark = (self, method, began_at)
@@ -219,7 +223,7 @@ class MachineCalls:
                 )
 
     def poll(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Do as `run`, for a call that an idle node makes too: a quick one wakes no thread."""
+        """Like `run`, for calls that an idle node makes too. A quick call wakes no thread."""
         was_armed = self.watchdog.is_armed
         try:
             return self.run(method, function, *arguments)

@@ -20,10 +20,10 @@ class Timer(Protocol):
     """A timer with one waiting thread."""
 
     def start(self, seconds: float) -> None:
-        """Expire in `seconds`, and at no other time."""
+        """Set the timer to expire in `seconds`, replacing any earlier setting."""
 
     def cancel(self) -> None:
-        """Do not expire."""
+        """Stop the timer, so that it does not expire."""
 
     def wait(self) -> None:
         """Block until the timer expires. It may also return earlier."""
@@ -47,7 +47,7 @@ class KernelTimer:
     """
 
     def __init__(self) -> None:
-        """Open the descriptor; raise OSError if there is none."""
+        """Create the timer's file descriptor, or raise OSError."""
         # Unlike CDLL, PyDLL keeps the GIL during a call, which saves a thread switch.
         library = ctypes.PyDLL(None, use_errno=True)
         self._set_time = library.timerfd_settime

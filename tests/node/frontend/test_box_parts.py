@@ -16,7 +16,7 @@ from raft.node.frontend.client_requests import (
     checked,
     outcome_of,
     parts_of,
-    places_of,
+    ranges_of,
 )
 from raft.numbering import SessionCall
 
@@ -87,10 +87,10 @@ def test_the_parts_of_a_sessions_box_have_all_of_its_numbers_between_them(
         cut = list(parts_of([b"%03d" % at + bytes(commands[at][0]) for at in good]))
     finally:
         box_parts.PART_BYTES = limit
-    places = list(places_of(cut, len(commands), refused, session))
-    assert [places[0].first, places[-1].end] == [7, 7 + len(commands)]
-    assert [place.end for place in places[:-1]] == [place.first for place in places[1:]]
-    for part, place in zip(cut, places, strict=True):
+    ranges = list(ranges_of(cut, len(commands), refused, session))
+    assert [ranges[0].first, ranges[-1].end] == [7, 7 + len(commands)]
+    assert [place.end for place in ranges[:-1]] == [place.first for place in ranges[1:]]
+    for part, place in zip(cut, ranges, strict=True):
         numbers = [7 + int(payload[:3]) for payload in part]
         assert set(numbers) <= set(range(place.first, place.end))
         assert place.whole == (numbers == list(range(place.first, place.end)))

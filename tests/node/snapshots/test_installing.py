@@ -101,16 +101,16 @@ def test_who_is_elected_in_the_middle_of_a_restore_answers_when_it_is_done() -> 
     world.run(1.0, lambda: behind.context.server.log.saved_index == last)
     leader.pending.core.transfer(behind.id)
     world.run(2.0, lambda: behind.leads)
-    told = [behind.write(["add", "x"]), behind.read(None), behind.read(None, consistency="local")]
+    fired = [behind.write(["add", "x"]), behind.read(None), behind.read(None, consistency="local")]
     refused = Outcome(behind.snapshots.take())
     world.run(0.5)
     assert behind.leads
-    assert not any(each.fired for each in told)
+    assert not any(each.fired for each in fired)
     assert isinstance(refused.value, Overloaded)
     behind.machine.holds = False
-    world.run(2.0, lambda: all(each.fired for each in told))
-    assert told[0].value[1:] == ["x"]
-    assert min(told[1].value, told[2].value) >= 21
+    world.run(2.0, lambda: all(each.fired for each in fired))
+    assert fired[0].value[1:] == ["x"]
+    assert min(fired[1].value, fired[2].value) >= 21
     for other in others(wire, behind):
         caught_up(world, other, behind)
 

@@ -56,14 +56,14 @@ def test_a_snapshot_is_made_by_small_pieces_between_turns() -> None:
     beats, applied, pieces = 0, [], 0
     while leader.snapshots.is_taking:
         sent, made = len(leader.port.sent), len(leader.machine.chunks)
-        told = leader.write(["set", f"key {pieces:09}", "changed"])
+        fired = leader.write(["set", f"key {pieces:09}", "changed"])
         world.advance(0.01)
         pieces += 1
         assert pieces < 10 * KEYS / 2_000
         # One step a turn, whose bytes are on their way to the file before the next one.
         assert len(leader.machine.chunks) - made <= 1
         beats += sum(isinstance(m, ms.AppendEntries) for _, m in leader.port.sent[sent:])
-        applied.append(told)
+        applied.append(fired)
     chunks = [chunk for chunk in leader.machine.chunks if chunk]
     assert pieces > len(chunks) >= KEYS / 2_000
     for chunk in chunks:
@@ -167,13 +167,13 @@ def test_a_snapshot_that_fails_leaves_what_was_written_to_small_steps() -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(MemorySnapshotWriter, "write", lambda *_: full(None))
-        told = Outcome(node.snapshots.take())
+        fired = Outcome(node.snapshots.take())
         left = [10_000]
         while node.snapshots.is_taking:
             world.advance(0.01)
             left.append(len(values._overlay or ()))
             assert len(left) < 100
-    assert isinstance(told.value, StorageFull)
+    assert isinstance(fired.value, StorageFull)
     assert max(earlier - later for earlier, later in pairwise(left[left.index(max(left)) :])) <= (
         POUR_KEYS
     )

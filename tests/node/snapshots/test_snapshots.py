@@ -111,12 +111,12 @@ def test_a_follower_far_behind_is_caught_up_while_writes_go_on() -> None:
     """N5, N6, sc-P3: a snapshot, then the log behind it."""
     world, wire, leader, behind = compacted()
     wire.heal()
-    told = []
+    fired = []
     for number in range(100):
-        told.append(leader.write(["add", f"meanwhile {number}"]))
+        fired.append(leader.write(["add", f"meanwhile {number}"]))
         world.run(0.01)
     caught_up(world, behind, leader)
-    assert [each.value[1] for each in told] == [f"meanwhile {n}" for n in range(100)]
+    assert [each.value[1] for each in fired] == [f"meanwhile {n}" for n in range(100)]
     assert len(behind.machine.applied) == 121
 
 
@@ -486,14 +486,14 @@ def test_all_who_ask_for_a_snapshot_get_the_same_outcome() -> None:
         patch.setattr(MemorySnapshotWriter, "commit", broken)
         # The machine's first breath is a turn, so the second one asks while it is taken.
         node.machine = node.replica.machine = Breathing()
-        told = [Outcome(node.snapshots.take()) for _ in range(3)]
-        assert not told[0].fired
+        fired = [Outcome(node.snapshots.take()) for _ in range(3)]
+        assert not fired[0].fired
         world.run()
-    assert [type(each.value) for each in told] == [StorageFull] * 3
-    told = [Outcome(node.snapshots.take()) for _ in range(3)]
-    told[1].deferred.cancel()
+    assert [type(each.value) for each in fired] == [StorageFull] * 3
+    fired = [Outcome(node.snapshots.take()) for _ in range(3)]
+    fired[1].deferred.cancel()
     world.run()
-    assert [told[0].value, told[2].value] == [node.applied] * 2
+    assert [fired[0].value, fired[2].value] == [node.applied] * 2
     # Nothing has come since: the one there is will do.
     assert Outcome(node.snapshots.take()).value == node.applied
 
@@ -548,7 +548,7 @@ def test_a_stop_while_a_snapshot_is_taken_waits_for_the_thread_and_removes_the_f
     node.write(["add", 1])
     world.run()
     threads = Slow(world)
-    told = Outcome(node.snapshots.take())
+    fired = Outcome(node.snapshots.take())
     assert len(threads.calls) == 1
     node.turn.stop()
     idle = Outcome(node.snapshots.idle())
@@ -558,7 +558,7 @@ def test_a_stop_while_a_snapshot_is_taken_waits_for_the_thread_and_removes_the_f
     assert len(threads.calls) == 1
     threads.end()
     assert idle.fired
-    assert isinstance(told.value, NodeStopped)
+    assert isinstance(fired.value, NodeStopped)
     assert world.getDelayedCalls() == []
 
 
@@ -568,11 +568,11 @@ def test_a_stop_while_a_snapshots_mark_is_written_answers_who_asked() -> None:
     node.write(["add", 1])
     world.run()
     node.storage.automatic = False
-    told = Outcome(node.snapshots.take())
+    fired = Outcome(node.snapshots.take())
     world.run(0.1)
-    assert not told.fired
+    assert not fired.fired
     node.turn.stop()
-    assert isinstance(told.value, RaftError)
+    assert isinstance(fired.value, RaftError)
     assert Outcome(node.snapshots.idle()).fired
 
 
@@ -581,7 +581,7 @@ def test_a_snapshot_from_the_leader_may_overtake_ones_own() -> None:
     behind.write(["add", "never"])
     world.run(0.1)
     threads = Slow(world)
-    told = Outcome(behind.snapshots.take())
+    fired = Outcome(behind.snapshots.take())
     wire.heal()
     for _ in range(300):
         world.run(0.01)
@@ -598,7 +598,7 @@ def test_a_snapshot_from_the_leader_may_overtake_ones_own() -> None:
     for _ in range(5):
         threads.end()
         world.run(0.05)
-    assert told.value == behind.context.server.snapshot_index
+    assert fired.value == behind.context.server.snapshot_index
     assert behind.context.server.snapshot_index >= leader.context.server.snapshot_index
     # Its own is none that counts: the log has a later one.
     assert behind.snapshots.taken_count == 0
@@ -706,16 +706,16 @@ def test_a_transfer_that_ends_while_its_file_is_read_closes_it_afterwards() -> N
             closed.append(True)
 
     reading = Reading(chunks(), Threads(world).call)
-    told = Outcome(reading.next())
+    fired = Outcome(reading.next())
     threads.end()
-    assert told.value == b"one"
-    told = Outcome(reading.next())
-    told.deferred.cancel()
+    assert fired.value == b"one"
+    fired = Outcome(reading.next())
+    fired.deferred.cancel()
     reading.close()
     assert not closed
     threads.end()
     assert closed
-    assert isinstance(told.value, CancelledError)
+    assert isinstance(fired.value, CancelledError)
 
 
 def test_a_damaged_snapshot_is_replaced_where_nobody_writes_too() -> None:
@@ -754,15 +754,15 @@ def test_a_term_is_saved_before_the_mark_of_a_snapshot_of_that_term(
     for chunk in chunks:
         writer.write(chunk)
     writer.commit()
-    told: list[object] = []
+    fired: list[object] = []
     save, mark = MemoryStorage.save, MemoryStorage.mark_snapshot
 
     def saving(self: MemoryStorage, *each: Any) -> bool:
-        told.append(each[1])
+        fired.append(each[1])
         return save(self, *each)
 
     def marking(self: MemoryStorage, *each: Any) -> None:
-        told.append("mark")
+        fired.append("mark")
         mark(self, *each)
 
     monkeypatch.setattr(MemoryStorage, "save", saving)
@@ -774,4 +774,4 @@ def test_a_term_is_saved_before_the_mark_of_a_snapshot_of_that_term(
         behind.context.server.step([ev.Received(leader.id, message)], behind.context.server.now),
         waits=True,
     )
-    assert told[:2] == [out.HardState(term, None), "mark"]
+    assert fired[:2] == [out.HardState(term, None), "mark"]
