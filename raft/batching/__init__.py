@@ -1,8 +1,8 @@
 """The batching of requests, which clients and embedded nodes share.
 
-- `request_queues` collects the requests of one reactor turn into the batches of `batches`, sends
-  them within the limit of `window`, and retries them.
+- `request_queues` collects the requests of one reactor turn into batches (`batches`), sends them
+  within a congestion window (`window`), and retries them.
 - `session_writes` is such a queue for exactly-once writes.
-- `pipeline` has the decisions of `write_many`, and `iterators` the objects that its callers get;
-  neither imports Twisted. `slots` collects the outcomes of one of its chunks.
+- `pipeline` has the logic of `write_many`, and `iterators` the objects that it returns. Neither
+  imports Twisted. `slots` collects the outcomes of one of its chunks.
 """

@@ -1,4 +1,4 @@
-"""Batches: the requests of one turn, which leave as one box, and their outcomes."""
+"""Batches of requests, each of which is sent as one box, and the delivery of their outcomes."""
 
 from __future__ import annotations
 
@@ -20,32 +20,32 @@ from raft.numbering import SessionCall
 from raft.transport.client.boxes import Results
 
 BOX_BYTES: Final = 256 << 10
-"""A batch is closed above this; a single larger command still makes a batch of its own."""
+"""The size limit of a batch. A single larger command forms a batch of its own."""
 
 FULL_BYTES: Final = 16 << 10
 FULL_REQUESTS: Final = 350
-"""A box with this number of bytes, in `FULL_REQUESTS` requests, leaves before the turn ends.
+"""A batch with this many requests and `FULL_BYTES` is sent before the turn ends.
 
-The node works on it while the next one is filled, and both cores of a small machine are busy.
-Larger requests need no such start: the turn is short enough, and a box costs as much as several of
-them. Only one that fills a box by itself does not wait for others.
+The node then works on it while the client fills the next one, which keeps both cores of a small
+host busy. Larger requests do not benefit, because their turn is short enough and a box costs as
+much as several of them. They are sent early only when they fill a whole box.
 """
 
 REQUEST_BYTES: Final = 64
-"""The weight of a request besides its bytes: it bounds the number of small ones as well."""
+"""The overhead that is charged for each request, which bounds the number of small ones."""
 
 Request = Deferred[Any] | Slot
-"""Takes the outcome of one command or query."""
+"""The object that receives the outcome of one command or query."""
 
 
 @value
 class AnswerOptions:
-    """The options of requests beside their results; without any it is None.
+    """The non-default options of a batch's requests. A batch without any has None instead.
 
-    With options the node is asked for the state that its answer belongs to.
+    With options, the node is asked for the log index that its answer belongs to.
 
     Attributes:
-        terms: of reads, the demands on the state.
+        terms: the consistency that reads require.
         indexed: whether each result must be an `Indexed`.
     """
 
@@ -54,7 +54,7 @@ class AnswerOptions:
 
 
 class BatchConnection(Protocol):
-    """Takes batches to the leader; see `ClientConnection`."""
+    """Sends batches to the leader; see `ClientConnection`."""
 
     def write_batch(
         self,
@@ -72,57 +72,57 @@ class BatchConnection(Protocol):
 
 
 class BatchLink(Protocol):
-    """A client's connection to a node, or a node's own way to the leader."""
+    """A client's connection to a node, or an embedded node's own route to the leader."""
 
     @property
     def connection(self) -> BatchConnection:
-        """What the batches are sent through."""
+        """The connection through which the batches are sent."""
 
     @property
     def usable(self) -> bool:
         """Whether a batch can be sent now."""
 
     def asked(self, now: float) -> None:
-        """Note that a batch was sent."""
+        """Record that a batch was sent."""
 
     def answered(self, now: float) -> None:
-        """Note that a batch was answered."""
+        """Record that a batch was answered."""
 
     def failed(self, failure: Failure, now: float) -> None:
-        """Note that a batch has failed as a whole."""
+        """Record that a batch has failed as a whole."""
 
     def expired(self, now: float) -> None:
-        """Note that a batch had no answer at its deadline."""
+        """Record that a batch had no answer at its deadline."""
 
 
 class BatchQueue(Protocol):
-    """The queue that a batch waits in; `size_bytes` is that of all its batches."""
+    """The queue that holds a batch. `size_bytes` is the total size of its batches."""
 
     size_bytes: int
 
     @property
     def repeats(self) -> bool:
-        """Whether a box may be sent again."""
+        """Whether the application may have sent the waiting requests before its restart."""
 
     def cancelled(self, request: Deferred[Any], unsent: bool) -> None:
-        """Tell a caller the outcome of a request that it has cancelled."""
+        """Deliver the outcome of a request that its caller has cancelled."""
 
     def expire(self, batch: RequestBatch) -> None:
-        """End a batch whose deadline has passed."""
+        """Fail a batch whose deadline has passed."""
 
 
 class RequestBatch:
-    """The requests of one box; `number` grows in the order of issue, over all queues.
+    """The requests of one box. `number` increases in the order of issue, across all queues.
 
-    Invariant: `requests` and `payloads` belong together, item by item, until `done`.
+    Invariant: `requests` and `payloads` correspond item by item until the batch is `done`.
 
     Attributes:
-        ahead_bytes: the requests without an answer when it was begun.
-        question, link, passage: set while it is sent.
-        error: the reason for its return, if it was returned.
-        sequence: within a session, the number of the first command; 0 before it has one.
-        in_doubt: whether a copy that was sent earlier may have been appended.
-        rest: the requests that were split off, so that cancelling finds them.
+        ahead_bytes: the size of the queue's unanswered requests when the batch was created.
+        request, link, passage: set while the batch is in flight.
+        error: why the batch was returned for a retry, if it was.
+        sequence: in a session, the sequence number of the first command, or 0 before it has one.
+        in_doubt: whether an earlier attempt may have been appended.
+        rest: the batch that was split off this one, so that cancelling can find its requests.
     """
 
     __slots__ = (
@@ -148,7 +148,7 @@ class RequestBatch:
     def __init__(
         self, queue: BatchQueue, number: int, timeout_seconds: float, deadline: float
     ) -> None:
-        """Start empty; `deadline` is in the client's seconds."""
+        """Create an empty batch. `deadline` is a time on the owner's clock."""
         self.queue = queue
         self.number = number
         self.timeout_seconds = timeout_seconds
@@ -168,7 +168,7 @@ class RequestBatch:
         self.rest: RequestBatch | None = None
 
     def cancel(self, request: Deferred[Any]) -> None:
-        """Drop a request that is not sent; the answer to a sent one is ignored."""
+        """Cancel a request: remove it if it is unsent, and otherwise ignore its answer."""
         batch = self
         # Deferreds compare by identity.
         while batch.rest is not None and request not in batch.requests:
@@ -180,15 +180,15 @@ class RequestBatch:
             and request in batch.requests
         )
         if unsent:
-            place = batch.requests.index(request)
-            del batch.requests[place]
-            freed = len(batch.payloads.pop(place)) + REQUEST_BYTES
+            position = batch.requests.index(request)
+            del batch.requests[position]
+            freed = len(batch.payloads.pop(position)) + REQUEST_BYTES
             batch.size_bytes -= freed
             batch.queue.size_bytes -= freed
         self.queue.cancelled(request, unsent)
 
     def split(self, count: int, number: int) -> RequestBatch:
-        """Keep the first `count` requests; return a batch of the others."""
+        """Keep the first `count` requests, and return the others as a new batch."""
         rest = RequestBatch(self.queue, number, self.timeout_seconds, self.deadline)
         rest.options, rest.error = self.options, self.error
         rest.requests, rest.payloads = self.requests[count:], self.payloads[count:]
@@ -200,7 +200,7 @@ class RequestBatch:
         return rest
 
     def take(self) -> list[Request]:
-        """Return the requests and forget them, with their payloads."""
+        """Mark the batch as done, and remove and return its requests."""
         taken, self.requests, self.payloads = self.requests, [], []
         self.queue.size_bytes -= self.size_bytes
         self.size_bytes = 0
@@ -208,17 +208,17 @@ class RequestBatch:
         self.request = self.link = None
         return taken
 
-    def keep(self, places: list[int]) -> None:
-        """Keep only the requests at `places`."""
+    def keep(self, positions: list[int]) -> None:
+        """Keep only the requests at the given positions."""
         before = self.size_bytes
-        self.requests = [self.requests[place] for place in places]
-        self.payloads = [self.payloads[place] for place in places]
-        self.size_bytes = sum(map(len, self.payloads)) + REQUEST_BYTES * len(places)
+        self.requests = [self.requests[position] for position in positions]
+        self.payloads = [self.payloads[position] for position in positions]
+        self.size_bytes = sum(map(len, self.payloads)) + REQUEST_BYTES * len(positions)
         self.queue.size_bytes -= before - self.size_bytes
 
 
 def boxes_of(payloads: list[bytes], limit_bytes: float) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of `payloads` that fill one box each; a larger payload has its own."""
+    """Yield the ranges of `payloads` that fill one box each. An oversized payload is alone."""
     before = [0, *accumulate([len(payload) + REQUEST_BYTES for payload in payloads])]
     begin = 0
     while begin < len(payloads):
@@ -228,16 +228,16 @@ def boxes_of(payloads: list[bytes], limit_bytes: float) -> Iterator[tuple[int, i
 
 
 def answer_all(requests: Iterable[Request], error: BaseException) -> None:
-    """Fail those of `requests` that are not cancelled."""
+    """Fail each of `requests` that has no outcome yet."""
     for request in requests:
         if not request.called:
             request.errback(Failure(error))
 
 
-def tell_all(requests: Iterable[Request], results: Iterable[Any]) -> None:
+def deliver_all(requests: Iterable[Request], results: Iterable[Any]) -> None:
     """Give each request its result or error."""
     for request, result in zip(requests, results, strict=True):
-        # A caller that cancelled has its outcome already.
+        # A cancelled request already has its outcome.
         if request.called:
             continue
         if isinstance(result, RaftError):
@@ -254,22 +254,23 @@ def cancellation(unsent: bool) -> RaftError:
 
 
 def with_indexes(results: list[Any]) -> list[Any]:
-    """Return the results of writes; those without an index from the node are unknown."""
-    lost = OutcomeUnknown("written, but the node tells no index")
+    """Return the results of indexed writes, with `OutcomeUnknown` where the index is missing."""
+    lost = OutcomeUnknown("the command was written, but the node did not report its index")
     return [lost if isinstance(each, Indexed) and not each.index else each for each in results]
 
 
 class BatchDeadlines:
     """Calls `expire` with each batch that is not done at its deadline.
 
-    The timer is set to the earliest deadline and looks again when it fires: answering a
-    batch costs nothing here, and a clock that `reactor` reads wrongly only wakes it early.
+    One timer is set to the earliest deadline, and the deadlines are checked when it fires.
+    Answering a batch therefore costs nothing here, and a jump of the reactor's clock cannot expire
+    a batch early.
     """
 
     def __init__(
         self, reactor: Any, seconds: Callable[[], float], expire: Callable[[RequestBatch], None]
     ) -> None:
-        """Start without a deadline; `seconds` is the clock of all of them."""
+        """Start without any deadline. `seconds` is the clock to which deadlines refer."""
         self._reactor = reactor
         self._seconds = seconds
         self._expire = expire
@@ -278,7 +279,7 @@ class BatchDeadlines:
         self._due = 0.0
 
     def add(self, batch: RequestBatch) -> None:
-        """Watch `batch`."""
+        """Schedule `batch` to expire at its deadline."""
         heap = self._heap
         while heap and heap[0][2].done:
             heapq.heappop(heap)
@@ -287,7 +288,7 @@ class BatchDeadlines:
             self._arm()
 
     def stop(self) -> None:
-        """Forget all of them."""
+        """Forget all batches, and cancel the timer."""
         self._heap.clear()
         if self._timer is not None:
             self._timer.cancel()
@@ -308,6 +309,6 @@ class BatchDeadlines:
             batch = heapq.heappop(heap)[2]
             if not batch.done:
                 self._expire(batch)
-        # A callback of an expired request may have armed it, or closed the client.
+        # The callback of an expired request may have armed the timer, or closed the client.
         if heap and self._timer is None:
             self._arm()

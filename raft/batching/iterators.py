@@ -11,11 +11,11 @@ from raft.batching.pipeline import Pipeline
 from raft.errors import BulkWriteStopped
 
 Wait = Callable[[], Awaitable[list[Any]]]
-"""Waits for the outcomes of a chunk. It may be cancelled and called again; the chunk goes on."""
+"""Waits for the outcomes of a chunk. Cancelling ends only the wait, which may be repeated."""
 
 
 class _Progress:
-    """What the two iterators tell of their pipeline."""
+    """The progress information that both iterators provide."""
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
@@ -30,12 +30,13 @@ class _Progress:
     def unknown(self) -> list[int]:
         """The positions, from 0, of the commands that may or may not be applied.
 
-        They are those whose outcome said so, and those whose outcome was not yielded yet.
+        These are the commands whose outcome is unknown, and those whose outcome has not been
+        yielded yet.
         """
         return self._pipeline.unknown
 
     def stop(self) -> None:
-        """Take no further command. The iteration ends after the outcomes of those in flight."""
+        """Stop taking commands. The iteration ends after the outcomes of those in flight."""
         self._pipeline.stop()
 
     def __del__(self) -> None:
@@ -47,17 +48,18 @@ class _Progress:
 class BulkWrite(_Progress):
     """The outcomes of a `write_many`, for `async for`: each command's result or `RaftError`.
 
-    Commands are taken and written only while it is iterated. `await` returns all outcomes as a
-    list. Cancelling the wait is like `stop`, and the iteration may go on after it.
+    Commands are taken and written only while this object is iterated. Awaiting it returns all
+    outcomes as a list. Cancelling the wait is like `stop`, and the iteration may continue
+    afterwards.
 
     Raises:
-        BulkWriteStopped: after the last outcome, if a command timed out, or failed for another
-            reason than a refusal.
+        BulkWriteStopped: after the last outcome, if a command timed out or failed for a reason
+            other than a refusal.
         Exception: what the iterable raised, after the outcomes of the commands before it.
     """
 
     def __init__(self, pipeline: Pipeline, send: Callable[[list[bytes]], Wait]) -> None:
-        """Let `send` begin to write each chunk; applications get one from `write_many`."""
+        """Use `send` to start writing each chunk. Applications call `write_many` instead."""
         super().__init__(pipeline)
         self._send = send
         self._waits: deque[Wait] = deque()
@@ -65,7 +67,7 @@ class BulkWrite(_Progress):
         self._adapted: Callable[[Any], Awaitable[list[Any]]] = lambda waiting: waiting
 
     def _through(self, adapted: Callable[[Any], Awaitable[list[Any]]]) -> Self:
-        """Let another kind of event loop await what the sender gives."""
+        """Wrap each wait with `adapted`, so that another kind of event loop can await it."""
         self._adapted = adapted
         return self
 
@@ -90,13 +92,13 @@ class BulkWrite(_Progress):
             error.outcomes = outcomes
             raise
         except BaseException:
-            # The caller has seen none of them, and may still iterate.
+            # The caller has not seen these outcomes, and may still iterate over them.
             self._ready.extendleft(reversed(outcomes))
             raise
         return outcomes
 
     async def _advance(self) -> bool:
-        """Send what is due, and wait for the oldest chunk; return False at the end."""
+        """Send the chunks that are due, and wait for the oldest. Return False at the end."""
         if self._is_waiting:
             raise RuntimeError("another task is waiting for the outcomes of this write_many")
         pipeline, waits = self._pipeline, self._waits
@@ -118,14 +120,14 @@ class BulkWrite(_Progress):
 
 
 class BlockingBulkWrite(_Progress):
-    """The outcomes of `BlockingClient.write_many`, for a `for` loop of one thread.
+    """The outcomes of `BlockingClient.write_many`, for a `for` loop in one thread.
 
     It yields and raises as `BulkWrite` does. The commands that are in flight at a
     `KeyboardInterrupt` have an unknown outcome.
     """
 
     def __init__(self, pipeline: Pipeline, write: Callable[[list[bytes]], list[Any]]) -> None:
-        """Let `write` return the outcomes of each chunk; applications get one from `write_many`."""
+        """Use `write` to write each chunk. Applications call `write_many` instead."""
         super().__init__(pipeline)
         self._write = write
 

@@ -1,12 +1,12 @@
-"""The decisions of one `write_many`, without I/O: what to send next, and when to stop.
+"""The logic of one `write_many`, without I/O: what to send next, and when to stop.
 
 Commands are taken from the iterable in *chunks*. The session of the node or client that sends a
-chunk retries it, and keeps the order. A chunk is taken only when the caller has consumed the
-outcomes of an earlier one, so the memory is bounded and a slow consumer slows the writes down.
+chunk retries it and keeps the order. A new chunk is taken only when the caller has consumed the
+outcomes of an earlier one, so memory is bounded and a slow consumer slows down the writes.
 
-Each chunk has the whole timeout. The first has one command, and the size then follows the latency:
-a slow machine or link never gets more than it can answer well within the timeout. Large
-results make the chunks smaller too.
+Each chunk has the whole timeout. The first chunk has one command, and the size then adapts to the
+latency, so a slow state machine or link never gets more than it can answer well within the timeout.
+Large results make the chunks smaller too.
 """
 
 from __future__ import annotations
@@ -34,30 +34,31 @@ from raft.errors import (
 )
 
 FLIGHT_COMMANDS: Final = 3000
-"""The most commands in flight. A session keeps 4,096 results by default, for other writes too."""
+"""The limit on commands in flight. It leaves some of a session's 4,096 results to other writes."""
 
 FLIGHT_BYTES: Final = 1 << 20
-"""The chunks in flight share these bytes; each may exceed its part by its last command.
+"""The size limit that the chunks in flight share. Each may exceed its share by one command.
 
-Their results are expected to have no more, which is what a session keeps for retries by default.
+Their results should not be larger either, because a session stores this much for retries by
+default.
 """
 
 QUEUEING_SHARE: Final = 0.1
-"""The share of the timeout by which a chunk may take longer than the quickest one."""
+"""The share of the timeout by which a chunk may take longer than the fastest one."""
 
 GROWTH: Final = 4
 """The factor by which a chunk may be larger than the last one that was answered."""
 
 TAKING_SECONDS: Final = 0.02
-"""A chunk is closed after this time, so a slow iterable holds back neither commands nor a loop."""
+"""A chunk is closed after this time, so a slow iterable delays neither writes nor the reactor."""
 
 
 @frozen
 class Chunk:
-    """Consecutive commands.
+    """A run of consecutive commands that are sent together.
 
     Attributes:
-        payloads: those that could be encoded; there may be none.
+        payloads: the commands that could be encoded, which may be none.
         refused: the errors of the others, by their offset in the chunk.
     """
 
@@ -71,10 +72,10 @@ class Pipeline:
     """The state of one `write_many`.
 
     Attributes:
-        typed: gives a result the application's type, if there is one; it may raise a `RaftError`.
+        typed: converts a result to the application's type, or is None. It may raise a `RaftError`.
         depth: the number of chunks that may be in flight.
         taken: the number of commands that were taken from the iterable.
-        ready: the outcomes that the caller has not consumed; it takes them from the left.
+        ready: the outcomes that the caller has not consumed yet, oldest first.
     """
 
     _commands: Iterable[object]
@@ -99,7 +100,7 @@ class Pipeline:
 
     @property
     def unknown(self) -> list[int]:
-        """The positions of commands that, for all the caller was told, may be applied or not."""
+        """The positions of commands that may or may not be applied, as far as the caller knows."""
         consumed = self._settled - len(self.ready)
         return [at for at in self._unknown if at < consumed] + list(range(consumed, self.taken))
 
@@ -109,11 +110,11 @@ class Pipeline:
         return self._rest is None
 
     def stop(self) -> None:
-        """Take no further command."""
+        """Stop taking commands."""
         self._rest = None
 
     def take(self) -> list[bytes] | None:
-        """Return the payloads of the next chunk, for the caller to send; None if none is due."""
+        """Return the payloads of the next chunk for the caller to send, or None if none is due."""
         if self._rest is None or len(self._in_flight) >= self.depth:
             return None
         payloads: list[bytes] = []
@@ -136,7 +137,7 @@ class Pipeline:
     def _fill(
         self, commands: Iterator[object], payloads: list[bytes], refused: dict[int, RaftError]
     ) -> bool:
-        """Encode the commands of one chunk; tell whether the iterable may have more."""
+        """Encode the commands of one chunk, and return whether the iterable may have more."""
         encode, clock, count = self._encode, self._clock, self._chunk_commands
         left_bytes, deadline = FLIGHT_BYTES // self.depth, clock() + TAKING_SECONDS
         for command in islice(commands, count):
@@ -152,7 +153,7 @@ class Pipeline:
         return len(payloads) + len(refused) == count
 
     def settle(self, outcomes: list[Any]) -> None:
-        """Take the result or `RaftError` of each payload of the oldest chunk in flight."""
+        """Record the result or `RaftError` of each payload of the oldest chunk in flight."""
         chunk = self._in_flight.popleft()
         if chunk.payloads:
             seconds = self._clock() - chunk.taken_at
@@ -169,7 +170,7 @@ class Pipeline:
         self.ready += outcomes
 
     def interrupted(self) -> None:
-        """Give up the chunks in flight: nothing will tell their outcomes."""
+        """Give the chunks in flight an unknown outcome, because their answers will not be read."""
         self.stop()
         while self._in_flight:
             error = OutcomeUnknown("the call was interrupted")
@@ -191,7 +192,7 @@ class Pipeline:
         (self._not_applied if is_definite else self._unknown).append(position)
 
     def finish(self) -> None:
-        """Raise, once, what ended the call early; for when all outcomes are consumed."""
+        """Raise the error that ended the call early, once. Call it after the last outcome."""
         failure, raised = self._failure, self._raised
         self._failure = self._raised = None
         if failure is not None:
@@ -214,7 +215,7 @@ def require_session(has_sessions: bool) -> None:
 
 
 def _size_of(outcomes: list[Any]) -> int:
-    """Estimate the encoded size of results; errors and objects of unknown classes count little."""
+    """Estimate the encoded size of results. Errors and unknown objects count as one byte."""
     try:
         return len(msgspec.msgpack.encode(outcomes, enc_hook=lambda _: None))
     except (TypeError, ValueError, OverflowError, RecursionError):
@@ -222,7 +223,7 @@ def _size_of(outcomes: list[Any]) -> int:
 
 
 def _concerns_one_command(error: RaftError) -> bool:
-    """Tell whether the next command has a chance after `error`."""
+    """Return whether `error` concerns only its own command, so that later ones can succeed."""
     if isinstance(error, PeerRefused | BadConfiguration):
         return False
     return isinstance(error, Refused | ResultDropped)

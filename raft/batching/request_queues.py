@@ -1,15 +1,15 @@
-"""Requests on their way: gathered by turn, sent as boxes, answered, retried or expired.
+"""Queues that batch requests by turn, send them as boxes, and answer, retry or expire them.
 
-A *batch* leaves as one box: the requests of one reactor turn with one deadline, up to
-a bound in bytes. A *queue* carries batches of one kind: waiting, then sent, then answered; or
-returned, if the answer says that they may be tried again. Nothing is kept for a single
-request but its Deferred and its bytes: deadlines, cancellers and answers belong to the batch.
+A *batch* is sent as one box. It holds the requests of one reactor turn that have the same timeout,
+up to a size limit. A *queue* holds batches of one kind. A batch is first *waiting*, then *sent*,
+and then either answered or, if the answer allows a retry, *returned*. Only a Deferred and the
+payload are kept per request. Deadlines, cancellers and answers belong to the batch.
 
-The queues here repeat no request that may have been carried out: reads change nothing, and writes
-without a session keep their order. A returned batch is sent again only after every later batch has
-been answered, and only if none of those may have reached the log: otherwise it would take a later
-place than it was given, and its own error is the answer instead. Writes within a session have a
-queue of their own, in `raft.batching.session_writes`.
+These queues never retry a request that may have had an effect. Reads have none, and writes without
+a session must keep their order. A returned batch of writes is therefore resent only after every
+later batch has been answered, and only if none of those may have reached the log. Otherwise it
+would be applied out of order, so it fails with its own error instead. Writes in a session have
+their own queue, in `raft.batching.session_writes`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from raft.batching.batches import (
     answer_all,
     boxes_of,
     cancellation,
-    tell_all,
+    deliver_all,
     with_indexes,
 )
 from raft.batching.window import Window
@@ -54,24 +54,25 @@ from raft.transport.client.boxes import ANSWER_SHARE, Results
 from raft.transport.overload import Admission
 
 FRESH_SHARE: Final = 0.5
-"""A request with this share of its time left is always sent, even if others took long."""
+"""A request with this share of its timeout left is always sent, even if answers are slow."""
 
 
 @frozen
 class Hooks:
-    """What a queue needs of its owner, which is a client or a node.
+    """The callbacks from a queue to its owner, which is a client or a node.
 
     Attributes:
-        begin: makes a batch with a number of seconds to live, and sees to it that `send` is called.
-        refused: called with the error and link of each returned batch; `send` is called
-            when it may be sent again.
+        begin: creates a batch with a timeout in seconds, and arranges for `send` to be called.
+        refused: called with the error and the link of each returned batch. The owner calls `send`
+            when the batch may be resent.
         delivered: called when a node has answered a batch, in whole or in part.
-        wake: asks for a `send` at the end of this turn.
-        filled: called with a queue whose open batch is worth a box: `send_full` may be called.
-        seconds: the client's clock.
-        trouble: why there is no leader, if the client knows.
-        seen: called with the index of each answer that has one.
-        split: keeps the first requests of a batch, as many as given; returns a batch of the others.
+        wake: requests a call of `send` at the end of this turn.
+        filled: called with a queue whose open batch is large enough to send. The owner may then
+            call `send_full`.
+        seconds: the owner's clock.
+        last_error: returns why there is no leader, if the owner knows.
+        seen: called with the log index of each answer that has one.
+        split: keeps the given number of requests in a batch, and returns the others as a new batch.
     """
 
     begin: Callable[[RequestQueue, float], RequestBatch]
@@ -86,20 +87,20 @@ class Hooks:
 
 
 class RequestQueue:
-    """Requests of one kind; `limit_bytes` bounds all without an answer, if there are several.
+    """A queue of one kind of requests. `limit_bytes` bounds the size of the unanswered ones.
 
-    Below that limit a request is refused if it could not be answered in its time: see
-    `raft.transport.overload`.
+    An empty queue accepts a request of any size. Below the limit, a request is still refused if it
+    could not be answered within its timeout; see `raft.transport.overload`.
     """
 
     answer_share = ANSWER_SHARE
-    """The node's share of the time left."""
+    """The share of the remaining time that the node is given as its timeout."""
 
     operation = ""
-    """The name of a request in a `Timeout`; empty if requests change nothing."""
+    """What a `Timeout` calls these requests. It is empty for requests that change nothing."""
 
     def __init__(self, limit_bytes: int, hooks: Hooks) -> None:
-        """Start empty."""
+        """Create an empty queue."""
         self.limit_bytes = limit_bytes
         self.size_bytes = 0
         self.open: RequestBatch | None = None
@@ -115,7 +116,7 @@ class RequestQueue:
     def add(
         self, payload: bytes, timeout_seconds: float, options: AnswerOptions | None = None
     ) -> Deferred[Any]:
-        """Take an encoded request; the hot path."""
+        """Queue an encoded request, and return its Deferred. This is the hot path."""
         size = len(payload) + REQUEST_BYTES
         if self.size_bytes + size > self.limit_bytes and self.size_bytes:
             return fail(Overloaded(f"{self.size_bytes} bytes of requests have no answer yet"))
@@ -123,7 +124,7 @@ class RequestQueue:
         if (
             batch is None
             or batch.size_bytes + size > BOX_BYTES
-            # Over a slow link all of a larger box would be late, and none of it answered.
+            # Over a slow link, a larger box could time out as a whole without any answer.
             or batch.size_bytes + size > self.window.limit_bytes
             or batch.timeout_seconds != timeout_seconds
             or (batch.options is not options and batch.options != options)
@@ -152,7 +153,7 @@ class RequestQueue:
         timeout_seconds: float,
         options: AnswerOptions | None,
     ) -> None:
-        """Take a chunk of `write_many`. It limits itself, so it is never refused as too much."""
+        """Queue a chunk of `write_many`, which has its own flow control and no size limit."""
         if self.closed is not None:
             answer_all(requests, self.closed)
             return
@@ -168,7 +169,7 @@ class RequestQueue:
 
     @property
     def wanted(self) -> bool:
-        """Whether a request waits for a connection."""
+        """Whether a request is waiting for a connection."""
         return bool(self.returned) or any(batch.requests for batch in self.waiting)
 
     @property
@@ -178,19 +179,19 @@ class RequestQueue:
 
     @property
     def has_waiting(self) -> bool:
-        """Whether a batch waits."""
+        """Whether a batch is waiting to be sent."""
         return bool(self.waiting)
 
     def send(self, link: BatchLink) -> None:
-        """Send the waiting batches, if `link` is usable and order allows."""
+        """Send the waiting batches, as far as `link`, the window and their order allow."""
         self._settle()
         while self.waiting and link.usable and not (self.returned or self.window.is_full):
             self.send_next(link)
 
     def send_full(self, link: BatchLink) -> bool:
-        """Send the waiting batches before the turn ends, if the order allows; tell if any was sent.
+        """Send waiting batches before the turn ends, and return whether any was sent.
 
-        A caller's own request leads here, so no request may be ended.
+        This runs within a caller's own request, so it must not fire any request's Deferred.
         """
         sent = False
         while self.waiting and link.usable and not (self.returned or self.window.is_full):
@@ -203,11 +204,11 @@ class RequestQueue:
         return sent
 
     def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
-        """Tell whether a waiting batch may be sent as it is."""
+        """Return whether a waiting batch may be sent unchanged."""
         return bool(batch.requests)
 
     def send_next(self, link: BatchLink) -> bool:
-        """Send the first waiting batch, unless it is over; tell whether it was sent."""
+        """Send the first waiting batch unless it is done or too late. Return whether it was."""
         batch = self.waiting.popleft()
         now = self._seconds()
         if batch.done or not batch.requests:
@@ -220,10 +221,10 @@ class RequestQueue:
         return False
 
     def _is_too_late(self, batch: RequestBatch, now: float) -> bool:
-        """Tell whether a batch that was never sent has no time left for an answer.
+        """Return whether an unsent batch has too little time left to be answered.
 
-        A late request is carried out all the same, and takes the time of later ones: over a slow
-        link no request would be answered while there are more of them.
+        The node would still carry out a late request, and so delay the following ones. Over a slow
+        link, no request would then be answered in time for as long as the backlog lasts.
         """
         left_seconds = batch.deadline - now
         if left_seconds >= FRESH_SHARE * batch.timeout_seconds:
@@ -241,7 +242,7 @@ class RequestQueue:
         request.addCallbacks(self._answered, self._failed, (batch, link), {}, (batch, link), {})
 
     def expire(self, batch: RequestBatch) -> None:
-        """End a batch whose deadline has passed; a sent one gets no second chance."""
+        """Fail a batch whose deadline has passed, without retrying it."""
         request, link = batch.request, batch.link
         if self.sent.pop(batch.number, None) is not None:
             self.window.expired(batch.passage, self._seconds())
@@ -258,7 +259,7 @@ class RequestQueue:
         self._released()
 
     def close(self, error: RaftError) -> None:
-        """Refuse new requests, and end all others."""
+        """Refuse new requests, and fail all pending ones."""
         self.closed = error
         self.open = None
         batches = [*self.sent.values(), *self.returned.values(), *self.waiting]
@@ -274,7 +275,7 @@ class RequestQueue:
             answer_all(requests, self._cut_off(error) if sent else error)
 
     def cancelled(self, request: Deferred[Any], unsent: bool) -> None:
-        """Give a request that its caller cancelled its outcome; by default CancelledError."""
+        """Deliver the outcome of a cancelled request. By default that is `CancelledError`."""
 
     def _answered(self, results: Results, batch: RequestBatch, link: BatchLink) -> None:
         now = self._seconds()
@@ -286,16 +287,19 @@ class RequestQueue:
             count = f"{len(results)} results for {len(batch.requests)} requests"
             self._end(batch, OutcomeUnknown(f"the node answered {count}"))
         else:
-            again = [place for place, result in enumerate(results) if isinstance(result, RaftError)]
+            again = [
+                position for position, result in enumerate(results) if isinstance(result, RaftError)
+            ]
             if again:
-                for place in again:
-                    self._name_timeout(results[place], batch)
+                for position in again:
+                    self._name_timeout(results[position], batch)
                 again = self._repeatable(results, again)
-            told = self._taken(batch, results, again) if len(again) < len(results) else ([], [])
+            answered = self._taken(batch, results, again) if len(again) < len(results) else ([], [])
             if again:
                 self._return(batch, results[again[0]], link)
-            # A caller may issue more at its answer, and that must not pass a returned batch.
-            tell_all(*told)
+            # Fire these last: a callback may issue requests, which must not overtake a returned
+            # batch.
+            deliver_all(*answered)
         self._released()
 
     def _arrived(self, batch: RequestBatch, results: Results, now: float) -> None:
@@ -316,7 +320,7 @@ class RequestQueue:
     def _taken(
         self, batch: RequestBatch, answer: Results, again: list[int]
     ) -> tuple[list[Request], list[Any]]:
-        """Return (requests, results) of all but the places `again`, which stay in the batch."""
+        """Remove and return (requests, results), except for those at the positions `again`."""
         self._finished(batch)
         self._learn(batch)
         self._hooks.delivered()
@@ -325,14 +329,14 @@ class RequestQueue:
         if again:
             kept = set(again)
             batch.keep(again)
-            requests = [each for place, each in enumerate(requests) if place not in kept]
-            results = [each for place, each in enumerate(results) if place not in kept]
+            requests = [each for position, each in enumerate(requests) if position not in kept]
+            results = [each for position, each in enumerate(results) if position not in kept]
         else:
             batch.take()
         return requests, results
 
     def _learn(self, batch: RequestBatch) -> None:
-        """Note the time that an answered batch has waited, and the bytes before it."""
+        """Give admission control the latency of an answered batch and the bytes ahead of it."""
         admission, now = self.admission, self._seconds()
         admission.progressed(now)
         if batch.error is None:
@@ -366,7 +370,7 @@ class RequestQueue:
     def _return(self, batch: RequestBatch, error: RaftError, link: BatchLink) -> None:
         batch.request = batch.link = None
         # All were cancelled after they were sent.
-        batch.keep([place for place, each in enumerate(batch.requests) if not each.called])
+        batch.keep([position for position, each in enumerate(batch.requests) if not each.called])
         if self.closed:
             answer_all(batch.take(), error)
             return
@@ -393,7 +397,13 @@ class RequestQueue:
         elif sent:
             error = Timeout(appended, "the node did not answer")
         elif self._seconds() < batch.deadline:
-            error = Timeout(False, "answers take longer than the time that was left to send it")
+            error = Timeout(
+                False,
+                (
+                    "the request was not sent, because answers take longer than the time that it "
+                    "had left"
+                ),
+            )
         elif self.sent or self.returned:
             error = Timeout(False, "earlier requests have no answer yet")
         else:
@@ -401,12 +411,12 @@ class RequestQueue:
         return error.after(batch.timeout_seconds, self.operation)
 
     def _name_timeout(self, error: object, batch: RequestBatch) -> None:
-        """Let a node's `Timeout` name the caller's timeout."""
+        """Make a node's `Timeout` state the caller's timeout instead of the node's."""
         if isinstance(error, Timeout):
             error.after(batch.timeout_seconds, self.operation)
 
     def _released(self) -> None:
-        """Go on once there is room, and no sent batch that a returned one must wait for."""
+        """Schedule a `send` if batches are waiting, or if returned ones can now be resent."""
         if not self.sent if self.returned else self.waiting:
             self._hooks.wake()
 
@@ -424,11 +434,11 @@ class RequestQueue:
         raise NotImplementedError
 
     def _repeatable(self, results: list[Result], failed: list[int]) -> list[int]:
-        """Return those places of `failed` that may be tried again."""
+        """Return those positions in `failed` whose requests may be retried."""
         raise NotImplementedError
 
     def _finished(self, batch: RequestBatch) -> None:
-        """Note that a batch may have had its effect."""
+        """Record that a batch may have had its effect."""
 
     def _cut_off(self, error: RaftError) -> RaftError:
         """Return the outcome of a sent request when the client is closed."""
@@ -436,7 +446,7 @@ class RequestQueue:
 
 
 class ReadQueue(RequestQueue):
-    """Queries: in any order, and repeated while there is time."""
+    """A queue of queries, which need no order and are retried until their deadline."""
 
     def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         if batch.options is None:
@@ -448,18 +458,18 @@ class ReadQueue(RequestQueue):
         return isinstance(error, NotApplied | OutcomeUnknown | NodeFailed)
 
     def _repeatable(self, results: list[Result], failed: list[int]) -> list[int]:
-        return [place for place in failed if self._may_repeat(results[place])]
+        return [position for position in failed if self._may_repeat(results[position])]
 
     def _cut_off(self, error: RaftError) -> RaftError:
         return error
 
 
 class WriteQueue(RequestQueue):
-    """Commands: in the order of issue, and repeated only while they are definitely not applied."""
+    """An ordered queue of commands, which are retried only if definitely not applied."""
 
     operation = "write"
     newest_finished = -1
-    """The greatest number of a batch that may stand in the log."""
+    """The highest number of a batch that may be in the log."""
 
     def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         if batch.options is None:
@@ -467,7 +477,7 @@ class WriteQueue(RequestQueue):
         return link.connection.write_batch(batch.payloads, timeout_ms, True)
 
     def cancelled(self, request: Deferred[Any], unsent: bool) -> None:
-        """End it: definitely not applied before it was sent, and unknown afterwards."""
+        """Fail a cancelled write: `NotAppended` if it was unsent, else `OutcomeUnknown`."""
         request.errback(cancellation(unsent))
 
     def _stated(self, options: AnswerOptions, answer: Results) -> list[Any]:
@@ -477,16 +487,17 @@ class WriteQueue(RequestQueue):
         return isinstance(error, NotApplied)
 
     def _repeatable(self, results: list[Result], failed: list[int]) -> list[int]:
-        # Only the last ones: a command has no place left before one that may stand in the log.
-        places: list[int] = []
+        # Retry only the trailing failures, because a command cannot be inserted before one that may
+        # be in the log.
+        positions: list[int] = []
         expected = len(results) - 1
-        for place in reversed(failed):
-            if place != expected or not self._may_repeat(results[place]):
+        for position in reversed(failed):
+            if position != expected or not self._may_repeat(results[position]):
                 break
-            places.append(place)
+            positions.append(position)
             expected -= 1
-        places.reverse()
-        return places
+        positions.reverse()
+        return positions
 
     def _finished(self, batch: RequestBatch) -> None:
         self.newest_finished = max(self.newest_finished, batch.number)

@@ -1,14 +1,14 @@
-"""Writes within a session: numbered when they are first sent, and sent until they are answered.
+"""Exactly-once writes: commands are numbered when first sent, and resent until answered.
 
-A batch has consecutive numbers, the batches in the order of issue, so that the cluster can
-append them in that order even if boxes and connections are lost [RULES S9]. A box that is
-refused, or whose answer is lost, is sent again as it is, to the present leader [S7]. Only one node
-is asked at a time: all writes go to a new leader in order, and those under way to the old one count
-as lost.
+Each batch has consecutive sequence numbers, and batches are numbered in the order of issue. The
+cluster can thus append them in that order even if boxes and connections are lost [RULES S9]. A box
+that is refused, or whose answer is lost, is resent unchanged to the current leader [S7]. Only one
+node is used at a time: all writes go to a new leader in order, and those in flight to the old one
+count as lost.
 
-An expired or cancelled command counts as answered. If an earlier number is still open, it leaves a
-*hole*, past which the cluster takes nothing. So nothing is sent past it until the low mark has
-passed it, which it does when the earlier ones are answered.
+An expired or cancelled command counts as answered. If an earlier number is still unanswered, this
+leaves a *hole*, beyond which the cluster accepts nothing. So nothing after the hole is sent until
+the low mark has passed it, which happens when the earlier commands are answered.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raft.batching.batches import (
     BatchLink,
     RequestBatch,
     answer_all,
-    tell_all,
+    deliver_all,
 )
 from raft.batching.request_queues import Hooks, WriteQueue
 from raft.errors import OutcomeUnknown, RaftError, SessionExpired, Timeout
@@ -34,12 +34,12 @@ from raft.transport.client.boxes import Results
 from raft.transport.client.retry_rules import Meaning, final_error, meaning, outcome
 
 LATE_SHARE: Final = 0.1
-"""A node that says "too late" with less than this share of the time left is not asked again."""
+"""A batch is not retried after a node's `Timeout` if less than this share of its time is left."""
 
 PART: Final = 4
-"""If the window has less room than this part of it, a batch that does not fit waits.
+"""A batch that does not fit is split only if at least 1/PART of the session's window is free.
 
-Otherwise a full window would be filled with ever smaller boxes.
+Otherwise a full window would be refilled with ever smaller boxes.
 """
 
 ENDED: Final = "the session ended before there was an answer"
@@ -47,14 +47,14 @@ ENDED: Final = "the session ended before there was an answer"
 
 @define(eq=False)
 class ClientSession:
-    """The client's account of one session.
+    """The client-side state of one session.
 
     Attributes:
-        resumed: it was opened before the application's restart, which may have sent
-            anything: a command that finds the session gone may have been applied then.
-        in_doubt: nothing was answered since the restart, so that the present commands may be
-            those that were sent before it.
-        ended: the cluster has said that it is gone.
+        resumed: whether the session was opened before the application restarted. Any command may
+            have been sent back then, so one that finds the session gone may have been applied.
+        in_doubt: whether nothing has been answered since that restart, so that the current commands
+            may repeat ones that were sent before it.
+        ended: whether the cluster has reported that the session is gone.
     """
 
     numbering: Numbering
@@ -62,10 +62,10 @@ class ClientSession:
     in_doubt: bool = False
     ended: bool = False
     _holes: list[int] = field(factory=list, init=False)
-    """Numbers that were dropped above the low mark; each the first of its batch, in order."""
+    """The first number of each batch that was dropped above the low mark, in order."""
 
     def call(self, batch: RequestBatch) -> SessionCall:
-        """Return the place of `batch` in the session, with numbers if it has none."""
+        """Return the `SessionCall` for `batch`, and assign its numbers if it has none yet."""
         numbering = self.numbering
         if batch.sequence:
             return SessionCall(numbering.opened.id, batch.sequence, numbering.low_mark)
@@ -74,25 +74,25 @@ class ClientSession:
         return call
 
     def answered(self, batch: RequestBatch) -> None:
-        """Count the numbers of `batch` as answered."""
+        """Count the sequence numbers of `batch` as answered."""
         if batch.sequence:
             self.numbering.answered(batch.sequence, len(batch.requests))
 
     def dropped(self, batch: RequestBatch) -> None:
-        """Count the numbers as answered though they may never reach the log."""
+        """Count the numbers of `batch` as answered, although they may never reach the log."""
         self.answered(batch)
         if batch.sequence > self.numbering.low_mark:
             insort(self._holes, batch.sequence)
 
     def may_send(self, sequence: int) -> bool:
-        """Tell whether no number below `sequence` is missing."""
+        """Return whether there is no hole below `sequence`."""
         holes = self._holes
         while holes and holes[0] < self.numbering.low_mark:
             holes.pop(0)
         return not holes or sequence < holes[0]
 
     def fitting(self, count: int) -> int:
-        """Return how many of `count` new commands may be sent."""
+        """Return how many of `count` new commands may be sent now."""
         room = self.numbering.room
         if count <= room:
             return count
@@ -100,27 +100,27 @@ class ClientSession:
 
 
 class SessionWriteQueue(WriteQueue):
-    """Commands of one session after the other; exactly once each, or a stated outcome.
+    """A queue that writes each command exactly once, and opens a new session when one ends.
 
     Attributes:
-        account: of the session; None before it is open.
-        answered_at: when a command was last answered, in the client's seconds.
-        wants_session: whether a caller waits for a session without a command.
+        client_session: the current session, or None until one is open.
+        answered_at: when a command was last answered, on the owner's clock.
+        wants_session: whether a caller is waiting for a session without having a command.
     """
 
     def __init__(self, limit_bytes: int, hooks: Hooks, open_session: Callable[[Any], None]):
-        """`open_session` is called with a link, again and again until there is a session."""
+        """Create the queue. It calls `open_session` with a link until there is a session."""
         super().__init__(limit_bytes, hooks)
         self.client_session: ClientSession | None = None
         self.answered_at = 0.0
         self.wants_session = False
         self._open_session = open_session
         self._used: BatchLink | None = None
-        self._is_told = False
+        self._is_refusal_reported = False
 
     @property
     def wanted(self) -> bool:
-        """Whether a command or a caller waits for a connection."""
+        """Whether a command or a caller is waiting for a connection."""
         return (self.wants_session and self.client_session is None) or super().wanted
 
     @property
@@ -135,12 +135,12 @@ class SessionWriteQueue(WriteQueue):
 
     @property
     def has_unnumbered(self) -> bool:
-        """Whether commands wait that have no number yet."""
+        """Whether any waiting command has no sequence number yet."""
         return any(batch.requests for batch in self.waiting)
 
     def send(self, link: BatchLink) -> None:
         """Send returned batches and then waiting ones, if order and the session allow."""
-        self._is_told = False
+        self._is_refusal_reported = False
         self._settle()
         client_session = self.client_session
         if client_session is None:
@@ -154,16 +154,16 @@ class SessionWriteQueue(WriteQueue):
                 self._send_new(link, client_session)
 
     def _recall(self, link: BatchLink) -> None:
-        """Give up batches that are under way elsewhere: they go to `link`, before later ones."""
+        """Cancel the batches in flight on other links, so that they are resent first on `link`."""
         for batch in list(self.sent.values()):
             if batch.link is not link and batch.request is not None:
                 batch.request.cancel()
 
     def _send_again(self, link: BatchLink, client_session: ClientSession) -> bool:
-        """Send returned batches, in the order of their numbers; tell whether all were sent."""
+        """Resend the returned batches in sequence order, and return whether all were sent."""
         for batch in self._in_order():
             if self.returned.get(batch.number) is not batch:
-                # A callback has ended it meanwhile.
+                # A callback has already finished this batch.
                 continue
             now = self._seconds()
             if now >= batch.deadline:
@@ -182,7 +182,7 @@ class SessionWriteQueue(WriteQueue):
             del self.returned[batch.number]
             self._put(link, batch, now)
             if batch.number in self.returned:
-                # Refused at once: nothing may pass it.
+                # The batch was refused immediately, and no later batch may overtake it.
                 return False
         return not self.returned
 
@@ -215,14 +215,15 @@ class SessionWriteQueue(WriteQueue):
             if client_session.in_doubt and (
                 now >= batch.deadline or all(request.called for request in batch.requests)
             ):
-                # It has the number from before the restart: no other command may get that.
+                # Use up its numbers, which it may have had before the restart, so that no other
+                # command gets them.
                 client_session.call(batch)
                 self._time_out(batch, sent=True)
                 continue
             self._put(link, batch, now)
 
     def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
-        """Tell whether a waiting batch may be sent as it is: the others are for `send`."""
+        """Return whether a waiting batch may be sent unchanged. `send` handles the others."""
         client_session = self.client_session
         if (
             client_session is None
@@ -242,7 +243,7 @@ class SessionWriteQueue(WriteQueue):
         return sorted(self.returned.values(), key=lambda batch: batch.sequence)
 
     def _settle(self) -> None:
-        """After the end of a session, go on with a new one once nothing is under way."""
+        """Once an ended session has nothing in flight, requeue or fail its returned batches."""
         client_session = self.client_session
         if client_session is None or not client_session.ended or self.sent:
             return
@@ -260,14 +261,14 @@ class SessionWriteQueue(WriteQueue):
     # -- Sessions --------------------------------------------------------------------------
 
     def begin(self, client_session: ClientSession) -> None:
-        """Use a session from now on."""
+        """Use `client_session` for all further commands."""
         self.client_session = client_session
         self.answered_at = self._seconds()
         self.wants_session = False
         self._hooks.wake()
 
     def end_session(self) -> None:
-        """Go on with a new session: the present one is gone."""
+        """Mark the current session as ended, so that a new one is opened."""
         client_session = self.client_session
         if client_session is None:
             return
@@ -279,7 +280,7 @@ class SessionWriteQueue(WriteQueue):
             self.refuse_all(OutcomeUnknown(ENDED))
 
     def refuse_all(self, error: BaseException) -> None:
-        """End all commands that wait for a session."""
+        """Fail all commands that are waiting to be sent for the first time."""
         waiting, self.open = list(self.waiting), None
         self.waiting.clear()
         self.wants_session = False
@@ -287,7 +288,7 @@ class SessionWriteQueue(WriteQueue):
             answer_all(batch.take(), error)
 
     def fail_unsent(self, error: RaftError) -> None:
-        """End all commands that are not in flight, because no retry can succeed."""
+        """Fail all commands that are not in flight, because no retry can succeed."""
         for batch in self._in_order():
             if self.returned.pop(batch.number, None) is not None:
                 self._end(batch, outcome(error, batch.in_doubt))
@@ -317,55 +318,57 @@ class SessionWriteQueue(WriteQueue):
         else:
             failed = [at for at, result in enumerate(results) if isinstance(result, RaftError)]
             if failed:
-                failed = self._open_places(batch, results, failed)
+                failed = self._open_positions(batch, results, failed)
             if failed:
                 self._deliver_part(batch, results, failed, link)
             else:
-                tell_all(*self._taken(batch, results, failed))
+                deliver_all(*self._taken(batch, results, failed))
         client_session = self.client_session
         if client_session is not None and client_session.in_doubt and self.is_idle:
             client_session.in_doubt = False
         self._released()
 
-    def _open_places(self, batch: RequestBatch, results: Results, failed: list[int]) -> list[int]:
-        """Return those places of `failed` that have no answer yet."""
-        places: list[int] = []
-        for place in failed:
-            what = meaning(results[place])
+    def _open_positions(
+        self, batch: RequestBatch, results: Results, failed: list[int]
+    ) -> list[int]:
+        """Return those positions in `failed` whose errors are not final."""
+        positions: list[int] = []
+        for position in failed:
+            what = meaning(results[position])
             if what is Meaning.ENDED:
-                # Its outcome is decided once all of the session is answered.
+                # Its outcome is decided in `_settle`, once the session has nothing in flight.
                 self.end_session()
             if what is not Meaning.FINAL:
-                places.append(place)
+                positions.append(position)
                 batch.in_doubt = batch.in_doubt or what is Meaning.DOUBT
-        return places
+        return positions
 
     def _deliver_part(
-        self, batch: RequestBatch, answer: Results, places: list[int], link: BatchLink
+        self, batch: RequestBatch, answer: Results, positions: list[int], link: BatchLink
     ) -> None:
-        """Answer all but the requests at `places`; these are sent again.
+        """Answer all requests except those at `positions`, which are resent.
 
-        Answered requests between them stay: their numbers must not be missing.
+        Answered requests between them stay in the batch, because its numbers must be consecutive.
         """
-        error = answer[places[0]]
+        error = answer[positions[0]]
         results = self._stated(batch.options, answer) if batch.options is not None else answer
-        again = set(places)
-        told = [at for at in range(len(results)) if at not in again]
-        requests = [batch.requests[at] for at in told]
-        if told:
+        again = set(positions)
+        answered = [at for at in range(len(results)) if at not in again]
+        requests = [batch.requests[at] for at in answered]
+        if answered:
             self._hooks.delivered()
-        if any(not batch.requests[at].called for at in places):
-            self._trim(batch, places[0], places[-1] + 1)
-            # After some results, the same node is asked for those that its answer had no room for.
-            self._return(batch, error, link, stays=bool(told) and type(error) is OutcomeUnknown)
+        if any(not batch.requests[at].called for at in positions):
+            self._trim(batch, positions[0], positions[-1] + 1)
+            # After a partial response, ask the same node for the results that did not fit into it.
+            self._return(batch, error, link, stays=bool(answered) and type(error) is OutcomeUnknown)
         else:
-            # All others are cancelled.
+            # All requests that would be resent have been cancelled.
             self._drop(batch)
             batch.take()
-        tell_all(requests, [results[at] for at in told])
+        deliver_all(requests, [results[at] for at in answered])
 
     def _trim(self, batch: RequestBatch, begin: int, end: int) -> None:
-        """Keep the requests from `begin` to `end`; the numbers of the others are answered."""
+        """Keep the requests [begin, end), and count the numbers of the others as answered."""
         if self.client_session is not None:
             numbering, sequence = self.client_session.numbering, batch.sequence
             if begin:
@@ -389,7 +392,7 @@ class SessionWriteQueue(WriteQueue):
             self._end(batch, final_error(error, batch.in_doubt) or error)
         else:
             batch.in_doubt = batch.in_doubt or what is Meaning.DOUBT
-            lost = OutcomeUnknown("its connection was given up")
+            lost = OutcomeUnknown("the connection was given up before the command was answered")
             known = error if isinstance(error, RaftError) else lost
             self._return(batch, known, link)
         self._released()
@@ -406,9 +409,9 @@ class SessionWriteQueue(WriteQueue):
             self._time_out(batch, batch.in_doubt)
             return
         self.returned[batch.number] = batch
-        # The other batches of a link that refuses get the same error, or one about the first.
-        if not (self._is_told or stays or isinstance(error, SessionExpired)):
-            self._is_told = True
+        # Report only the first refusal, because the link's other batches fail for the same reason.
+        if not (self._is_refusal_reported or stays or isinstance(error, SessionExpired)):
+            self._is_refusal_reported = True
             self._hooks.refused(error, link)
 
     def _end(self, batch: RequestBatch, error: BaseException) -> None:
@@ -420,7 +423,7 @@ class SessionWriteQueue(WriteQueue):
             self.client_session.dropped(batch)
 
     def expire(self, batch: RequestBatch) -> None:
-        """End a batch whose deadline has passed; one that repeats keeps its place and number."""
+        """Fail an overdue batch. One that may predate a restart stays queued to get its numbers."""
         if not self.repeats or batch.sequence:
             super().expire(batch)
             return
@@ -438,7 +441,7 @@ class SessionWriteQueue(WriteQueue):
             client_session.answered(batch)
 
     def _released(self) -> None:
-        """Send batches that waited for room, or for an earlier command."""
+        """Schedule a `send` for batches that waited for the window or for an earlier command."""
         client_session = self.client_session
         if self.returned or self.waiting or (client_session is not None and client_session.ended):
             self._hooks.wake()

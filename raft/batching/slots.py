@@ -12,7 +12,7 @@ from raft.errors import OutcomeUnknown, RaftError
 
 
 class Slot:
-    """Takes the outcome of one command in place of a Deferred, at a third of the cost."""
+    """Receives the outcome of one command like a Deferred, at a third of the cost."""
 
     __slots__ = ("_owner", "called", "outcome")
 
@@ -21,7 +21,7 @@ class Slot:
         self.called = False
 
     def callback(self, result: Any) -> None:
-        """Keep the result."""
+        """Store the result."""
         self.called, self.outcome = True, result
         owner = self._owner
         owner.missing -= 1
@@ -29,7 +29,7 @@ class Slot:
             owner.complete()
 
     def errback(self, fail: Failure | BaseException) -> None:
-        """Keep the error."""
+        """Store the error."""
         error = fail.value if isinstance(fail, Failure) else fail
         self.callback(error if isinstance(error, RaftError) else OutcomeUnknown(repr(error)))
 
@@ -38,8 +38,8 @@ class Slots:
     """The slots of one chunk.
 
     Attributes:
-        each: one for each command, until all have an outcome.
-        missing: the number of those without one.
+        each: one slot for each command. It is emptied once all have an outcome.
+        missing: the number of slots without an outcome.
     """
 
     def __init__(self, reactor: Any, count: int) -> None:
@@ -50,7 +50,7 @@ class Slots:
         self._waiting: Deferred[list[Any]] | None = None
 
     def complete(self) -> None:
-        """Wake the caller, and break the cycles of references."""
+        """Fire the waiting Deferred, and break the reference cycles with the slots."""
         self._outcomes, self.each = [slot.outcome for slot in self.each], []
         if self._waiting is not None and not self._waiting.called:
             self._waiting.callback(self._outcomes)
@@ -60,7 +60,7 @@ class Slots:
         if self._outcomes is not None:
             return succeed(self._outcomes)
         if not self.each:
-            # An endless run of commands that cannot be encoded must not hold the reactor.
+            # An endless run of commands that cannot be encoded must not block the reactor.
             return deferLater(self._reactor, 0, list)
         self._waiting = Deferred()
         return self._waiting

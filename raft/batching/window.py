@@ -1,17 +1,18 @@
-"""The limit of the bytes of one queue that are on their way: the rest waits in the client.
+"""A congestion window that limits a queue's bytes in flight. The rest waits in the client.
 
-A request that was sent cannot be taken back: it waits in buffers of the kernel and of the node,
-before the requests of all other clients. A hundred clients fill these with more than a node works
-off within their timeouts; then it works only for callers that have given up. So each client sends
-no more than is answered soon:
+A request that has been sent cannot be taken back. It waits in the buffers of the kernel and the
+node, ahead of other clients' requests. A hundred clients can fill these with more than the node can
+process within their timeouts, and it then works only for callers that have given up. So each client
+sends no more than can be answered soon:
 
-    answered within LONG_SECONDS of the shortest time seen  -> a full window grows by as much
-    answered later  -> it shrinks to the bytes that would have been answered by then
-    never answered  -> the same: its time counts
-    refused because of overload  -> it shrinks by half
+- If a box is answered within `LONG_SECONDS` of the shortest latency seen, and the window was at
+  least half full, the window grows by the size of that box.
+- If it is answered later, or times out, the window shrinks to the bytes that would have been
+  answered by then.
+- If it is refused because of overload, the window shrinks to half of the bytes in flight.
 
-The time of an idle way (a long distance, a slow machine) is no sign of a queue: it is the shortest
-time seen, and is allowed for.
+The latency of an idle path, such as a long distance or a slow state machine, is not a sign of
+queueing. The shortest latency seen is therefore the baseline.
 """
 
 from __future__ import annotations
@@ -22,29 +23,29 @@ from typing import Final
 from attrs import define
 
 FIRST_BYTES: Final = 256 << 10
-"""The limit before anything is known."""
+"""The initial size of the window."""
 LEAST_BYTES: Final = 16 << 10
-"""The smallest limit; a single larger request may always go when nothing else is under way."""
+"""The minimum size of the window. A larger request may be sent if nothing else is in flight."""
 LONG_SECONDS: Final = 0.25
-"""The longest wait of a request behind others."""
+"""The longest time that a request should spend queued behind others."""
 
 Passage = tuple[int, int, float]
-"""(its bytes, all bytes that were on their way with it, when it was sent)."""
+"""A box in flight: (its size, all bytes in flight including it, the time it was sent)."""
 
 
 @define(eq=False)
 class Window:
-    """The requests on their way, and their limit.
+    """The number of bytes in flight, and their adaptive limit.
 
     Attributes:
-        limit_bytes: nothing is sent while this number of bytes is on its way.
-        sent_bytes: the bytes on their way.
+        limit_bytes: nothing is sent while at least this many bytes are in flight.
+        sent_bytes: the bytes in flight.
     """
 
     limit_bytes: float = FIRST_BYTES
     sent_bytes: int = 0
     answer_seconds: float = 0.0
-    """The time of the last answer; without an answer, twice the time that was waited."""
+    """The latency of the last answer. After a timeout, it is at least twice the time waited."""
     _shortest_seconds: float = math.inf
 
     @property
@@ -53,22 +54,22 @@ class Window:
         return self.sent_bytes >= self.limit_bytes
 
     def sent(self, size_bytes: int, now: float) -> Passage:
-        """Count a box of `size_bytes` that leaves at `now` (monotonic seconds)."""
+        """Count a box of `size_bytes` that is sent at `now`, in monotonic seconds."""
         self.sent_bytes += size_bytes
         return size_bytes, self.sent_bytes, now
 
     def left(self, passage: Passage) -> None:
-        """Count it as gone; its time tells nothing."""
+        """Remove a box whose latency says nothing about the load."""
         self.sent_bytes -= passage[0]
 
     def refused(self, passage: Passage) -> None:
-        """Count it as gone, and as too much."""
+        """Remove a box that was refused because of overload, and shrink the window."""
         size_bytes, sent_bytes, _ = passage
         self.sent_bytes -= size_bytes
         self.limit_bytes = max(LEAST_BYTES, min(self.limit_bytes, sent_bytes / 2))
 
     def ended(self, passage: Passage, now: float) -> None:
-        """Count it as gone, and learn from its time."""
+        """Remove an answered box, and adapt the window to its latency."""
         size_bytes, sent_bytes, begun = passage
         self.sent_bytes -= size_bytes
         seconds = self.answer_seconds = now - begun
@@ -82,7 +83,7 @@ class Window:
             self.limit_bytes += size_bytes
 
     def expired(self, passage: Passage, now: float) -> None:
-        """Count it as gone without an answer: its time was over."""
+        """Remove a box that has timed out, and treat the time waited as its latency."""
         known_seconds = self.answer_seconds
         self.ended(passage, now)
         self.answer_seconds = max(known_seconds, 2 * self.answer_seconds)

@@ -34,7 +34,7 @@ from raft.node.health.row_checks import RowChecks
 from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
-from raft.node.health.start_report import tell_start
+from raft.node.health.start_report import log_start
 from raft.node.health.status import Parts
 from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.log.entries import stored_records
@@ -130,8 +130,8 @@ class Assembly:
         if (found := self.directory.divergence()) is not None:
             node.turn.fail(Diverged(found.index, found.is_exact))
             return
-        node.members.follow()
-        tell_start(node.context, recovered, started_at - built_from)
+        node.members.update()
+        log_start(node.context, recovered, started_at - built_from)
         node.founding.begin()
         _bootstrap(node, recovered)
         node.listener.follow(node.turns)

@@ -145,7 +145,7 @@ class Components:
         elif isinstance(change, out.RoleChanged):
             self.self_check.role_changed(change)
             self.write_once.leader_changed(change.leader)
-        self.observers.tell(change)
+        self.observers.notify(change)
 
     def turned(self) -> None:
         """Finish a turn: flush the answers, and run the components that the turn may concern."""
@@ -153,16 +153,16 @@ class Components:
             self.listener.flush()
         if self.turns.is_open:
             if not self.turn.took_fast_path:
-                self.members.follow()
-                self.versions.follow()
-                self.self_check.memory.follow()
-                self.unfit_leader.follow()
+                self.members.update()
+                self.versions.update()
+                self.self_check.memory.update()
+                self.unfit_leader.update()
                 self.copied_state.update()
                 self.divergence.turned()
             elif self.replica.last_applied >= self.divergence.due_index:
                 self.divergence.turned()
             if (now := self.clock()) >= self.slowness.due:
-                self.slowness.look(now - self.context.server.now)
+                self.slowness.check(now - self.context.server.now)
             if now >= self.self_check.due:
                 self.self_check.run(now)
             checkpoints = self.checkpoints

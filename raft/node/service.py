@@ -832,7 +832,7 @@ class RaftService(Service):
             self.components.write_once.flush()
             self.serving.is_begun = False
             if self.failure is None:
-                self.components.observers.tell(ServingEnded(None))
+                self.components.observers.notify(ServingEnded(None))
             self._stopping = Deferred.fromCoroutine(self._stop())
         return following(self._stopping) if self._stopping else succeed(None)
 
@@ -886,7 +886,7 @@ class RaftService(Service):
             self.running = 0
             self.serving.is_begun = False
             closed.addCallback(lambda _: self._end(error))
-        self.components.observers.tell(ServingEnded(error))
+        self.components.observers.notify(ServingEnded(error))
 
     def _set_aside(self, found: DivergenceFound) -> None:
         """Handle a diverged state: mark the data directory, and stop serving [sc-SM4]."""

@@ -239,7 +239,7 @@ async def test_a_leader_that_keeps_standing_still_hands_over(make_cluster: Any) 
         return (await cluster.status(leader) or {}).get("handover_reason")
 
     assert "timings.slow_reactor" in await cluster.until(has_handed_over, 90, "it leads on")
-    assert "its process stands still" in cluster.node(leader).log
+    assert "its process stalls" in cluster.node(leader).log
     await cluster.wait_for_leader(other_than=leader)
     await cluster.stop()
 

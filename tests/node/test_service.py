@@ -301,7 +301,7 @@ async def test_the_leadership_goes_where_it_is_sent(nodes: Nodes) -> None:
     assert isinstance(await outcome(transfer_target.transfer_leadership()), NotLeader)
     refused = await outcome(leader.transfer_leadership("x"))
     assert isinstance(refused, BadConfiguration)
-    assert "'x' is no voter of this cluster; those are a, b, c" in str(refused)
+    assert "'x' is no voter of this cluster; the voters are a, b, c" in str(refused)
     assert await leader.transfer_leadership(leader.id) == leader.id
     assert await leader.transfer_leadership(transfer_target.id) == transfer_target.id
     assert await nodes.leader() is transfer_target
@@ -480,7 +480,7 @@ async def test_a_member_that_cannot_be_dialled_stops_nobody(nodes: Nodes) -> Non
     configuration = a.context.server.log.configurations
     index, found = configuration[-1]
     configuration[-1] = (index, evolve(found, members=(good, Member("b", "", "nowhere"))))
-    a.members.follow()
+    a.members.update()
     assert a.serves
     configuration[-1] = (index, found)
 

@@ -1,5 +1,6 @@
-"""Is this node well: its status, what took too long, whether its state is the cluster's.
+"""Monitoring of a node: its status, slowness, outages and divergence from the cluster.
 
-In comes what the other rooms tell of themselves; out go the status, warnings and, if the state
-has diverged, the end of the node. Nothing here changes what is replicated.
+This package observes the other components and produces the status and warnings. It transfers
+leadership away from an unhealthy leader, and stops a node whose state has diverged. It never
+changes the application's replicated data.
 """

@@ -1,4 +1,4 @@
-"""Checkpoints of the digest: a running node writes them, and a start checks its replay by them."""
+"""Digest checkpoints, by which a starting node verifies that its log replays to the same state."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _log = Logger()
 
 PERIOD_SECONDS: Final = 1.0
 BURST: Final = 16
-"""After a quiet time this many checkpoints are written at once, so that a kill loses none."""
+"""After an idle period, this many checkpoints may be written without waiting for the period."""
 
 _GUIDE: Final = "docs/howto/replay.md"
 
@@ -38,11 +38,12 @@ def replay_to_checkpoint(
     """Apply the log up to the checkpoint, before the node takes part in its cluster.
 
     Returns:
-        The first and the last entry of the replay if its digest differs and the node may start.
+        The first and last index of the replay if its digest differs but the node may start anyway,
+        and otherwise None.
 
     Raises:
         BadConfiguration: the digest differs.
-        NodeFailed: the machine failed, or the log cannot be read.
+        NodeFailed: the state machine failed, or the log cannot be read.
     """
     first = replica.last_applied + 1
     if stored is None or not _is_usable(stored, replica, recovered):
@@ -61,9 +62,9 @@ def replay_to_checkpoint(
     if (own := replica.checkpoint()) is None or not own.contradicts(stored):
         return None
     cause = (
-        f"this code replays entries {first} to {last} of the log to other results or another state "
-        "than this node had: the state machine was changed without a new version, or it is not "
-        "deterministic"
+        f"this code replays entries {first} to {last} of the log to other results or another "
+        "state than this node had before: the state machine was changed without a new version, "
+        "or it is not deterministic"
     )
     if replica.class_machine is None and len(replica.configuration.voters) == 1:
         _log.error(
@@ -77,7 +78,7 @@ def replay_to_checkpoint(
 
 
 def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bool:
-    """Tell whether the log still has the committed entries that led to a checkpoint."""
+    """Return whether the log still has the committed entries that led to a checkpoint."""
     index = stored.last_index
     if replica.is_durable or index <= replica.last_applied:
         return False
@@ -89,13 +90,13 @@ def _is_usable(stored: Checkpoint, replica: Replica, recovered: Recovered) -> bo
 
 @define(eq=False)
 class CheckpointWriter:
-    """Keeps the checkpoint of a running node current, in a thread and without syncs.
+    """Keeps the checkpoint of a running node current, in a thread and without fsync.
 
-    A machine on disk gets none, because it does not replay its log.
+    An on-disk state machine needs no checkpoint, because it does not replay its log.
 
     Attributes:
-        due: the time from which on `write` has something to do, if entries were applied.
-        written_index: the entry of the last checkpoint.
+        due: the earliest time for the next `write`, which is needed only if entries were applied.
+        written_index: the index of the last checkpoint.
     """
 
     context: NodeContext
@@ -104,10 +105,10 @@ class CheckpointWriter:
     due: float = 0.0
     written_index: int = 0
     _paid_until: float = float("-inf")
-    """Each write moves this on by a period, which limits their rate."""
+    """Each write advances this time by one period, which limits the rate of writes."""
 
     def write(self, now: float) -> None:
-        """Begin to write a checkpoint of the present state."""
+        """Start writing a checkpoint of the current state."""
         if (checkpoint := self.context.replica.checkpoint()) is None:
             self.due = now + PERIOD_SECONDS
             return
@@ -125,7 +126,7 @@ class CheckpointWriter:
             self.write(now)
 
     def finish(self) -> None:
-        """Write the last checkpoint durably, once no thread writes another one. It blocks."""
+        """Write the final checkpoint durably. It blocks, and no other write may be running."""
         if (checkpoint := self.context.replica.checkpoint()) is not None:
             try:
                 self.directory.write_checkpoint(checkpoint, True)

@@ -1,9 +1,9 @@
-"""Whether clients can reach the leader, which only the nodes that redirect them can notice.
+"""Detects that clients cannot reach the leader, which only the redirecting nodes can notice.
 
-A client that cannot connect to the leader comes back to a follower, again and again. That follower
-then dials the leader's client address itself, and reports a failure. This alone proves little,
-because a firewall may separate just the nodes from each other's client ports. So the follower also
-dials the other members, and the leader believes the report only if no new client arrives.
+A client that cannot connect to the leader keeps coming back to a follower. That follower then dials
+the leader's client address itself, and reports a failure. This alone proves little, because a
+firewall may block only the nodes from each other's client ports. So the follower also dials another
+member, and the leader trusts the report only if no new client connects to it.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ from raft.transport.tls.node_side import NodeTls
 
 DIAL_SECONDS: Final = 1.5
 AGAIN_SECONDS: Final = 5.0
-"""How long a follower that has reached the leader does not dial it again."""
+"""After a follower has reached the leader, it waits this long before it dials again."""
 RECENT_SECONDS: Final = 3.0
 """A follower reports a failure for this long after it last redirected a client."""
 QUIET_SECONDS: Final = RECENT_SECONDS + 1.0
-"""The leader believes such a report after this long without a new client."""
+"""The leader trusts such a report after this long without a new client."""
 RETRIES: Final = 3
-"""So many redirects between two checks come from a client that retries, and from no monitor."""
+"""This many redirects between two checks indicate a retrying client rather than a monitor."""
 
 
 @define(eq=False)
 class ClientPortCheck:
-    """One node's part in the check.
+    """Checks the leader's client port: by dialling it on a follower, and passively on the leader.
 
     Attributes:
-        counters: those of this node's client port.
+        counters: the counters of this node's client port.
         failed_forwards: returns how often this node could not connect to forward a request.
-        leader_address: returns the leader's client address, or nothing.
-        is_conclusive: whether the last failure was particular to the leader's address.
+        leader_address: returns the leader's client address, or "".
+        is_conclusive: whether the last failure was specific to the leader's address.
     """
 
     context: NodeContext
@@ -66,12 +66,12 @@ class ClientPortCheck:
 
     @property
     def failure(self) -> str:
-        """Why the clients that this follower redirects cannot reach the leader, or nothing."""
+        """Why the clients that this follower redirects cannot reach the leader, or ""."""
         return self._failure_since(self._redirected_at if self.is_conclusive else self._retried_at)
 
     @property
     def forwarding_failure(self) -> str:
-        """Why the requests that this follower forwards do not reach the leader, or nothing."""
+        """Why the requests that this follower forwards do not reach the leader, or ""."""
         return self._failure_since(self._forwarded_at)
 
     def _failure_since(self, moment: float) -> str:
@@ -80,19 +80,23 @@ class ClientPortCheck:
         return cause if is_recent and address == self.leader_address() else ""
 
     def is_deserted(self, is_conclusive: bool) -> bool:
-        """Tell whether no new client has connected lately, nor written, if reports are doubtful."""
+        """Return whether no client has connected recently.
+
+        Unless the follower's report `is_conclusive`, nothing may have been committed either.
+        """
         since = self._arrived_at if is_conclusive else max(self._arrived_at, self._committed_at)
         now = self.context.clock()
-        # A node that has stood still has not seen the clients that wait for it.
+        # A node that has stalled has not seen the clients that are waiting for it.
         is_awake = now - self._checked_at < RECENT_SECONDS
         is_unchanged = self.counters.connected == self._handshakes
         return is_awake and is_unchanged and now - since >= QUIET_SECONDS
 
     def check(self, now: float) -> None:
-        """Dial the leader if clients keep being redirected. It is called once a second."""
+        """Dial the leader if clients keep being redirected. Call this once per second."""
         context, counters = self.context, self.counters
         if has_stalled := now - self._checked_at >= RECENT_SECONDS:
-            # The leader may have been in the same slow call, and a dial cannot end in time here.
+            # This node has stalled, so a dial that timed out proves nothing. The leader may also
+            # have been in the same slow call.
             self.stop()
             self._failure = "", ""
         if counters.connected != self._handshakes or has_stalled:
@@ -133,7 +137,7 @@ class ClientPortCheck:
             self._dialling = None
 
     async def _dial(self, address: str) -> str:
-        """Return why a client port cannot be reached, or nothing."""
+        """Return why the client port at `address` cannot be reached, or "" if it can."""
         try:
             (await dial(self.context.reactor, address, DIAL_SECONDS, tls=self.tls)).close()
         except RaftError as error:
@@ -141,6 +145,6 @@ class ClientPortCheck:
         return ""
 
     def stop(self) -> None:
-        """Give up a connection that is being made."""
+        """Cancel the connection attempt, if there is one."""
         if self._dialling is not None:
             self._dialling.cancel()

@@ -1,7 +1,7 @@
 """A node remembers across restarts that its state is an unconfirmed copy of another node's.
 
-Such a node is no independent witness when digests or rows are compared: with the node from which it
-has copied a wrong state, it would outvote the one that is right.
+Such a node is not an independent witness when digests or rows are compared. Together with the node
+from which it copied a wrong state, it could outvote the node that is right.
 """
 
 from __future__ import annotations

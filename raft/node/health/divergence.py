@@ -1,21 +1,23 @@
-"""Servers compare their digests while they run, and leave when theirs is wrong.
+"""Detects divergence: running nodes compare their digests, and a node with a wrong one stops.
 
     leader:  every second, and every 4,096 entries    ── StateDigest(index, digest, asks) ─▶ all
     anyone:  at its own snapshots                     ── the same ─▶ all
     all:     once they have applied the entry         ── StateDigest(index, digest) ─▶ all
 
-So everybody has the digests of all members of one entry, and judges for itself. What a majority of
-the voters has is right [sc-SM3]. A server that has another digest is set aside [sc-SM4]: it first
-asks the majority, by halves, for the digests of earlier entries, till it knows the first one
-that differs; then it says so to all, marks its directory, and stops for good, its data kept. That
-takes a few round trips, half a second at most. The others name it in their logs and their status,
-and let it in no more, should it not do so by itself.
+Every node thus has all members' digests for one entry, and decides for itself. The digest of a
+majority of the voters is right [sc-SM3]. A node with a different digest is set aside [sc-SM4]. It
+first bisects the earlier entries, asking the majority for their digests, to find the first one that
+differs. That takes a few round trips, and half a second at most. It then notifies the others, marks
+its data directory and stops permanently, keeping its data. The others name it in their logs and
+status, and refuse its connections in case it does not stop by itself.
 
-If no digest has a majority (of two voters, both sides have one) the right one is unknown, so
-nobody is judged: all say so until more voters have answered. A server that compares no digests, or
-digests of another format or origin, is left out. If digests differ, one that was given its state
-by another server's snapshot says what that one says, and is not counted beside it: until a majority
-without it, or all voters, were seen to have the same digest, it tells that its state is copied.
+If no digest has a majority, as when two voters disagree, the right one is unknown. No node is then
+set aside, and all report the dispute until more voters have answered. A node that sends no digests,
+or digests of another format or origin, is ignored.
+
+A node that got its state from another node's snapshot only repeats that node's digest, so it does
+not count when digests differ. It flags its state as copied until either a majority without copies
+or all voters have confirmed its digest.
 """
 
 from __future__ import annotations
@@ -35,15 +37,15 @@ from raft.transport.wire import StateDigest
 
 PERIOD_SECONDS: Final = 1.0
 PERIOD_ENTRIES: Final = 4096
-"""A leader lets digests be compared at least so often, if anything is applied."""
+"""The leader starts a comparison after this many entries, if `PERIOD_SECONDS` is not sooner."""
 NARROWING_SECONDS: Final = 0.5
-"""How long a server that has diverged looks for the first entry that differs."""
+"""How long a diverged node searches for the first entry that differs."""
 DOUBT_SECONDS: Final = 0.5
-"""Digests that differ without a majority may only lack the answers that are on their way."""
+"""How long to wait for more answers before differing digests without a majority are a dispute."""
 FAREWELL_SECONDS: Final = 2.0
-"""How long others take its messages after they know."""
+"""How long a diverged node's connections are still accepted, so that it can finish its search."""
 MOST_COMPARED: Final = 16
-"""Entries of which digests are remembered, or still to be told."""
+"""The maximum number of entries for which digests are remembered, or still have to be sent."""
 
 _log = Logger()
 
@@ -54,23 +56,24 @@ REMEDY: Final = (
 
 
 class DigestNetwork(Protocol):
-    """What comparing asks of the transport."""
+    """The part of the peer network that digest comparison uses."""
 
     def send_digest(self, peer: str, digest: StateDigest) -> bool:
-        """Send; False if `peer` is not connected, or compares no such digests."""
+        """Send `digest`. Return False if `peer` is disconnected or does not support it."""
 
 
 @frozen
 class DivergenceFound:
-    """That this server has diverged.
+    """The finding that this node has diverged.
 
     Attributes:
-        index: the first entry with another digest, or if `is_exact` is False, the first seen.
-        is_exact: whether the digest was compared at the entry before it, and was the same.
-        compared_index: the entry at which a majority had another digest.
-        value: this server's digest there.
-        majority_value: theirs.
-        majority: their ids.
+        index: the first entry with a different digest. Unless `is_exact`, an earlier one may
+            differ.
+        is_exact: whether the digests are known to be equal at the entry before `index`.
+        compared_index: the entry at which a majority had a different digest.
+        value: this node's digest at `compared_index`.
+        majority_value: the majority's digest at `compared_index`.
+        majority: the ids of the nodes in that majority.
     """
 
     index: int
@@ -83,7 +86,7 @@ class DivergenceFound:
 
 @frozen
 class Dispute:
-    """Digests of one entry that differ, none of which a majority has: the servers by digest."""
+    """Digests of one entry that differ without a majority. `sides` groups the nodes by digest."""
 
     index: int
     sides: tuple[tuple[str, ...], ...]
@@ -91,7 +94,7 @@ class Dispute:
 
 @define(eq=False)
 class Accused:
-    """Another server that has diverged; `index` is the first entry known to differ."""
+    """Another node that has diverged. `index` is the first entry known to differ."""
 
     incarnation: str
     index: int
@@ -101,9 +104,9 @@ class Accused:
 
 @define(eq=False)
 class Narrowing:
-    """The search for the first entry that differs: the digests differ at `high`.
+    """The state of the binary search for the first entry that differs.
 
-    `is_known` tells whether they are known to be the same at `low`.
+    The digests differ at `high`. `is_known` is whether they are known to be equal at `low`.
     """
 
     divergence_found: DivergenceFound
@@ -115,38 +118,38 @@ class Narrowing:
 
 
 Report = tuple[str, int, int]
-"""A server's incarnation, and its digest's origin and value."""
+"""A node's incarnation, and the origin and value of its digest."""
 
 
 @define(eq=False)
 class DivergenceWatch:
-    """What one node knows of all members' digests.
+    """Exchanges digests with the other members, and decides which of them have diverged.
 
     Attributes:
-        agreed_index: the last entry at which a majority had this server's digest.
-        accused: the servers that have diverged, by id.
-        dispute: digests that differ while no server can be judged, or None.
+        agreed_index: the last entry at which a majority had this node's digest.
+        accused: the nodes that have diverged, by id.
+        dispute: the current disagreement without a majority, or None.
     """
 
     context: NodeContext
     network: DigestNetwork
     set_aside: Callable[[DivergenceFound], None]
-    """Is told that this server has diverged."""
+    """Called when this node has diverged."""
     agreed_index: int = 0
     due_index: int = 0
-    """`turned` has nothing to do after an ordinary turn until this entry is applied."""
+    """After a fast-path turn, `turned` need not be called until this entry is applied."""
     accused: dict[str, Accused] = Factory(dict)
     dispute: Dispute | None = None
     narrowing: Narrowing | None = None
     _reports: dict[int, dict[str, Report]] = Factory(dict)
     _waiting: list[int] = Factory(list)
-    """Entries of which the digest is to be told once they are applied, in order."""
+    """The entries whose digest must be sent once they are applied, in order."""
     _doubt: tuple[int, float] | None = None
-    """An entry at which digests differ without a majority, and until when answers are awaited."""
+    """An entry whose digests differ without a majority, and the deadline for more answers."""
     _copies: dict[str, tuple[str, int]] = Factory(dict)
-    """Servers with a copied state: the incarnation, and the last entry of which it said so."""
-    _borne_out_index: int = 0
-    """The last entry at which this server's digest was borne out by others."""
+    """The nodes with a copied state: (incarnation, last entry for which they flagged it)."""
+    _confirmed_index: int = 0
+    """The last entry at which other nodes confirmed this node's digest."""
     _asked_index: int = 0
     _ask_at: float = 0.0
     _snapshot_index: int = 0
@@ -154,8 +157,8 @@ class DivergenceWatch:
     # When to compare.
 
     def turned(self) -> None:
-        """At the end of a turn: tell what is due."""
-        self._tell_due()
+        """Send the digests that are due. Call this at the end of a turn."""
+        self._send_due()
         applied = self.context.replica.last_applied
         period_end = self._asked_index + PERIOD_ENTRIES
         self.due_index = min(
@@ -166,7 +169,7 @@ class DivergenceWatch:
         if self.context.server.role is Role.LEADER:
             self.context.turns.review_by(self._ask_at)
 
-    def _tell_due(self) -> None:
+    def _send_due(self) -> None:
         context = self.context
         if not context.turns.is_open or self.narrowing is not None:
             return
@@ -174,13 +177,13 @@ class DivergenceWatch:
             self._review_dispute(self.dispute)
         applied, server = context.replica.last_applied, context.server
         while self._waiting and self._waiting[0] <= applied:
-            self._tell(self._waiting.pop(0))
+            self._send_digest(self._waiting.pop(0))
         if server.snapshot_index != self._snapshot_index:
             self._snapshot_index = server.snapshot_index
             self.ask(server.snapshot_index)
         if self._doubt is not None and context.clock() >= self._doubt[1]:
             (doubted, _), self._doubt = self._doubt, None
-            self._judge(doubted, was_awaited=True)
+            self._compare(doubted, was_awaited=True)
         if server.role is not Role.LEADER:
             return
         if applied >= self._asked_index + PERIOD_ENTRIES or context.clock() >= self._ask_at:
@@ -194,10 +197,10 @@ class DivergenceWatch:
         return all(id in reports for id in self.context.server.configuration.ids)
 
     def ask(self, index: int) -> None:
-        """Let all members compare their digests of entry `index`."""
-        self._tell(index, asks=True)
+        """Ask all members to compare their digests of entry `index`."""
+        self._send_digest(index, asks=True)
 
-    def _tell(self, index: int, asks: bool = False) -> None:
+    def _send_digest(self, index: int, asks: bool = False) -> None:
         digest = self.context.replica.rolling
         value = digest.at(index)
         if not index or value is None:
@@ -205,13 +208,13 @@ class DivergenceWatch:
         message = StateDigest(index, value, digest.origin, asks, copied=self.is_copied)
         for peer in sorted(self.context.server.configuration.ids - {self.context.id}):
             self.network.send_digest(peer, message)
-        self._note(self.context.id, index, digest.origin, value)
-        self._judge(index)
+        self._record(self.context.id, index, digest.origin, value)
+        self._compare(index)
 
-    # What others tell.
+    # Digests from other nodes.
 
     def heard(self, sender: str, message: StateDigest) -> None:
-        """Take another server's digest."""
+        """Process a digest from another node."""
         context = self.context
         if not context.turns.is_open or sender not in context.server.configuration.ids:
             return
@@ -225,7 +228,7 @@ class DivergenceWatch:
                 self._narrow(narrowing, message)
             return
         if message.value is not None:
-            self._note(sender, message.index, message.origin, message.value)
+            self._record(sender, message.index, message.origin, message.value)
             if message.copied:
                 self._copies[sender] = self._member(sender) or "", message.index
         if message.index > context.replica.last_applied:
@@ -235,16 +238,16 @@ class DivergenceWatch:
             return
         mine = context.replica.rolling.at(message.index)
         if message.asks and mine is not None:
-            self._tell(message.index)
+            self._send_digest(message.index)
             return
         if message.asks:
             self.network.send_digest(sender, StateDigest(message.index))
         if mine is not None:
-            self._note(self.context.id, message.index, context.replica.rolling.origin, mine)
-        # What was told of this server stays comparable, also if it is not known any more.
-        self._judge(message.index)
+            self._record(self.context.id, message.index, context.replica.rolling.origin, mine)
+        # This node's recorded digest can still be compared, even if the replica no longer has it.
+        self._compare(message.index)
 
-    def _note(self, server: str, index: int, origin: int, value: int) -> None:
+    def _record(self, server: str, index: int, origin: int, value: int) -> None:
         incarnation = self._member(server)
         if incarnation is None:
             return
@@ -253,15 +256,15 @@ class DivergenceWatch:
         if len(self._reports) > MOST_COMPARED:
             del self._reports[min(self._reports)]
 
-    # Which digest is right.
+    # Deciding which digest is right.
 
-    def _judge(self, index: int, was_awaited: bool = False) -> None:
+    def _compare(self, index: int, was_awaited: bool = False) -> None:
         configuration = self.context.server.configuration
         own = self._reports.get(index, {}).get(self.context.id)
         if own is None or self.narrowing is not None:
             return
         sides, mine = self._sides(index, own[1]), own[2]
-        self._bear_out(index, sides[mine])
+        self._confirm_copies(index, sides[mine])
         counted = {each: [id for id in sides[each] if not self._is_copy(id)] for each in sides}
         right = next((each for each in sides if configuration.majority(counted[each])), None)
         if right is None:
@@ -288,16 +291,16 @@ class DivergenceWatch:
         if self.context.server.configuration.majority(servers):
             self.agreed_index = max(self.agreed_index, index)
 
-    def _bear_out(self, index: int, servers: list[str]) -> None:
-        """Count copied states from here on, if `servers`, which have this digest, bear them out.
+    def _confirm_copies(self, index: int, servers: list[str]) -> None:
+        """Stop treating states as copied if `servers`, which share a digest, confirm them.
 
-        They do if they are a majority without copied ones, or all voters.
+        They do if they are all voters, or a majority even without the copied states.
         """
         configuration = self.context.server.configuration
         voters = configuration.voters | configuration.outgoing
         are_all = voters - self.diverged.keys() <= set(servers)
         if are_all or configuration.majority(id for id in servers if not self._is_copy(id)):
-            self._borne_out_index = max(self._borne_out_index, index)
+            self._confirmed_index = max(self._confirmed_index, index)
             for server in servers:
                 if server in self._copies and self._copies[server][1] <= index:
                     del self._copies[server]
@@ -305,7 +308,7 @@ class DivergenceWatch:
     @property
     def is_copied(self) -> bool:
         """Whether the state is from another node's snapshot, and no digest has confirmed it."""
-        return self.context.replica.copied_index > self._borne_out_index
+        return self.context.replica.copied_index > self._confirmed_index
 
     def _is_copy(self, server: str) -> bool:
         if server == self.context.id:
@@ -313,7 +316,7 @@ class DivergenceWatch:
         return server in self._copies and self._copies[server][0] == self._member(server)
 
     def _sides(self, index: int, origin: int) -> dict[int, list[str]]:
-        """Return the servers by digest at `index`, of those that can be compared."""
+        """Group the nodes by their digest at `index`, leaving out those that are not comparable."""
         sides: dict[int, list[str]] = defaultdict(list)
         for server, (incarnation, begun, value) in sorted(self._reports[index].items()):
             member, accused = self._member(server), self.accused.get(server)
@@ -324,18 +327,18 @@ class DivergenceWatch:
         return sides
 
     def _member(self, server: str) -> str | None:
-        """Return the incarnation of a member, or None if it is none."""
+        """Return the incarnation of member `server`, or None if it is not a member."""
         member = self.context.server.configuration.member(server)
         return None if member is None else member.incarnation
 
     def _differ(self, dispute: Dispute) -> None:
-        """Nobody can tell which side is right: say so, once for each way in which they differ."""
+        """Record a dispute, and log it unless the same sides were already logged."""
         copies = ", ".join(id for side in dispute.sides for id in side if self._is_copy(id))
         if self.dispute is None or self.dispute.sides != dispute.sides:
             _log.critical(
-                "The states of the servers differ at entry {index}: {sides}. No side is a majority "
-                "of the voters{uncounted}, so nobody is judged, and all go on. Compare their data, "
-                "and remove those that are wrong",
+                "The states of the nodes differ at entry {index}: {sides}. No side is a majority "
+                "of the voters{uncounted}, so it is unknown which is right, and all nodes keep "
+                "running. Compare their data, and remove those that are wrong",
                 index=dispute.index,
                 sides=" | ".join(", ".join(side) for side in dispute.sides),
                 uncounted=f" (not counted, their state is copied: {copies})" if copies else "",
@@ -343,14 +346,14 @@ class DivergenceWatch:
         self.dispute = dispute
 
     def _review_dispute(self, dispute: Dispute) -> None:
-        """Forget servers that were removed or judged: they may have been the other side."""
+        """Drop removed and diverged nodes from the dispute, which may resolve it."""
         left = self.context.server.configuration.ids - self.diverged.keys()
         named = (tuple(id for id in side if id in left) for side in dispute.sides)
         sides = tuple(side for side in named if side)
         self.dispute = evolve(dispute, sides=sides) if len(sides) > 1 else None
 
     def accuse(self, server: str, index: int, is_exact: bool) -> None:
-        """Record that another server has diverged, at entry `index` or before it."""
+        """Record that another node has diverged, at entry `index` or before it."""
         incarnation = self._member(server)
         if incarnation is None:
             return
@@ -363,8 +366,8 @@ class DivergenceWatch:
             now = self.context.clock()
             self.accused[server] = Accused(incarnation, index, is_exact, now)
         _log.critical(
-            "The state of {server} has diverged {at} entry {index}: it is to serve and to vote no "
-            "more; {remedy}",
+            "The state of {server} has diverged {at} entry {index}, so it must no longer serve "
+            "or vote; {remedy}",
             server=server,
             at="from" if is_exact else "at or before",
             index=index,
@@ -381,7 +384,7 @@ class DivergenceWatch:
         }
 
     def rejection_reason(self, handshake: Handshake) -> str | None:
-        """Return why a server is not let in, or None: its state has diverged."""
+        """Return the reason to refuse a node whose state has diverged, or None."""
         known = self.accused.get(handshake.server_id)
         if known is None or known.incarnation != handshake.incarnation:
             return None
@@ -389,13 +392,13 @@ class DivergenceWatch:
             return None
         return f"its state has diverged, known since entry {known.index}: {REMEDY}"
 
-    # What differs first.
+    # Searching for the first entry that differs.
 
     def _begin_narrowing(self, index: int, mine: int, right: int, peers: list[str]) -> None:
         oldest = self.context.replica.rolling.oldest
         low, is_known = self.agreed_index, True
         if low < oldest:
-            # The entry before the first one has the same digest everywhere.
+            # At index 0, before the first entry, the digest is the same everywhere.
             low, is_known = oldest, oldest == 0
         divergence_found = DivergenceFound(index, False, index, mine, right, tuple(peers))
         narrowing = Narrowing(divergence_found, min(low, index - 1), index, is_known)
@@ -417,7 +420,7 @@ class DivergenceWatch:
         digest = self.context.replica.rolling
         value, narrowing.asked = digest.at(index), index
         message = StateDigest(index, value, digest.origin, asks=True)
-        # The first answer will do: one of them may be gone.
+        # Ask the whole majority and use the first answer, because some of them may be down.
         majority = narrowing.divergence_found.majority
         sent = [self.network.send_digest(peer, message) for peer in majority]
         if not any(sent):
@@ -432,12 +435,12 @@ class DivergenceWatch:
         elif message.index > narrowing.low:
             narrowing.high = message.index
         else:
-            # It differs as far back as can be known.
+            # The digests differ even at the oldest entry that can be compared.
             narrowing.high = narrowing.low
         self._ask_between(narrowing)
 
     def _narrowed(self) -> None:
-        """The search is over, or its time: say so and leave."""
+        """End the search, which is complete or timed out, and set this node aside."""
         narrowing = self.narrowing
         if narrowing is None or not self.context.turns.is_open:
             return
@@ -461,7 +464,7 @@ class DivergenceWatch:
         self.set_aside(found)
 
     def stop(self) -> None:
-        """Search no more."""
+        """Cancel the search, if there is one."""
         narrowing, self.narrowing = self.narrowing, None
         if narrowing is not None and narrowing.deadline.active():
             narrowing.deadline.cancel()

@@ -1,4 +1,4 @@
-"""A damaged log that the other servers fill again: what is known of it, and its end [RULES D1]."""
+"""Records the end of a repair, in which the other nodes refill a damaged log [RULES D1]."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from raft.storage.repair.execution import Repair, end
 _log = Logger()
 
 RETRY_SECONDS: Final = 1.0
-"""A disk that is full, or has failed for once, is asked again after so long."""
+"""The interval at which a failed attempt to record the end of the repair is retried."""
 
 
 @define(eq=False)
 class LogRepair:
-    """The last repair of one node's log, and the note in its directory that it is done.
+    """The last repair of a node's log, whose completion is recorded in the data directory.
 
     Attributes:
-        repair: as the directory has it; None if no log was ever repaired.
+        repair: the repair as the directory records it, or None if the log was never repaired.
     """
 
     reactor: Any
@@ -30,33 +30,33 @@ class LogRepair:
     _call: Any = None
 
     def ended(self) -> None:
-        """Say that the log is whole, and note it."""
+        """Log and record that the repair is complete."""
         if self.repair is None:
             return
         _log.warn(
-            "{id}: the log is repaired, and as far as it was before it was damaged; look after the "
-            "disk, then remove {names} from {path}",
+            "{id}: the log is repaired, and reaches as far as it did before the damage; check "
+            "the disk, then remove {names} from {path}",
             id=self.directory.identity.server_id,
             names=", ".join(self.repair.set_aside) or "nothing",
             path=self.directory.path,
         )
-        self._note(self.repair)
+        self._record_end(self.repair)
 
-    def _note(self, repair: Repair) -> None:
-        """Note the end, now or later; a start in between finds by itself that the log is whole."""
+    def _record_end(self, repair: Repair) -> None:
+        """Record the end, and retry on failure. A restart in between detects it by itself."""
         self._call = None
         try:
             self.repair = end(self.directory.files, self.directory.path, repair)
         except OSError as error:
             _log.warn(
-                "{id}: the end of the repair is not noted yet, and is tried again: {error}",
+                "{id}: could not record the end of the repair, and will try again: {error}",
                 id=self.directory.identity.server_id,
                 error=error,
             )
-            self._call = self.reactor.callLater(RETRY_SECONDS, self._note, repair)
+            self._call = self.reactor.callLater(RETRY_SECONDS, self._record_end, repair)
 
     def stop(self) -> None:
-        """Try no more."""
+        """Cancel a pending retry."""
         call, self._call = self._call, None
         if call is not None:
             call.cancel()

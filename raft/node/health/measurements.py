@@ -1,4 +1,4 @@
-"""What a node has measured of itself: since its start, and in the last seconds."""
+"""A node's performance measurements: histograms since its start, and the last few seconds."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WINDOW: Final = 10
 
 
 class Load(msgspec.Struct, frozen=True):
-    """A leader's last second; None where nothing was measured."""
+    """A leader's load in the last second. A field is None if nothing was measured."""
 
     writes_per_second: float | None = None
     write_p50_seconds: float | None = None
@@ -27,11 +27,11 @@ class Load(msgspec.Struct, frozen=True):
 
 @define(eq=False)
 class Measurements:
-    """Empties, once a second, the queues that the turns and the disk's thread fill.
+    """Drains, once per second, the samples that the turns and the disk thread collect.
 
     Attributes:
-        disk: for each recent second the median sync, or the wait for one that has not ended.
-        reactor: for each recent second the longest stall that is a reason to hand over.
+        disk: for each recent second, the median fsync time, or the wait for an unfinished fsync.
+        reactor: for each recent second, the longest stall that could justify a leadership transfer.
     """
 
     commits: deque[float]
@@ -50,7 +50,7 @@ class Measurements:
     _delays: deque[float] = Factory(deque)
 
     def rest(self, stalled: float) -> None:
-        """End a second in which nothing was saved."""
+        """Record an idle second, in which nothing was saved and the longest stall was `stalled`."""
         self._delays.append(stalled)
         self.disk.append(None)
         self.reactor.append(stalled)
@@ -58,9 +58,10 @@ class Measurements:
     def take(
         self, seconds: float, stalled: float, lag: float, unsaved: float, uncommitted_bytes: int
     ) -> Load:
-        """End a span of `seconds`; a save has been under way for the last `unsaved` of them.
+        """Record a period of `seconds`, and return its load.
 
-        `stalled` is its longest stall, and `lag` the longest that is a reason to hand over.
+        `unsaved` is how long the oldest save has been in flight. `stalled` is the period's longest
+        stall, and `lag` the longest one that could justify a leadership transfer.
         """
         commits = self.histograms["commit_seconds"].drain(self.commits)
         syncs = self.histograms["disk_sync_seconds"].drain(self.syncs())

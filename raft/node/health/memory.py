@@ -1,4 +1,4 @@
-"""A node's memory: the quota of its state machine, and warnings before either is used up."""
+"""The state machine's quota and the node's memory, with warnings before either is used up."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ MIB: Final = 1 << 20
 OWN_BYTES: Final = 256 * MIB
 """What a busy node needs besides the state: its code, the cache of the log, and its queues."""
 LOW_SHARE: Final = 0.9
-"""Memory is low if the process has more than this share of its limit."""
+"""Memory is low if the process uses more than this share of its limit."""
 RETRY_SECONDS: Final = 1.0
 
 
 def automatic_quota(limit_bytes: int, inherited_bytes: int) -> int:
     """Return the quota of a node without `limits.quota_bytes`.
 
-    The state gets half of the memory, because a snapshot or a restore can hold a second one. A
-    store that was larger before it had a quota can still grow by a quarter.
+    The state gets half of the memory, because a snapshot or a restore can hold a second copy. A
+    store that was already larger before it had a quota can still grow by a quarter.
     """
     share = max((limit_bytes - OWN_BYTES) // 2, limit_bytes // 8)
     return max(share // MIB * MIB, inherited_bytes * 5 // 4, MIB)
@@ -43,9 +43,9 @@ class Memory:
     """Watches the memory of one node. On a leader it also keeps the quota in the log current.
 
     Attributes:
-        offers: returns the `own_quota` of the members, as far as they have reported it.
-        limit_bytes: the memory that this process may have, as of its start.
-        is_low: whether it had nearly all of that at the last `check`.
+        offers: returns the `own_quota` of each member that has reported one.
+        limit_bytes: the process's memory limit, as of its start.
+        is_low: whether the process used nearly all of that at the last `check`.
     """
 
     context: NodeContext
@@ -54,13 +54,13 @@ class Memory:
     limit_bytes: int = Factory(memory_limit_bytes)
     is_low: bool = False
     _known: dict[str, int] = Factory(dict)
-    """The last offer of each member: one that replays its log after a restart has none."""
+    """The last offer of each member. It is kept because a restarting member reports none."""
     _not_before: float = 0.0
     _logged: str = ""
 
     @property
     def own_quota(self) -> int | None:
-        """The quota that this node wants; None if the machine has none."""
+        """The quota that this node proposes, or None if the state machine does not support one."""
         machine = self.context.replica.quota
         if machine is None or machine.inherited_bytes is None:
             return None
@@ -68,7 +68,7 @@ class Memory:
         return setting or automatic_quota(self.limit_bytes, machine.inherited_bytes)
 
     def status(self) -> dict[str, int | None]:
-        """Return the keys of the node's status."""
+        """Return the memory-related keys of the node's status."""
         machine = self.context.replica.quota
         return {
             "state_bytes": machine.used_bytes if machine is not None else None,
@@ -76,8 +76,8 @@ class Memory:
             "memory_limit_bytes": self.limit_bytes,
         }
 
-    def follow(self) -> None:
-        """As a leader, append the smallest quota of all members unless it is in force."""
+    def update(self) -> None:
+        """On the leader, append the smallest quota of all members unless it is in force."""
         context, machine = self.context, self.context.replica.quota
         if machine is None or context.replica.is_restoring or (own := self.own_quota) is None:
             return
@@ -98,7 +98,7 @@ class Memory:
             _log.info("The quota of the state is {quota:,} bytes", quota=machine.quota_bytes)
 
     def check(self) -> None:
-        """Log it once if the state nears its quota, or the process its limit."""
+        """Log a warning when the state nears its quota, or the process its memory limit."""
         problem = quota_problem(self.status())
         before, self._logged = self._logged, problem["kind"] if problem else ""
         if problem and self._logged != before:
@@ -106,8 +106,8 @@ class Memory:
         was_low, self.is_low = self.is_low, resident_bytes() > LOW_SHARE * self.limit_bytes
         if self.is_low and not was_low:
             _log.warn(
-                "{id} has nearly all of the {limit:,} MiB of memory that it may have; past that, "
-                "the system ends the process",
+                "{id} is using nearly all of its {limit:,} MiB of memory; beyond that, the "
+                "operating system kills the process",
                 id=self.context.id,
                 limit=self.limit_bytes // MIB,
             )

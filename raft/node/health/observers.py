@@ -1,4 +1,4 @@
-"""Observers of one node: each is called with every change."""
+"""The observers of a node, which are called with each of its events."""
 
 from __future__ import annotations
 
@@ -15,30 +15,30 @@ _log = Logger()
 
 @frozen
 class ServingEnded:
-    """The node serves nothing any more: `reason` is what is wrong with it, or None for a stop."""
+    """The node has stopped serving. `reason` is the error, or None for a regular stop."""
 
     reason: BaseException | None
 
 
 Event = out.Change | ServingEnded
 Observer = Callable[[Any], object]
-"""Takes an `Event`; later releases may tell more kinds."""
+"""A callback that takes an `Event`. Later releases may add more kinds of events."""
 
 
 @define(eq=False)
 class Observers:
-    """Calls each observer with each change; what one raises touches nothing else."""
+    """Calls each observer with each event. An observer's exception is only logged."""
 
     id: str
     _observers: list[Observer] = Factory(list)
 
     def add(self, observer: Observer) -> Callable[[], None]:
-        """Call `observer` from here on; returns what ends that."""
+        """Register `observer`, and return a function that unregisters it."""
         self._observers.append(observer)
         return lambda: self._observers.remove(observer) if observer in self._observers else None
 
-    def tell(self, change: Event) -> None:
-        """Tell all of `change`, and the log of what an operator wants to know."""
+    def notify(self, change: Event) -> None:
+        """Pass `change` to all observers, and log it if it is a change of role."""
         if isinstance(change, out.RoleChanged):
             _log.info(
                 "{id} is {role} in term {term}, the leader is {leader}",

@@ -1,8 +1,8 @@
-"""Whether writes and reads work, as a client would find it.
+"""Determines whether writes and reads work, from a client's point of view.
 
-The leader decides this by the outcome: whether its entries are committed and applied within the
-request timeout, and whether clients reach it. What it knows of the members only names the cause, or
-gives the verdict before the first write has failed. Followers repeat the leader's verdict.
+The leader decides this from the outcome: whether its entries are committed and applied within the
+request timeout, and whether clients reach it. What it knows of the members only explains the cause,
+or predicts an outage before the first write has failed. Followers repeat the leader's verdict.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from raft.node.requests.pending import PendingRequests
 
 @define(eq=False)
 class Outages:
-    """The verdict of one node.
+    """Determines the current outage, if any, as one node sees it.
 
     Attributes:
-        has_expired: tells whether this node's certificate has expired.
+        has_expired: returns whether this node's certificate has expired.
     """
 
     context: NodeContext
@@ -39,18 +39,19 @@ class Outages:
     """How long this leader's most recent writes took."""
 
     def check(self, now: float, write_seconds: float | None) -> None:
-        """Take the median of the last second's writes, if there were any."""
+        """Record `write_seconds`, the median latency of the last second's writes, if any."""
         timeout = self.context.settings.timeout_seconds
         if not isinstance(self.context.server.state, Leader):
             self._write_seconds = 0.0
         elif write_seconds is not None:
             self._write_seconds = write_seconds
         if self._write_seconds >= timeout and not self.pending.writes.appended:
-            # Clients may have given up, so an entry without effect finds out when it is over.
+            # Clients may have given up, so probe with an empty entry to detect the end of the
+            # outage.
             self.pending.write(Batch([encode_sessions([])], now + timeout, nobody, Kind.KEEP_ALIVE))
 
     def own_fault(self) -> str:
-        """Return why this node could not serve clients as their leader, or nothing."""
+        """Return why this node could not serve clients as their leader, or "" if it could."""
         if self.context.storage.full:
             return "its disk is full"
         if self.context.settings.hold:
@@ -63,7 +64,7 @@ class Outages:
         if not isinstance(self.context.server.state, Leader):
             return ""
         for id, report in self.reports.newest.items():
-            # A node whose own certificate has expired reaches nobody.
+            # A node whose own certificate has expired cannot reach anyone, so ignore its report.
             cause = "" if "certificate" in report.fault else report.leader_unreachable
             is_believed = self.reports.is_near(id) and (report.is_conclusive or not only_conclusive)
             if cause and is_believed and self.client_port.is_deserted(report.is_conclusive):
@@ -71,7 +72,7 @@ class Outages:
         return ""
 
     def can_lead(self, id: str) -> bool:
-        """Tell whether another member could serve clients; an older release may not say."""
+        """Return whether member `id` could serve clients. Without a report, assume that it can."""
         if (report := self.reports.newest.get(id)) is None:
             return True
         is_well = not (
@@ -136,7 +137,7 @@ class Outages:
         return server.match_index(id) <= server.commit_index
 
     def _refusal_of_writes(self) -> str:
-        """Return why no write can succeed, if that is known before one has failed."""
+        """Return why no write can succeed, if that is known in advance, or else ""."""
         context = self.context
         if context.storage.full:
             return f"the disk of the leader, {context.id}, is full"
@@ -152,7 +153,7 @@ class Outages:
         return ""
 
     def _without_majority(self, unreachable: Iterable[str]) -> str:
-        """Return which voters cannot store entries, if the others are no majority."""
+        """Return which voters cannot store entries if the rest are not a majority, or else ""."""
         context, configuration = self.context, self.context.server.configuration
         faults = dict.fromkeys(unreachable, "is unreachable")
         for id, report in self.reports.newest.items():

@@ -1,7 +1,7 @@
-"""What the members tell each other, so that each can show the whole cluster.
+"""Health reports that the members exchange, so that each can show the whole cluster's status.
 
-The protocol never reads a report. Nodes of older releases send none and get none: what a report
-would tell of them is not known.
+The Raft protocol never depends on a report. Nodes of older releases neither send nor receive them,
+so their health is unknown.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from raft.node.health.measurements import Load
 from raft.transport.peer.network import PeerNetwork
 
 MISSED: Final = 3
-"""A connected member hangs if nothing came of it for this number of seconds."""
+"""A connected member counts as hung after this many seconds without a message."""
 START_TICKS: Final = 2
-"""Until then a member that is not connected may only not be dialled yet."""
+"""Before this many checks, a disconnected member may simply not have been dialled yet."""
 MARKS: Final = 3600
 BUSY_REPORT_SECONDS: Final = 1.0
-"""The interval at which a node in a slow call tells the other members of it."""
+"""The interval at which a node in a slow call reports that call to the other members."""
 
 
 class SlowCall(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class SlowCall(msgspec.Struct, frozen=True):
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """What only a node itself knows. Each field is a key of a member in the status."""
+    """The facts that only a node itself knows. Each field is a key of a member in the status."""
 
     sync_seconds: float | None = None
     stall_seconds: float | None = None
@@ -78,14 +78,14 @@ class Outage(msgspec.Struct, frozen=True):
 
 
 class NodeReport(msgspec.Struct, frozen=True):
-    """One message. Only a leader's has `behind`, `away`, `load` and `outage`."""
+    """One health report. Only a leader's has `behind`, `away`, `load` and `outage`."""
 
     role: str = ""
     is_fit: bool = False
-    """Whether nothing speaks against this node as a leader."""
+    """Whether this node is healthy enough to become the leader."""
     condition: Condition = Condition()
     asks: bool = False
-    """The sender knows no leader, and wants a report of everybody as a sign of life."""
+    """Whether the sender knows no leader, and requests reports from all as a sign of life."""
     behind: dict[str, tuple[int, float]] = {}
     """For each member: how many committed entries it lacks, and the age of the oldest."""
     away: tuple[str, ...] = ()
@@ -106,15 +106,16 @@ _decode: Final = msgspec.msgpack.Decoder(NodeReport).decode
 
 @define(eq=False)
 class Reports:
-    """The newest report of each member.
+    """Sends this node's reports, and keeps the newest report of each member.
 
-    A leader knows by its heartbeats who hangs, and tells the others. Without a leader, missing
-    reports tell. They are counted in own checks: a node that stood still blames nobody.
+    A leader knows from its heartbeats which members hang, and informs the others. Without a leader,
+    missing reports reveal that. Their absence is counted in this node's own checks rather than in
+    seconds, so that a node that has stalled does not blame the others.
 
     Attributes:
-        ticks: the number of own checks.
-        asked_count: how often a report was asked for.
-        is_news: whether a report was sent or heard since its reader set this to False.
+        ticks: the number of checks that this node has run.
+        asked_count: how many received reports have requested a report in return.
+        is_news: whether a report was sent or received since the reader of this flag last reset it.
     """
 
     context: NodeContext
@@ -130,10 +131,10 @@ class Reports:
     _told: Sequence[str] = ()
     _led_tick: int = 0
     _marks: deque[tuple[int, float]] = Factory(lambda: deque(maxlen=MARKS))
-    """(a commit index, when it was first seen)."""
+    """Samples of (commit index, time at which it was first seen)."""
 
     def heard(self, sender: str, content: bytes) -> None:
-        """Take a report; one that cannot be read is still a sign of life."""
+        """Record a report. One that cannot be decoded still counts as a sign of life."""
         if (member := self.context.server.configuration.member(sender)) is not None:
             self._senders[sender] = member.incarnation
             self._heard[sender], self.is_news = (self.ticks, self.context.clock()), True
@@ -144,7 +145,7 @@ class Reports:
                 self.newest.pop(sender, None)
 
     def is_of_member(self, id: str) -> bool:
-        """Tell whether the newest report of `id` is from the member, and not from a predecessor."""
+        """Return whether the newest report of `id` is from the member's current incarnation."""
         member = self.context.server.configuration.member(id)
         return member is not None and self._senders.get(id) == member.incarnation
 
@@ -161,13 +162,13 @@ class Reports:
             self._marks.append((server.commit_index, self.context.clock()))
 
     def tick(self) -> None:
-        """Count an own check."""
+        """Count one of this node's periodic checks."""
         self.ticks += 1
         if self.context.server.leader_id is not None:
             self._led_tick = self.ticks
 
     def is_near(self, id: str) -> bool:
-        """Tell whether this node hears of a member."""
+        """Return whether member `id` is connected and responsive."""
         server = self.context.server
         if not self.network.is_connected(id):
             return id == server.id
@@ -179,7 +180,7 @@ class Reports:
         return id not in self._told or self.ticks - self._led_tick <= MISSED
 
     def querying(self) -> list[str]:
-        """Return the members that are in a slow query, by a report that has just come."""
+        """Return the members that are in a slow query, according to a recent report."""
         now = self.context.clock()
         return [
             id
@@ -196,18 +197,18 @@ class Reports:
         return {id: quota for id, quota in found.items() if quota > 0}
 
     def away(self) -> tuple[str, ...]:
-        """Return the members of which this node does not hear, if it leads."""
+        """Return the unresponsive members if this node leads, and otherwise none."""
         state = self.context.server.state
         return tuple(filterfalse(self.is_near, state.progress)) if isinstance(state, Leader) else ()
 
     def as_leader(self, report: NodeReport) -> NodeReport:
-        """Return `report` with what this node, which leads, knows of the others at this moment."""
+        """Return `report` with the fields that only the leader fills in."""
         server, now = self.context.server, self.context.clock()
         behind = {}
         for id in server.configuration.ids - {server.id}:
             match = server.match_index(id)
             if match or self.is_near(id):
-                # Until its log is found to match, it lacks this leader's entries at least.
+                # Until its log is known to match, assume that it lacks this leader's entries.
                 match = match or getattr(server.state, "first_index", 1) - 1
                 at = bisect_right(self._marks, match, key=itemgetter(0))
                 seconds = now - self._marks[at][1] if at < len(self._marks) else 0.0
@@ -215,7 +216,7 @@ class Reports:
         return msgspec.structs.replace(report, role="leader", behind=behind, away=self.away())
 
     def of_leader(self) -> NodeReport | None:
-        """Return the leader's view, if this node has a current one."""
+        """Return the leader's report, if this node has a current one."""
         server = self.context.server
         report = self.newest.get(server.leader_id or "", NodeReport())
         if server.role is Role.LEADER:
@@ -223,7 +224,7 @@ class Reports:
         return report if report.role == "leader" and self.is_near(server.leader_id or "") else None
 
     def member(self, id: str, led: NodeReport | None, diverged: int | None) -> dict[str, object]:
-        """Return the keys of a member in the status; `led` comes from `of_leader`."""
+        """Return the status keys of member `id`. `led` is the result of `of_leader`."""
         entries, seconds = led.behind.get(id, (None, None)) if led else (None, None)
         report = self.newest.get(id, NodeReport())
         uptime = report.condition.uptime_seconds
@@ -240,7 +241,7 @@ class Reports:
 
     def _state(self, id: str, report: NodeReport, led: NodeReport | None) -> str:
         server = self.context.server
-        # A member counts if the leader reaches it, whether or not this node does.
+        # A member counts as reachable if the leader reaches it, even if this node does not.
         if id != server.id and (id in led.away if led else not self.is_near(id)):
             is_early = self.ticks < START_TICKS and not led and id not in self.newest
             return "unknown" if is_early and self.context.settings.reports else "unreachable"

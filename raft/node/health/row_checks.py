@@ -1,11 +1,13 @@
 """Nodes of a SQLite database compare a checksum of all their rows.
 
-The digest covers results, and a statement can store other bytes on one node and still have the same
-result. So the leader appends a marker to the log, once an hour and after a node's start. Each node
-takes a read view at that entry, computes its checksum in a thread, and puts it into its reports.
-A node whose checksum differs from that of a majority has diverged, if one of that majority has the
-same SQLite. Two versions can read one file differently: a row does not store the default of a
-column that was added later, and each version computes it.
+The digest covers only results, and a statement can store different bytes on one node and still
+return the same result. So the leader appends a marker to the log, once an hour and after a node has
+started. Each node opens a read view at that entry, computes a checksum in a thread, and includes it
+in its reports.
+
+A node whose checksum differs from the majority's has diverged, provided that a node of that
+majority runs the same SQLite version. Two versions can read the same file differently: a row does
+not store the default of a column that was added later, so each version computes it.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ _log = Logger()
 
 PERIOD_SECONDS: Final = 3600.0
 RETRY_SECONDS: Final = 5.0
-"""The first wait between two markers. It doubles while a node that has started gets no checksum."""
+"""The initial interval between markers. It doubles while some node lacks the latest checksum."""
 
 _NO_MAJORITY: Final = (
     "No side is a majority of the voters yet. Compare their data, and remove those that are wrong"
@@ -49,12 +51,12 @@ _MIXED: Final = (
 
 @define(eq=False)
 class RowChecks:
-    """The checksums of one node, and their comparison.
+    """Computes a node's row checksums, and compares them with those of the other members.
 
     Attributes:
-        own: what this node reports.
+        own: this node's latest checksum.
         agreed_index: the last entry at which a majority had this node's checksum.
-        dispute: checksums that differ while no node can be judged, or None.
+        dispute: the current disagreement in which no side is known to be right, or None.
     """
 
     context: NodeContext
@@ -77,7 +79,7 @@ class RowChecks:
         return self.context.replica.copied_index > self._confirmed_index
 
     def marked(self) -> None:
-        """Begin a checksum: the last entry that was applied is a marker."""
+        """Start computing a checksum, because the entry that was just applied is a marker."""
         context, index = self.context, self.context.replica.last_applied
         self._marked_at = context.clock()
         self.stop()
@@ -99,7 +101,7 @@ class RowChecks:
             _log.error("The rows cannot be read for their checksum: {error}", error=result.value)
 
     def stop(self) -> None:
-        """Give up the checksum that is being computed."""
+        """Abort the checksum that is being computed."""
         view, self._view = self._view, None
         if view is not None:
             view.close()
@@ -111,7 +113,7 @@ class RowChecks:
         return RowsReport(own.index, own.checksum, own.is_copied, is_computing, self.machine.engine)
 
     def check(self, now: float) -> None:
-        """Compare the members' checksums, and let a leader ask for new ones. Once a second."""
+        """Compare the checksums, and on the leader request new ones. Call it once per second."""
         found = {
             id: report.rows
             for id, report in self.reports.newest.items()
@@ -139,7 +141,7 @@ class RowChecks:
         sides: dict[int, list[str]] = defaultdict(list)
         for id, each in sorted(found.items()):
             sides[each.checksum].append(id)
-        # A node that got its rows from another one's snapshot is no independent witness.
+        # A node that got its rows from another node's snapshot is not an independent witness.
         witnesses = {at: [id for id in ids if not found[id].is_copied] for at, ids in sides.items()}
         right = next((at for at in sides if configuration.majority(witnesses[at])), None)
         engines = {each.engine for each in found.values() if each.checksum == right}

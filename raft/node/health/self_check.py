@@ -1,6 +1,6 @@
-"""Once a second a node takes its figures, tells the other members, and judges itself.
+"""The periodic self-check: once per second a node measures, reports and assesses its health.
 
-The check runs at the end of a turn, and has no timer. An idle node that is well skips most of it.
+The check runs at the end of a turn, and has no timer. A healthy idle node skips most of it.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ from raft.transport.peer.network import PeerNetwork
 
 CHECK_SECONDS: Final = 1.0
 IDLE_CHECKS: Final = 30
-"""An idle node still reports at one of this number of checks."""
+"""An idle node still sends a report once in this many checks."""
 CURRENT_TIMEOUTS: Final = 5
-"""A state is current if it was so within this number of election timeouts."""
+"""A node is ready only if its state was known to be current within this many election timeouts."""
 ERROR_CHARACTERS: Final = 300
 
 
 class SelfCheck:
-    """Checks one node.
+    """Runs the periodic health checks of one node.
 
     Attributes:
         election_count: how often the node has stood for election.
         due: the time of the next `run`.
         has_news: called when the status may have changed.
         rows: compares the rows of a SQLite database; None for other state machines.
-        outages: tells whether writes and reads work; it is set before the start.
+        outages: determines whether writes and reads work. It is set before the node starts.
     """
 
     outages: Outages
@@ -54,7 +54,7 @@ class SelfCheck:
         slow_calls: SlowCalls,
         transfer_leadership: Callable[[str, float], Deferred[str]],
     ) -> None:
-        """Start nothing."""
+        """Create the checks without starting them."""
         self._turn, self._slowness, self.slow_calls = turn, slow_calls.slowness, slow_calls
         self._context = context = turn.context
         # An application's own storage may measure nothing.
@@ -77,42 +77,42 @@ class SelfCheck:
         self._started_at = self._checked_at = context.clock()
 
     def start(self) -> None:
-        """Let the first check come in a second, unless the settings turn checks off."""
+        """Schedule the first check in a second, unless the settings turn checks off."""
         if self._context.settings.reports:
             self._plan(self._context.clock())
 
     def stop(self) -> None:
-        """End the checks that are in progress."""
+        """Abort the checks that are in progress."""
         self.outages.client_port.stop()
         if self.rows is not None:
             self.rows.stop()
 
     def _plan(self, now: float) -> None:
         self._checked_at, self.due = now, now + CHECK_SECONDS
-        # As a rule a heartbeat brings a turn before that.
+        # A heartbeat usually causes a turn before this wake-up.
         self._context.turns.wake_at = self.due + CHECK_SECONDS / 4
 
     def report_received(self, sender: str, content: bytes) -> None:
-        """Take a member's report. A slow leader cannot wait for its next check to act on it."""
+        """Record a member's report. A slow leader acts on it at once, not at its next check."""
         self.reports.heard(sender, content)
         if self._context.turns.is_open:
-            self.slow_leader.judge()
+            self.slow_leader.check()
 
     def role_changed(self, change: RoleChanged) -> None:
-        """Take note of a new role."""
+        """Update the statistics after a change of role or leader."""
         self.election_count += change.role is Role.CANDIDATE
         self.slow_leader.role_changed(change)
         before, self._leader = self._leader, change.leader
         if before != change.leader:
             now = self._found_at = self._context.clock()
             if before is not None:
-                # The leader was gone before this node gave up waiting for it.
+                # The leader was already gone before this node's election timeout expired.
                 most = 2 * self._context.server.options.election_timeout_seconds
                 self._lost_at = now if before == self._context.id else now - min(self._age(), most)
 
     @property
     def leaderless_seconds(self) -> float:
-        """The length of the present time without a leader, or of the last one."""
+        """The length of the current period without a leader, or of the last one."""
         return round((self._found_at if self._leader else self._context.clock()) - self._lost_at, 3)
 
     def _age(self) -> float:
@@ -120,7 +120,7 @@ class SelfCheck:
         return self._turn.staleness.age_seconds(context.server, context.replica, context.clock())
 
     def unready(self) -> str:
-        """Return why the node does not serve clients as promised, or nothing."""
+        """Return why the node is not ready to serve clients, or "" if it is ready."""
         if own := self._own_unreadiness():
             return own
         outage = self.outages.current()
@@ -129,25 +129,25 @@ class SelfCheck:
     def _own_unreadiness(self) -> str:
         context, server = self._context, self._context.server
         if context.settings.hold:
-            return "it holds its machine"
+            return "it runs with --hold and applies nothing"
         if context.storage.full:
-            return f"there is no room in {context.settings.data_directory}"
+            return f"there is no space left in {context.settings.data_directory}"
         if self.outages.has_expired():
             return "its certificate has expired"
         if server.configuration.member(context.id) is None:
-            return "it is no member of a cluster"
+            return "it is not a member of a cluster"
         if server.leader_id is None:
             return "it knows no leader"
         is_old = self._age() > CURRENT_TIMEOUTS * server.options.election_timeout_seconds
         is_busy = self._turn.snapshots.installing.is_active or server.is_repairing
-        return "it catches up with the cluster" if is_old or is_busy else ""
+        return "it is catching up with the cluster" if is_old or is_busy else ""
 
     def run(self, now: float) -> None:
-        """Take the figures of the last second; report them if there is anything new."""
+        """Take the measurements of the last second, and send a report if anything has changed."""
         context, reports, alarm = self._context, self.reports, self._turn.alarm
         server, seconds = context.server, now - self._checked_at
         stalled = max(alarm.most_late, self._slowness.recent_stall)
-        # The alarm reports a longer delay as a stall, which may be that of a slow call.
+        # The alarm reports longer delays as stalls, which may be caused by a slow call.
         lag = max(min(alarm.most_late, LATE_SECONDS), self._slowness.recent_lag)
         alarm.most_late = self._slowness.recent_stall = self._slowness.recent_lag = 0.0
         self._plan(now)
@@ -178,7 +178,7 @@ class SelfCheck:
     def _report(
         self, now: float, seconds: float, stalled: float, lag: float, unsaved: float
     ) -> bool:
-        """Send a report; return whether it stays true while nothing happens."""
+        """Send a report, and return whether it remains valid for as long as the node is idle."""
         server = self._context.server
         uncommitted_bytes = server.log.size_bytes(
             server.commit_index + 1, server.log.last_index + 1
@@ -202,7 +202,7 @@ class SelfCheck:
             report = self.reports.as_leader(
                 replace(report, load=load, outage=self.outages.current())
             )
-            self.slow_leader.judge()
+            self.slow_leader.check()
         self.reports.send(report)
         lacking = [id for id, (entries, _) in report.behind.items() if entries]
         return is_fit and not report.outage and set(lacking) <= set(report.away)

@@ -1,4 +1,4 @@
-"""Slow calls into state machines: keepalives while one lasts, and its record afterwards."""
+"""Sends keepalives during a slow call into a state machine, and records the call afterwards."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _log = Logger()
 KEEPALIVES: Final = 10
 """The number of keepalives in an election timeout."""
 RECENT_SECONDS: Final = 60.0
-"""How long a node's reports name a slow call after its end."""
+"""How long a node's reports mention a slow call after it has ended."""
 
 
 @define(eq=False)
@@ -38,7 +38,7 @@ class SlowCalls:
         own_report: returns the node's newest report, if it has sent one.
         count: the number of slow calls.
         longest_seconds: the duration of the longest.
-        last: the newest slow call, or None.
+        last: the most recent slow call, or None.
     """
 
     context: NodeContext
@@ -58,7 +58,7 @@ class SlowCalls:
     _is_overdue: bool = False
 
     def __attrs_post_init__(self) -> None:
-        """Take the interval from the settings."""
+        """Derive the keepalive interval from the election timeout."""
         self.interval_seconds = self.context.settings.options.election_timeout_seconds / KEEPALIVES
 
     @property
@@ -67,29 +67,29 @@ class SlowCalls:
         return self.last if self.context.clock() - self._ended_at < RECENT_SECONDS else None
 
     def start(self) -> None:
-        """Begin to watch."""
+        """Register with the watchdog."""
         self.context.calls.watchdog.add(self)
 
     def stop(self) -> None:
-        """Watch no more. The connections belong to the reactor's thread alone after this."""
+        """Unregister from the watchdog. Only the reactor thread uses the connections afterwards."""
         self.context.calls.watchdog.remove(self)
         self.network.stalled.end()
 
     # In the watchdog's thread.
 
     def call_lasts(self, call: Call) -> bool:
-        """Send keepalives if the node has missed its turns; return whether bytes still wait."""
+        """Send keepalives if the node has missed its turns. Return whether output is pending."""
         context, now = self.context, self.context.clock()
-        # The timer is not exact, and a look that comes a little early must not skip a keepalive.
+        # The timer is not exact, and a check that comes a little early must not skip a keepalive.
         if now - max(context.server.now, self._sent_at) >= 0.8 * self.interval_seconds:
             self._sent_at = now
             for send in keepalives.due(context.server, call.stuck_seconds):
                 self.network.stalled.send(send.receiver, send.message)
             if call.replica is context.replica:
-                self._tell_running(call)
+                self._report_running(call)
         return self.network.stalled.flush()
 
-    def _tell_running(self, call: Call) -> None:
+    def _report_running(self, call: Call) -> None:
         limit_seconds = self.context.settings.options.busy_timeout_seconds
         if call.stuck_seconds < limit_seconds:
             if call.seconds >= self._report_after and (report := self.own_report()) is not None:
@@ -102,12 +102,12 @@ class SlowCalls:
                 )
                 self.network.stalled.report(msgspec.msgpack.encode(report))
         elif limit_seconds and not self._is_overdue:
-            # The call may never return, so this line cannot wait for the reactor's thread.
+            # The call may never return, so log this now instead of from the reactor thread.
             self._is_overdue = True
             _log.error(
                 "{id}: {method}() of the state machine has run for {seconds:.1f} s at index "
                 "{index}, which is longer than timings.busy_timeout. The node sends no more "
-                "keepalives, and the others go on without it if they can.",
+                "keepalives, and the other nodes will continue without it if they can.",
                 id=self.context.id,
                 method=call.method,
                 seconds=call.seconds,

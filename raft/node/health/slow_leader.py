@@ -1,7 +1,7 @@
-"""A leader that is slow, and not slow enough to lose an election, hands the leadership over.
+"""Transfers leadership away from a leader that is slow, but too fast to lose an election.
 
-It does so only if the slowness lasts and another voter is well. If the load itself makes every
-leader slow, each waits twice as long before it tries again [sc-E18, sc-E19].
+It does so only if the slowness persists and another voter is healthy. In case the load itself makes
+every leader slow, each node doubles its wait before it transfers again [sc-E18, sc-E19].
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from raft.node.health.slowness import SLOW
 _log = Logger()
 
 LASTING: Final = WINDOW // 2
-"""A node is slow if it was so in this number of the recent seconds."""
+"""A node counts as slow if it was slow in at least this many of the recent seconds."""
 FIRST_SECONDS: Final = 60.0
 LONGEST_SECONDS: Final = 3600.0
-HANDOVER_SECONDS: Final = 3.0
+TRANSFER_SECONDS: Final = 3.0
 REASONS: Final = {
-    "slow-disk": "a sync of its disk takes {seconds:.2f} s (timings.slow_disk)",
-    "slow-reactor": "its process stands still for {seconds:.2f} s at a time (timings.slow_reactor)",
+    "slow-disk": "an fsync of its disk takes {seconds:.2f} s (timings.slow_disk)",
+    "slow-reactor": "its process stalls for {seconds:.2f} s at a time (timings.slow_reactor)",
     "hung-disk": "its disk has saved nothing for {seconds:.2f} s (timings.disk_timeout)",
 }
 
 
 @define(eq=False)
 class SlowLeader:
-    """Judges one node.
+    """Decides whether this node is too slow to lead.
 
     Attributes:
-        counts: how often it gave up the leadership, by reason.
-        last_reason: why it did so the last time, or empty.
+        counts: how often the node gave up leadership, by reason.
+        last_reason: the reason for the last time, or "".
     """
 
     context: NodeContext
@@ -54,12 +54,13 @@ class SlowLeader:
     _slow_index: int = 0
     """The last entry that this leader had applied when it was found to be slow."""
     _not_before: float = -math.inf
-    _patience_seconds: float = FIRST_SECONDS
+    _backoff_seconds: float = FIRST_SECONDS
 
     def slowness(self, times: int = LASTING) -> str:
-        """Return what was too slow in at least `times` of the recent seconds, or nothing."""
+        """Return the kind of slowness seen in at least `times` of the recent seconds, or ""."""
         settings = self.context.settings
-        # A process that stands still also holds up the thread that measures the disk.
+        # Check stalls first, because a stalled process also delays the thread that measures the
+        # disk.
         for kind, recent, limit in (
             ("slow-reactor", self.measurements.reactor, settings.slow_reactor_seconds),
             ("slow-disk", self.measurements.disk, settings.slow_disk_seconds),
@@ -69,13 +70,13 @@ class SlowLeader:
                 return kind
         return ""
 
-    def judge(self) -> None:
-        """Hand over if this node leads, is slow, and knows a better one."""
+    def check(self) -> None:
+        """Transfer leadership if this node leads, is slow, and knows a healthy voter."""
         now = self.context.clock()
         if self.context.server.role is not Role.LEADER or now < self._not_before:
             return
         if now > self._not_before + LONGEST_SECONDS:
-            self._patience_seconds = FIRST_SECONDS
+            self._backoff_seconds = FIRST_SECONDS
         if not (kind := self.slowness()):
             self._slow_index = 0
             return
@@ -87,7 +88,7 @@ class SlowLeader:
             Deferred.fromCoroutine(self._transfer_leadership(kind, transfer_target))
 
     def _transfer_target(self, index: int) -> str | None:
-        """Return a voter that is still well after entry `index`, which was slow here."""
+        """Return a voter that is healthy after applying entry `index`, which was slow here."""
         server, reports = self.context.server, self.reports
         fit = [
             id
@@ -104,27 +105,29 @@ class SlowLeader:
         )
         reason = REASONS[kind].format(seconds=usual(recent))
         _log.warn(
-            "{id} hands the lead to {transfer_target}: {reason}",
+            "{id} is transferring the leadership to {transfer_target}: {reason}",
             id=id,
             transfer_target=transfer_target,
             reason=reason,
         )
         try:
-            await self.transfer_leadership(transfer_target, HANDOVER_SECONDS)
+            await self.transfer_leadership(transfer_target, TRANSFER_SECONDS)
         except RaftError as error:
-            _log.info("{id} has found no successor: {error}", id=id, error=error)
+            _log.info("{id} could not transfer the leadership: {error}", id=id, error=error)
             return
         self.counts[kind] += 1
         self.last_reason = reason
-        self._not_before = self.context.clock() + self._patience_seconds
-        self._patience_seconds = min(2 * self._patience_seconds, LONGEST_SECONDS)
+        self._not_before = self.context.clock() + self._backoff_seconds
+        self._backoff_seconds = min(2 * self._backoff_seconds, LONGEST_SECONDS)
 
     def role_changed(self, change: RoleChanged) -> None:
-        """Tell why, if the core has stepped down because the disk hangs."""
+        """Log the reason if the core has stepped down because the disk hangs."""
         led, self._leads, self._slow_index = self._leads, change.role is Role.LEADER, 0
         server = self.context.server
         seconds = server.now - server.unsaved_since
         if led and not self._leads and seconds >= server.options.disk_timeout_seconds:
             self.counts["hung-disk"] += 1
             self.last_reason = REASONS["hung-disk"].format(seconds=seconds)
-            _log.warn("{id} leads no more: {reason}", id=server.id, reason=self.last_reason)
+            _log.warn(
+                "{id} has stepped down as leader: {reason}", id=server.id, reason=self.last_reason
+            )

@@ -1,10 +1,10 @@
-"""What takes longer than an election timeout allows is told, with what was measured.
+"""Logs and counts delays that are long enough to endanger the leader's election timeout.
 
-The node's timer says when it came late, and a turn when it took long: the reactor stood still, for
-other code or with the whole process. Several times in an election timeout, at the end of a turn,
-a look finds how long the disk has been at a save, how long a leader has had no answer from each
-member that it is connected to, and how long the answers take. The watch has no timer of its own:
-what is told is a lower bound, as fine as the heartbeats are.
+A late timer or a long turn reveals that the reactor has stalled, because of other code or together
+with the whole process. In addition, a check runs at the end of a turn, several times per election
+timeout. It measures how long the current save has taken, how long a leader has had no answer from
+each connected member, and the round-trip times. The check has no timer of its own, so its values
+are lower bounds with the resolution of the heartbeats.
 """
 
 from __future__ import annotations
@@ -22,28 +22,30 @@ from raft.node.context import NodeContext, Serving
 _log = Logger()
 
 BEATS: Final = 5
-"""How often in an election timeout it looks at most."""
+"""The maximum number of checks per election timeout."""
 SLOW: Final = 0.5
-"""What takes more than this part of an election timeout is told."""
+"""A delay is reported if it exceeds this share of an election timeout."""
 QUIET_SECONDS: Final = 60.0
-"""How long nothing more is said of a matter after it was told."""
+"""The minimum interval between two log lines about the same kind of delay."""
 
 REMEDIES: Final = {
-    "stall": "the node's process did nothing for {seconds:.2f} s: other code blocks its reactor, "
-    "or its host lacks processor time or memory",
-    "save": "the disk has been at one save for {seconds:.2f} s and more",
+    "stall": (
+        "the node's process stalled for {seconds:.2f} s: other code is blocking its reactor, or "
+        "its host lacks processor time or memory"
+    ),
+    "save": "a write to the disk has been pending for at least {seconds:.2f} s",
     "silence": "the leader had no answer for {seconds:.2f} s from {peer}, to which it is connected",
-    "trip": "a message to {peer} and its answer take {seconds:.2f} s and more",
+    "trip": "a round trip to {peer} takes at least {seconds:.2f} s",
 }
 
 
 @define(eq=False)
 class Slowness:
-    """One matter: how often it was found to take too long, and how long at most.
+    """The statistics of one kind of delay.
 
     Attributes:
-        count: at how many looks it did.
-        longest_seconds: the longest so far.
+        count: the number of checks that found such a delay.
+        longest_seconds: the longest delay so far.
     """
 
     count: int = 0
@@ -51,12 +53,12 @@ class Slowness:
     _quiet_until: float = 0.0
 
     def add(self, seconds: float) -> None:
-        """Count it."""
+        """Count a delay of `seconds`."""
         self.count += 1
         self.longest_seconds = max(self.longest_seconds, seconds)
 
     def took(self, seconds: float, now: float) -> bool:
-        """Count it; return whether to tell of it."""
+        """Count a delay of `seconds`, and return whether it should be logged."""
         self.add(seconds)
         if now < self._quiet_until:
             return False
@@ -66,52 +68,52 @@ class Slowness:
 
 @define(eq=False)
 class SlownessWatch:
-    """Looks at one node while that serves.
+    """Watches a serving node for stalls, slow saves, silent members and slow round trips.
 
     Attributes:
-        stalls, saves, silences, trips: what took too long, of each kind.
-        due: the time of the next `look`.
+        stalls, saves, silences, trips: the statistics of each kind of delay.
+        due: the time of the next `check`.
     """
 
     context: NodeContext
     serving: Serving
     unsaved: Sequence[tuple[int, object, object]]
-    """The saves under way, oldest first; each begins with its ticket."""
+    """The saves in flight, oldest first. The first item of each is its storage ticket."""
     stalls: Slowness = Factory(Slowness)
     saves: Slowness = Factory(Slowness)
     silences: Slowness = Factory(Slowness)
     trips: Slowness = Factory(Slowness)
     due: float = 0.0
     recent_stall: float = 0.0
-    """The longest stall since its reader set it to 0."""
+    """The longest stall since the reader of this value last reset it to 0."""
     recent_lag: float = 0.0
-    """The same without slow calls that only this node makes, such as queries.
+    """Like `recent_stall`, but without slow calls that only this node makes, such as queries.
 
-    Another leader would have to make them too, so they are no reason to hand over.
+    Another leader would have to make them too, so they do not justify a leadership transfer.
     """
     _stalled_at: float = -math.inf
     _awaited: tuple[int, float] = (0, 0.0)
-    """(storage's ticket, since when it is waited for at least)."""
+    """(storage ticket of the oldest save in flight, time at which it was first seen)."""
     _connected: dict[str, float] = Factory(dict)
-    """Since when each member has been seen to be connected, without a break."""
+    """For each member, the time since which it has been continuously connected."""
     _leader: Leader | None = None
     _asked: dict[str, tuple[float, int]] = Factory(dict)
-    """Member -> (a moment, the number of the last message that this leader had sent then)."""
+    """For each member: (a time, the number of the last message that had been sent by then)."""
 
     @property
     def timeout_seconds(self) -> float:
-        """The election timeout, at least."""
+        """The minimum election timeout."""
         return self.context.settings.options.election_timeout_seconds
 
     def stalled(self, seconds: float) -> None:
-        """Take note that the process has done nothing else for the last `seconds`."""
+        """Record that the process has been stalled for the last `seconds`."""
         now = self.context.clock()
-        # A long turn also makes the timer late: that is one stall.
+        # A long turn also makes the timer late. Count that as one stall.
         seconds = min(seconds, now - self._stalled_at)
         self.recent_stall = max(self.recent_stall, seconds)
         self.recent_lag = max(self.recent_lag, seconds)
         if seconds > SLOW * self.timeout_seconds and self.serving.is_on:
-            self._tell("stall", self.stalls, seconds, now)
+            self._report("stall", self.stalls, seconds, now)
             self._begin_anew(now)
 
     def call_stalled(self, seconds: float, is_replicated: bool) -> None:
@@ -123,32 +125,32 @@ class SlownessWatch:
         self._begin_anew(self.context.clock())
 
     def _begin_anew(self, now: float) -> None:
-        # What waited meanwhile waited for this process, and not for its disk or a peer.
+        # Any delay during the stall was caused by this process, not by its disk or a peer.
         self._stalled_at, self._awaited = now, (0, now)
         self._asked.clear()
         self._connected.clear()
 
-    def look(self, turn_seconds: float = 0.0) -> None:
-        """Look at disk and members, after a turn that took `turn_seconds`."""
+    def check(self, turn_seconds: float = 0.0) -> None:
+        """Check the disk and the members, after a turn that took `turn_seconds`."""
         now, timeout = self.context.clock(), self.context.settings.options.election_timeout_seconds
         self.due, slow = now + timeout / BEATS, SLOW * timeout
         if turn_seconds > slow:
             self.stalled(turn_seconds)
         if self.unsaved and (waited := self.save_seconds(now)) > slow:
-            self._tell("save", self.saves, waited, now)
+            self._report("save", self.saves, waited, now)
         if self._leader is None and not isinstance(self.context.server.state, Leader):
             return
         if self._all_answer():
             return
         for peer, seconds in self._silent(now):
             if seconds > slow:
-                self._tell("silence", self.silences, seconds, now, peer)
+                self._report("silence", self.silences, seconds, now, peer)
         for peer, seconds in self._answered(now):
             if seconds > slow:
-                self._tell("trip", self.trips, seconds, now, peer)
+                self._report("trip", self.trips, seconds, now, peer)
 
     def _all_answer(self) -> bool:
-        """Tell whether each member has answered all but the last message, and not long ago."""
+        """Return whether every member has recently answered all but the latest messages."""
         leader, server = self._leader, self.context.server
         if leader is None or leader is not server.state:
             return False
@@ -161,16 +163,16 @@ class SlownessWatch:
         return True
 
     def save_seconds(self, now: float) -> float:
-        """Return how long the oldest save that is known to be under way has been so."""
+        """Return for how long the oldest save in flight has been seen to be pending."""
         oldest = self.unsaved[0][0] if self.unsaved else 0
         if oldest != self._awaited[0]:
             self._awaited = (oldest, now)
         return now - self._awaited[1] if oldest else 0.0
 
     def _silent(self, now: float) -> Iterator[tuple[str, float]]:
-        """Yield each member that is connected and should answer, and for how long it has not.
+        """Yield each connected member with the time for which its answer has been overdue.
 
-        While it was away it could not, however long it took to restart.
+        Time during which a member was disconnected does not count.
         """
         state = self.context.server.state
         if not isinstance(state, Leader):
@@ -188,9 +190,10 @@ class SlownessWatch:
                 yield peer, max(0.0, heard_by - max(progress.alive_at, since))
 
     def _answered(self, now: float) -> Iterator[tuple[str, float]]:
-        """Yield each member that has answered a message sent after a noted moment, and in how long.
+        """Yield each member that has answered since its last sample, with the round-trip time.
 
-        That message left with the next heartbeat, and its answer is seen at the next look.
+        The message left with the heartbeat after the sample, and its answer is seen only at the
+        next check, so those intervals are subtracted.
         """
         leader = self.context.server.state
         if leader is not self._leader:
@@ -208,14 +211,14 @@ class SlownessWatch:
                 self._asked[peer] = (now, self._leader.sequence)
                 yield peer, now - since - spare
 
-    def _tell(
+    def _report(
         self, kind: str, matter: Slowness, seconds: float, now: float, peer: str = ""
     ) -> None:
         if matter.took(seconds, now):
             _log.warn(
-                "{id}: {what}; the election timeout is {timeout:g} s, and the cluster may lose its "
-                "leader. If this comes again, find out why, or raise timings.election_timeout "
-                "to {better:g} on all nodes.",
+                "{id}: {what}; the election timeout is {timeout:g} s, and the cluster may lose "
+                "its leader. If this happens again, find the cause, or raise "
+                "timings.election_timeout to {better:g} on all nodes.",
                 id=self.context.id,
                 what=REMEDIES[kind].format(seconds=seconds, peer=peer),
                 timeout=self.timeout_seconds,
@@ -225,5 +228,5 @@ class SlownessWatch:
 
 
 def better_timeout(seconds: float) -> float:
-    """Return an election timeout under which what took `seconds` would be no trouble."""
+    """Return an election timeout that would tolerate a delay of `seconds`."""
     return round(4 * seconds + 0.05, 1)

@@ -1,4 +1,4 @@
-"""What a node says when it has started: what was found, and what its operator may not expect."""
+"""The log lines of a starting node: what it recovered, and warnings about its configuration."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from raft.transport.endpoints import readable
 _log = Logger()
 
 
-def tell_start(context: NodeContext, recovered: Recovered, seconds: float) -> None:
-    """Log what a node read in `seconds`, where it lies, and how its file differs from its log."""
+def log_start(context: NodeContext, recovered: Recovered, seconds: float) -> None:
+    """Log what the node recovered in `seconds`, and warn about its directory and members."""
     snapshot, log = recovered.snapshot, context.server.log
     _log.info(
         "{id} starts with {count} entries, up to {last}, and a snapshot up to {snapshot}, "
@@ -36,36 +36,42 @@ def tell_start(context: NodeContext, recovered: Recovered, seconds: float) -> No
 
 
 def founders_warning(context: NodeContext) -> str:
-    """Return how the first members that a node was given differ from its log's, and what to do."""
+    """Return a warning if `first_members` differ from the members in the log, or else ""."""
     members = {each.id: each for each in context.server.configuration.members}
     given = {each.id: each for each in context.settings.first_members}
     if not given or not members:
         return ""
-    told = []
+    differences = []
     for id in sorted(given.keys() | members.keys()):
         ours, theirs = given.get(id), members.get(id)
         if ours is None or theirs is None:
             where = "in the cluster and not in the file" if theirs else "in the file alone"
-            told.append(f"{id} is {where}")
+            differences.append(f"{id} is {where}")
             continue
         for key in ("peer_address", "client_address"):
             mine, logged = readable(getattr(ours, key)), readable(getattr(theirs, key))
             if mine != logged:
                 name = key.partition("_")[0] + "s"
-                told.append(f'{id} has {name} = "{mine}" in the file and "{logged}" in the cluster')
+                differences.append(
+                    f'{id} has {name} = "{mine}" in the file and "{logged}" in the cluster'
+                )
     moved = [
-        f"`raft member move {id} {' '.join(map(readable, _places(each)))}`"
+        f"`raft member move {id} {' '.join(map(readable, _addresses(each)))}`"
         for id, each in sorted(given.items())
-        if id in members and _places(each) != _places(members[id])
+        if id in members and _addresses(each) != _addresses(members[id])
     ]
-    if not told:
+    if not differences:
         return ""
-    remedy = f". If that is where they are by now, tell the cluster: {', '.join(moved)}"
+    remedy = (
+        ". If the members have moved to the addresses in the file, update the cluster: "
+        f"{', '.join(moved)}"
+    )
     return (
-        f"[[members]] of its file are not the cluster's: {'; '.join(told)}. The cluster's hold; "
-        f"those of the file are for founding one{remedy if moved else ''}"
+        f"[[members]] in its file differs from the cluster's members: {'; '.join(differences)}. "
+        "The cluster's members apply, and those in the file are used only to bootstrap a "
+        f"cluster{remedy if moved else ''}"
     )
 
 
-def _places(member: Member) -> tuple[str, str]:
+def _addresses(member: Member) -> tuple[str, str]:
     return member.peer_address, member.client_address

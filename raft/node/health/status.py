@@ -1,4 +1,4 @@
-"""A node's status, as plain values: for people, programs and pages."""
+"""A node's status as plain values, for the command line, the HTTP server and programs."""
 
 from __future__ import annotations
 
@@ -38,35 +38,46 @@ from raft.transport.peer.network import PeerNetwork
 from raft.transport.server.listener import ClientListener
 
 KEYS: Final[Mapping[str, str]] = {
-    "id": "This node.",
+    "id": "This node's id.",
     "role": "leader, follower, candidate, pre-candidate, stopped or diverged.",
     "version": "The release of txraft.",
-    "cluster": "The cluster's name in this node's file.",
-    "unready": "Why the node does not serve clients as promised, or empty.",
+    "cluster": "The cluster's name in this node's configuration file.",
+    "unready": "Why the node is not ready to serve clients, or empty.",
     "writes_work": "Whether writes succeed, as far as this node knows from the leader.",
     "reads_work": "Whether linearizable reads succeed.",
     "outage": "Why writes fail, or null: `cause`, and `kind` (no-leader, held, expired, "
     "client-port, members or slow).",
-    "problems": "What is wrong, the worst first: `kind`, `node`, `level`, `title`, `effect`, and "
-    "`remedy`, a list of steps with `say` and `run`.",
-    "voters": "How many members vote; during a change, in the set with fewer to spare.",
+    "problems": (
+        "The current problems, the worst first: `kind`, `node`, `level`, `title`, `effect`, and "
+        "`remedy`, a list of steps with `say` and `run`."
+    ),
+    "voters": (
+        "The number of voters. During a membership change, that of the set which tolerates fewer "
+        "failures."
+    ),
     "voters_up": "How many of them are up.",
-    "voters_needed": "How many of them are a majority.",
-    "load": "The leader's last second: `writes_per_second`, `write_p50_seconds`, "
-    "`write_p99_seconds`, `sync_p99_seconds`, `uncommitted_bytes`; each null if it is not known.",
+    "voters_needed": "How many of them form a majority.",
+    "load": (
+        "The leader's load in the last second: `writes_per_second`, `write_p50_seconds`, "
+        "`write_p99_seconds`, `sync_p99_seconds`, `uncommitted_bytes`; each is null if it is not "
+        "known."
+    ),
     "election_count": "How often this node stood for election.",
-    "handovers": "How often it gave up the lead: for `slow-disk`, `slow-reactor`, `hung-disk`.",
-    "handover_reason": "Why it did so the last time, or empty.",
-    "refusals": "Questions of clients that were answered with an error, by its code.",
-    "queued_write_bytes": "Commands that wait to be appended.",
-    "queued_read_bytes": "Queries that wait for their answers.",
+    "handovers": (
+        "How often this node gave up leadership, by reason: `slow-disk`, `slow-reactor`, "
+        "`hung-disk`."
+    ),
+    "handover_reason": "Why it last gave up leadership, or empty.",
+    "refusals": "The number of client requests that were answered with an error, by error code.",
+    "queued_write_bytes": "The size of the commands that are waiting to be appended.",
+    "queued_read_bytes": "The size of the queries that are waiting for their answers.",
     "term": "The current term.",
-    "voted_for": "The node that got this one's vote in the term, or empty.",
+    "voted_for": "The node that this node voted for in the current term, or empty.",
     "leader": "The leader, or empty while none is known.",
-    "leader_address": "The leader's address for clients.",
+    "leader_address": "The leader's client address.",
     "leaderless_reason": "Why no leader is known, or empty.",
-    "founding_waits_for": "The first members that must answer before the cluster is founded.",
-    "leaderless_seconds": "The length of the present time without a leader, or of the last one.",
+    "founding_waits_for": "The first members that must answer before the cluster is bootstrapped.",
+    "leaderless_seconds": "The length of the current period without a leader, or of the last one.",
     "commit_index": "The last committed entry.",
     "last_applied": "The last entry that the state machine has applied.",
     "last_index": "The last entry of the log.",
@@ -74,10 +85,10 @@ KEYS: Final[Mapping[str, str]] = {
     "snapshot_index": "The last entry that the newest snapshot covers.",
     "saved_index": "The last entry on this node's disk.",
     "cluster_id": "The cluster that this node belongs to, or empty.",
-    "incarnation": "The random name of this data directory.",
+    "incarnation": "The random id of this data directory.",
     "recovered": "The last `raft recover`: time, command, cluster ids, former members; or null.",
     "configuration_index": "The entry that holds the members in force.",
-    "joint": "Whether two sets of voters must agree, during a change of the members.",
+    "joint": "Whether a membership change is in the phase in which two sets of voters must agree.",
     "target": "The members after the change that is in progress.",
     "removed": "Whether this node was removed from the cluster.",
     "members": "A list with each member's `id`, `voter`, `role` (voter, joining or learner), "
@@ -93,9 +104,9 @@ KEYS: Final[Mapping[str, str]] = {
     "`low_memory`, `quota_bytes` (the quota that the member wants).",
     "machine_held": "Whether the node was started with `--hold`, and applies nothing.",
     "skipped": "The entries that were skipped.",
-    "paused": "What the leader does not append again after a skip: `switch`, `ticks`, or nothing.",
-    "migration_error": "Why the waiting switch of a class did not happen, or empty.",
-    "timer_count": "The timers of a `Coordinated` class; null for other state machines.",
+    "paused": "What the leader has stopped appending after a skip: `switch`, `ticks`, or nothing.",
+    "migration_error": "Why the pending migration of a replicated class failed, or empty.",
+    "timer_count": "The number of timers of a `Coordinated` class; null for other state machines.",
     "failing_timer_count": "How many of them have failed or are paused.",
     "machine_version": "The version of the state machine in force.",
     "machine_versions": "The oldest and the newest version that this node supports.",
@@ -107,76 +118,85 @@ KEYS: Final[Mapping[str, str]] = {
     "cluster_time": "The cluster's time at the last applied entry, in seconds.",
     "log_bytes": "The size of the log since its first entry.",
     "oldest_log_age_seconds": "The age of the log's oldest entry.",
-    "snapshot_bytes": "The size of the newest snapshot, about.",
+    "snapshot_bytes": "The approximate size of the newest snapshot.",
     "snapshot_count": "Snapshots taken since the start.",
     "snapshot_failed_count": "Snapshots that failed.",
     "snapshot_error": "Why the last snapshot failed, or empty.",
     "snapshot_running": "Whether a snapshot is being taken.",
-    "restoring": "Whether the node is taking in a snapshot.",
+    "restoring": "Whether the node is restoring a snapshot or a backup.",
     "snapshot_sent_bytes": "Bytes of snapshots sent to other nodes.",
     "snapshots_sending": "How many nodes are being sent a snapshot.",
     "uncommitted_bytes": "The size of the entries that are not committed.",
     "cache_bytes": "The size of the entries held in memory.",
-    "state_bytes": "The size of the state as its quota counts it; null if the machine has none.",
+    "state_bytes": "The size of the state as its quota counts it; null if the state machine "
+    "has no quota.",
     "quota_bytes": "The quota in force, or null.",
-    "memory_limit_bytes": "The memory that the process may have: the host's, or a lower limit.",
-    "save_count": "Saves given to the log; each holds many entries.",
-    "entry_count": "Entries given to the log.",
-    "sync_count": "Syncs of the log's files.",
+    "memory_limit_bytes": "The process's memory limit: the host's memory, or a lower limit.",
+    "save_count": "The number of writes to the log; each may hold many entries.",
+    "entry_count": "The number of entries written to the log.",
+    "sync_count": "The number of fsyncs of the log's files.",
     "client_count": "Connected clients.",
     "refused_count": "Commands refused before they reached the log.",
     "session_count": "Open sessions.",
-    "session_evicted_count": "Sessions that made room for others.",
-    "session_expired_count": "Sessions that were unused for too long.",
+    "session_evicted_count": "Sessions that were evicted because the session limit was reached.",
+    "session_expired_count": "Sessions that expired because they were unused for too long.",
     "session_refused_count": "Sessions that could not be opened.",
-    "copies_joined_count": "Repeated boxes of a session that were answered with the first one.",
-    "stall_count": "How often the process stood still for half an election timeout or more.",
+    "copies_joined_count": "Retried batches of a session that shared the answer of the original.",
+    "stall_count": "How often the process stalled for half an election timeout or more.",
     "stall_longest_seconds": "The longest of these.",
     "slow_call_count": "Calls into the state machine that took more than half an election timeout.",
     "slow_call_longest_seconds": "The longest of these.",
     "slow_call": "The last of these, or null: `method`, `index`, `seconds`, `is_running`.",
-    "slow_save_count": "Saves that took half an election timeout or more.",
+    "slow_save_count": "How often a log write was found pending for half an election "
+    "timeout or more.",
     "slow_save_longest_seconds": "The longest of these.",
-    "silence_count": "How often a connected member did not answer this leader for that long.",
+    "silence_count": "How often a connected member did not answer this leader for half an "
+    "election timeout.",
     "silence_longest_seconds": "The longest of these.",
-    "slow_answer_count": "Answers of members that took that long.",
+    "slow_answer_count": "Answers from members that took half an election timeout or more.",
     "slow_answer_longest_seconds": "The longest of these.",
     "bad_record_count": "Messages with damaged entries.",
-    "malformed_count": "Connections closed because their bytes were no message.",
-    "stalled_count": "Connections closed because nothing moved for too long.",
+    "malformed_count": "Connections that were closed because they sent malformed data.",
+    "stalled_count": "Connections that were closed because they made no progress for too long.",
     "connection_refused_count": "Connections that were refused.",
-    "log_left_out_count": "Log lines left out because others caused them too often.",
-    "storage_full": "Whether the disk has no room for new entries.",
+    "log_left_out_count": "Log lines that were suppressed by rate limiting.",
+    "storage_full": "Whether the disk has no space for new entries.",
     "data_directory": "The data directory.",
     "repair": "The last repair of a damaged log, or null: `state` (moving, writing, fetching or "
     "done), `begun_at`, `damages`, `set_aside` (files moved away), `last_term` and `last_index` "
     "(how far the log went).",
     "digest": "The digest of all results, and of the changes of a replicated class; equal on all "
     "nodes at the same entry.",
-    "changed_replay": "The first and the last entry of a replay that led to another digest at the "
-    "start, or empty.",
-    "rows_compared_index": "At this entry a majority had the same SQLite rows; null for other "
-    "state machines.",
-    "compared_index": "Up to this entry a majority has the same digest.",
+    "changed_replay": (
+        "The first and the last entry of a replay at the start that produced a different digest, "
+        "or empty."
+    ),
+    "rows_compared_index": (
+        "The last entry at which a majority had the same SQLite rows; null for other state "
+        "machines."
+    ),
+    "compared_index": "The last entry at which a majority had the same digest as this node.",
     "diverged": "Members whose digest differs from the majority's, with the first known entry.",
     "disputed_index": "The entry at which digests differ without a majority, or 0.",
-    "disputed": "The nodes by digest there.",
+    "disputed": "The nodes, grouped by their digest at `disputed_index`.",
     "encryption_key": "The name of the key that encrypts new files, or empty.",
-    "tls": "Null without `[tls]`. Else the node's `name`; `expires_at`, `expires_seconds` and "
-    "`expires_soon` of its certificate or authority; `reloads`; `reload_error` while it keeps its "
-    "former files; `allow_plaintext`; `plaintext_connections` of clients; `unauthorized` questions "
-    "by command.",
+    "tls": (
+        "Null without `[tls]`. Otherwise the node's `name`; `expires_at`, `expires_seconds` and "
+        "`expires_soon` of its certificate or CA; `reloads`; `reload_error` while it keeps using "
+        "its previous files; `allow_plaintext`; `plaintext_connections` of clients; and "
+        "`unauthorized`, the refused requests by command."
+    ),
     "failure": "Why the node stopped, or empty.",
     "cpu_seconds": "CPU time of the process; only if the process runs nothing but the node.",
-    "resident_bytes": "Memory of that process.",
-    "most_resident_bytes": "The most memory that it had.",
+    "resident_bytes": "The resident memory of that process.",
+    "most_resident_bytes": "The peak resident memory of that process.",
 }
 """Each key of a status, with its documentation."""
 
 
 @frozen(eq=False)
 class Parts:
-    """The parts of a node of which its status tells."""
+    """The components from which a node's status is collected."""
 
     context: NodeContext
     turn: Turn
@@ -197,7 +217,7 @@ class Parts:
 
 
 def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> dict[str, object]:
-    """Return what a node tells that serves nobody."""
+    """Return the status of a node that is not serving."""
     if isinstance(failure, Diverged):
         return {
             "id": id,
@@ -211,9 +231,9 @@ def stopped_status(id: str, replica: Replica, failure: BaseException | None) -> 
 
 
 def status_of(parts: Parts, usage: Mapping[str, object]) -> dict[str, object]:
-    """Return what a node knows of itself and its cluster; `usage` is what its process has used.
+    """Return the status of a node and its cluster. `usage` is the process's resource usage.
 
-    Its keys are those of `KEYS`.
+    The result's keys are those of `KEYS`.
     """
     status = _plain(parts, usage)
     status |= _of_health(parts, status["members"])
@@ -232,7 +252,7 @@ def _of_health(parts: Parts, members: list[dict[str, Any]]) -> dict[str, object]
         row | self_check.reports.member(row["id"], led, diverged.get(row["id"])) for row in members
     ]
     up = {row["id"] for row in rows if row["state"] not in GONE}
-    # A voter that leaves in a joint change has no row, and still counts.
+    # A voter that is leaving in a joint change has no row, but still counts.
     leaving = configuration.outgoing - {row["id"] for row in rows}
     up |= {id for id in leaving if (id not in led.away if led else self_check.reports.is_near(id))}
     outage, upgrades = self_check.outages.current(), parts.versions.upgrades
@@ -327,7 +347,7 @@ def _of_disk(parts: Parts) -> dict[str, object]:
 
 
 def _identity(context: NodeContext) -> dict[str, object]:
-    """Return the node's cluster, and when and from what a survivor was made that cluster."""
+    """Return the status keys for the cluster id, the incarnation and the last recovery."""
     identity, note = context.identity, context.replica.recovery
     told = {"cluster_id": identity.cluster_id, "incarnation": identity.incarnation}
     return {**told, "recovered": None if note is None else _recovered(note)}
@@ -357,7 +377,7 @@ def _client_counts(parts: Parts) -> dict[str, object]:
 
 
 def _of_bytes(parts: Parts) -> dict[str, object]:
-    """Return what came of bytes that were not as they must be, since the start."""
+    """Return the counters of damaged messages and of closed or refused connections."""
     peers, clients = parts.network.counters, parts.listener.counters
     logs = peers.log, clients.log, parts.context.complaints
     return {
@@ -407,7 +427,7 @@ def _of_slow_calls(slow_calls: SlowCalls) -> dict[str, object]:
 
 
 def _compared(parts: Parts) -> dict[str, object]:
-    """Return up to where the states were compared and equal, and which differ."""
+    """Return the status keys for the comparison of digests and rows."""
     divergence, rows = parts.divergence, parts.self_check.rows
     dispute = divergence.dispute or (rows.dispute if rows else None)
     return {
@@ -437,7 +457,7 @@ def _of_machine(parts: Parts) -> dict[str, object]:
 
 
 def _repair(log_repair: LogRepair) -> dict[str, object] | None:
-    """Return what was last done to a damaged log, or is being done; None if nothing ever was."""
+    """Return the status of the current or last log repair, or None if there never was one."""
     repair = log_repair.repair
     if repair is None:
         return None
@@ -452,7 +472,7 @@ def _repair(log_repair: LogRepair) -> dict[str, object] | None:
 
 
 def _role(configuration: Configuration, id: str) -> str:
-    """Return what a member is: it votes, it is to vote once it has caught up, or neither."""
+    """Return `voter`, `joining` (it will vote once it has caught up) or `learner`."""
     if configuration.is_voter(id):
         return "voter"
     return "joining" if id in configuration.newcomers else "learner"
@@ -488,9 +508,9 @@ def _members(parts: Parts) -> list[dict[str, object]]:
 
 
 def leaderless_reason(context: NodeContext, is_removed: bool, awaited: Sequence[str]) -> str:
-    """Return why a node knows no leader as far as it can see, or "" if it knows one.
+    """Return the apparent reason why a node knows no leader, or "" if it knows one.
 
-    `awaited` are the first members for which it waits.
+    `awaited` are the first members that it is waiting for before it bootstraps the cluster.
     """
     server = context.server
     if server.leader_id is not None:
@@ -498,40 +518,39 @@ def leaderless_reason(context: NodeContext, is_removed: bool, awaited: Sequence[
     configuration = server.configuration
     term, index = server.lost
     repairing = (
-        f"its log was damaged: until a leader has sent it what it held up to entry {index} of "
-        f"term {term} it stands for no election, and votes for nobody who lacks that"
+        f"its log was damaged: until a leader has resent the entries up to entry {index} of term "
+        f"{term}, it stands for no election, and votes only for nodes that have them"
     )
     if not configuration.members and server.is_repairing:
         return repairing
     if not configuration.members:
-        return "it belongs to no cluster yet: found one, or let it join one"
+        return "it belongs to no cluster yet: bootstrap one, or let it join one"
     if is_removed:
         others = ", ".join(sorted(configuration.ids))
-        return f"it was removed from the cluster: ask {others}, and stop it"
+        return f"it was removed from the cluster: send requests to {others}, and stop this node"
     if founding.is_barred(server):
         return (
-            "it has nothing but its founding configuration, and its cluster has lived without it: "
-            "it stands for no election"
+            "it has only its initial configuration, but the cluster has already run without this "
+            "data directory, so it stands for no election"
         )
     if awaited:
         return (
-            f"it founds its cluster, and waits for {', '.join(awaited)}, which may have the data: "
-            "start it, or take it out of [[members]] in all files"
+            f"it is waiting for {', '.join(awaited)} before it bootstraps the cluster, because "
+            "the data may be there: start each such node, or remove it from [[members]] in all "
+            "files"
         )
     voters = sorted(configuration.voters | configuration.outgoing)
     near = [voter for voter in voters if voter == context.id or context.network.is_connected(voter)]
     away = ", ".join(voter for voter in voters if voter not in near)
-    reach = f"{len(near)} of {len(voters)} voters are in its reach"
-    beyond = f"; {away} is not" if len(voters) - len(near) == 1 else f"; {away} are not"
-    if not away:
-        beyond = ""
+    reach = f"it reaches {len(near)} of {len(voters)} voters"
+    beyond = f" (unreachable: {away})" if away else ""
     if not configuration.majority(near):
-        return f"{reach}, no majority{beyond}"
+        return f"no quorum: {reach}{beyond}"
     if server.is_repairing:
         return f"{reach}{beyond}; {repairing}"
     if server.role in (Role.PRE_CANDIDATE, Role.CANDIDATE):
         return (
-            f"{reach}{beyond}; it asks them for their votes, which they refuse if their logs go "
-            "further than its own or they hear a leader"
+            f"{reach}{beyond}; it is asking for their votes, which they refuse if their logs are "
+            "more recent than its own or they hear from a leader"
         )
-    return f"{reach}{beyond}; it waits for one of them to lead"
+    return f"{reach}{beyond}; it is waiting for one of them to become the leader"

@@ -16,20 +16,20 @@ from raft.node.context import NodeContext
 _log = Logger()
 
 FIRST_SECONDS: Final = 1.0
-"""How long a leader waits for its fault to end."""
+"""How long a leader initially waits for its fault to clear before it transfers leadership."""
 LONGEST_SECONDS: Final = 300.0
-"""The wait doubles with each transfer, up to this: the other nodes may have the same fault."""
+"""The wait doubles with each transfer up to this limit, as other nodes may have the same fault."""
 TRANSFER_SECONDS: Final = 3.0
 
 
 @define(eq=False)
 class UnfitLeader:
-    """Watches one node while it leads.
+    """Transfers leadership away from this node if it has a lasting fault.
 
     Attributes:
-        fault: returns why this node cannot serve as the leader, or nothing.
-        can_lead: tells whether another voter can, as far as it has reported.
-        transfer: transfers the leadership to a node within some seconds.
+        fault: returns why this node cannot serve as the leader, or "".
+        can_lead: returns whether another voter can serve, according to its reports.
+        transfer: transfers leadership to a node, with a timeout in seconds.
     """
 
     context: NodeContext
@@ -41,8 +41,8 @@ class UnfitLeader:
     _ended_at: float = 0.0
     _tried: str = ""
 
-    def follow(self) -> None:
-        """At the end of a turn: transfer the leadership if a fault has lasted."""
+    def update(self) -> None:
+        """Transfer leadership if a fault has persisted. Call this at the end of a turn."""
         context, now = self.context, self.context.clock()
         if context.server.role is not Role.LEADER or not (fault := self.fault()):
             self._since = None

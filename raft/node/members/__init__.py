@@ -1,5 +1,5 @@
-"""Which servers belong to the cluster, are let in, and are dialled; changes of that.
+"""Cluster membership: which nodes are members, which may connect, and which are dialled.
 
-In come greetings and orders to change; out go events for the core and the network's list of peers.
-Whether a server may vote is the core's to say.
+The inputs are handshakes and requests to change the members. The outputs are events for the core
+and the network's list of peers. The core alone decides which nodes may vote.
 """

@@ -1,4 +1,4 @@
-"""Changes of the configuration that begin at this node, and their callers."""
+"""Membership changes that are requested at this node, from validation to completion."""
 
 from __future__ import annotations
 
@@ -30,52 +30,52 @@ from raft.node.requests.refusals import refusal
 from raft.node.requests.waiters import Waiters
 
 Edit = Callable[[Members], Members]
-"""Makes of the members there are those that shall be."""
+"""A function from the current members to the desired members."""
 
 
 @define(eq=False)
 class Changes:
-    """Begins changes at a leader, and tells how they end."""
+    """Starts membership changes on the leader, and reports their outcome to the callers."""
 
     context: NodeContext
     core: CoreRequests
     waiters: Waiters
     bootstrap: Callable[[Members], None]
-    """Founds a cluster of members."""
+    """Bootstraps a cluster with the given members."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether this node knows no members: it may found a cluster."""
+        """Whether this node knows no members, so that it may bootstrap a cluster."""
         return not self.context.server.configuration.members
 
     async def found(self, members: Members, timeout_seconds: float) -> None:
-        """Found a cluster of `members`, and wait until a majority has agreed."""
+        """Bootstrap a cluster of `members`, and wait until a majority has committed that."""
         server = self.context.server
         self.bootstrap(tidied_members(members))
         await self._wait(
             lambda: server.commit_index >= server.log.configuration_index > 0,
             self.context.clock() + timeout_seconds,
-            "no majority of the members answered yet; the node goes on trying",
+            "no majority of the members has answered yet; the node keeps trying",
         )
 
     async def change(
         self, edit: Edit, timeout_seconds: float, expected_index: int | None, force: bool
     ) -> None:
-        """Let `edit` make the members that shall be, and wait until they are.
+        """Change the members to the result of `edit`, and wait until the change is complete.
 
-        If the configuration changes before this change has begun, `edit` is asked again.
+        If the configuration changes before this change has begun, `edit` is called again.
         """
         deadline = self.context.clock() + timeout_seconds
         accepted: out.Accepted | None = None
         while accepted is None:
             await self._wait(
-                self._may_begin, deadline, "the configuration before is not committed yet"
+                self._may_begin, deadline, "the previous configuration is not committed yet"
             )
             log = self.context.server.log
             if expected_index not in (None, log.configuration_index):
                 raise ConfigurationInProgress(
                     f"expected_index is {expected_index}, but the configuration is entry "
-                    f"{log.configuration_index}; look again, then decide again"
+                    f"{log.configuration_index}; check the current members, then try again"
                 )
             before = log.configuration.members
             members = tidied_members(edit(before))
@@ -91,11 +91,13 @@ class Changes:
             await self._wait(
                 lambda: self._ended(begun, wanted),
                 deadline,
-                "the change is under way and goes on; `status` shows how far it is",
+                "the membership change is still in progress; `status` shows how far it is",
                 appended=True,
             )
         except (NodeStopped, NodeFailed) as error:
-            raise OutcomeUnknown("the node stopped while the change was under way") from error
+            raise OutcomeUnknown(
+                "the node stopped while the membership change was in progress"
+            ) from error
 
     def _may_begin(self) -> bool | RaftError:
         server = self.context.server
@@ -106,29 +108,34 @@ class Changes:
             return refusal(server, out.Refusal.TRANSFER_IN_PROGRESS)
         if configuration.is_joint or configuration.target:
             return refusal(server, out.Refusal.CHANGE_IN_PROGRESS)
-        # Otherwise it is a matter of one round: an election, or members that are pinned.
+        # Any other obstacle, such as a new term or the pinning of members, lasts one round trip.
         return membership.may_change(server) and membership.knows_who_lives(server)
 
     async def _ask(
         self, members: Members, index: int, force: bool, deadline: float
     ) -> out.Accepted | None:
-        """Return what the core answers, or None if it should be asked again."""
+        """Submit the change to the core. Return its acceptance, or None to try again."""
         server = self.context.server
         answered = self.core.change(members, index, force)
-        await self._wait(lambda: answered, deadline, "no answer", appended=True)
+        await self._wait(
+            lambda: answered,
+            deadline,
+            "the node did not process the membership change in time",
+            appended=True,
+        )
         answer = answered[0]
         if isinstance(answer, out.Accepted):
             return answer
-        # Incarnations were pinned in the same turn, or this node was elected anew meanwhile.
+        # Incarnations may have been pinned in the same turn, or this node may have been re-elected.
         overtaken = server.log.configuration_index != index
         early = answer.reason is out.Refusal.CHANGE_IN_PROGRESS
         if (overtaken or early) and self._may_begin() in (True, False):
-            # Nobody else's change is under way.
+            # No other caller's change is in progress, so a retry is safe.
             return None
         raise refusal(server, answer.reason)
 
     def _ended(self, begun: out.Accepted, wanted: Members) -> bool | RaftError:
-        """Tell whether the change is complete; return the error with which it ended otherwise."""
+        """Return whether the change is complete, or the error with which it has failed."""
         server, log = self.context.server, self.context.server.log
         is_compacted = begun.start < log.first_index - 1
         if not is_compacted and not log.matches(begun.start, begun.term):
@@ -141,7 +148,7 @@ class Changes:
         abandoned = self.core.abandoned
         if abandoned and begun.start < abandoned.index <= index:
             return ConfigurationAbandoned(abandoned.server, abandoned.reason)
-        return OutcomeUnknown("the members are others by now; `status` shows them")
+        return OutcomeUnknown("another change has altered the members since; `status` shows them")
 
     def _wait(
         self, done: Callable[[], Any], deadline: float, otherwise: str, appended: bool = False
@@ -151,7 +158,7 @@ class Changes:
 
 
 def _bare(members: Members) -> set[Member]:
-    """Return what a caller can ask for: incarnations are pinned meanwhile."""
+    """Return the members without their incarnations, which the cluster pins by itself."""
     return {evolve(member, incarnation="") for member in members}
 
 

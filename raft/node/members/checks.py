@@ -1,4 +1,4 @@
-"""Members that could not form a cluster are refused before the log holds them for good."""
+"""Validates members before they are permanently written to the log."""
 
 from __future__ import annotations
 
@@ -12,21 +12,24 @@ NAME_BYTES = 255
 
 
 def check_founders(members: tuple[Member, ...], founder: str) -> None:
-    """Refuse members of which `founder` could not make a cluster.
+    """Check that `founder` can bootstrap a cluster of `members`.
 
     Raises:
-        BadConfiguration: as `check_members`, or `founder` is no voter among them.
+        BadConfiguration: as for `check_members`, or `founder` is not a voter among them.
     """
     check_members(members)
     ids = [member.id for member in members]
     if founder not in ids:
         raise BadConfiguration(f"the members must include {founder!r}, got {ids}")
     if founder not in [member.id for member in members if member.voter]:
-        raise BadConfiguration(f"{founder!r} founds the cluster, so it must be a voter")
+        raise BadConfiguration(f"{founder!r} bootstraps the cluster, so it must be a voter")
 
 
 def tidied_members(members: tuple[Member, ...]) -> tuple[Member, ...]:
-    """Return the members, with addresses that every release reads; the check finds bad ones."""
+    """Normalize the members' addresses so that every release can read them.
+
+    Invalid addresses are left for `check_members` to find.
+    """
 
     def tidy(address: str) -> str:
         return tidied(address) if isinstance(address, str) else address
@@ -42,10 +45,10 @@ def tidied_members(members: tuple[Member, ...]) -> tuple[Member, ...]:
 
 
 def check_members(members: tuple[Member, ...]) -> None:
-    """Refuse members that could not form a cluster, before the log holds them for good.
+    """Check that the members have valid, distinct ids and valid addresses.
 
     Raises:
-        BadConfiguration: names the member, what is wrong with it, and what would be right.
+        BadConfiguration: a member is invalid. The message names it and the remedy.
     """
     ids = [member.id for member in members]
     for member in members:
@@ -53,7 +56,7 @@ def check_members(members: tuple[Member, ...]) -> None:
             raise BadConfiguration(f"a member's id is {member.id!r}; it must be printable text")
         if len(member.id.encode()) > NAME_BYTES:
             raise BadConfiguration(
-                f"a member's id is {member.id[:40]!r}...; it may have {NAME_BYTES} bytes"
+                f"a member's id is {member.id[:40]!r}...; it may have {NAME_BYTES} bytes at most"
             )
         for key in ("peer_address", "client_address"):
             address = getattr(member, key)

@@ -1,4 +1,4 @@
-"""Where the members are dialled: at the address in the log, or where they say that they are."""
+"""Chooses the address at which each member is dialled: that in the log, or one it announced."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from raft.transport.peer.network import PeerNetwork
 _log = Logger()
 
 DETOUR_SECONDS = 1.0
-"""A server that cannot be dialled at its address is dialled elsewhere after so long."""
+"""After this long without a connection, a node's other known address is tried."""
 
 
 @define(eq=False)
 class Connections:
-    """Tells the network of one node which servers to dial, and where.
+    """Gives the peer network the nodes to dial, and their addresses.
 
     Attributes:
-        said: server id -> where it said that it is dialled, or this node's file says so.
-        strangers: server id -> address of those that are no members, and dialled this node.
-        addresses: server id -> address of the members, and of others that are still needed.
+        said: by node id, the address that the node announced, or that this node's file gives.
+        foreign_nodes: by node id, the address of each non-member that has dialled this node.
+        addresses: by node id, the address of each member and of other nodes that are still needed.
     """
 
     context: NodeContext
@@ -36,22 +36,23 @@ class Connections:
     foreign_nodes: dict[str, str] = Factory(dict)
     addresses: dict[str, str] = Factory(dict)
     _detour: dict[str, str] = Factory(dict)
-    """Where a server is dialled that did not answer at its address."""
+    """The alternative address in use for each node that did not answer at its logged one."""
     _unreached_since: dict[str, float] = Factory(dict)
-    _looks_at: float = -math.inf
-    """When the members are looked at again that do not answer."""
+    _check_at: float = -math.inf
+    """The time at which the unreachable members are checked again."""
 
     def heard(self, handshake: Handshake, is_member: bool) -> None:
-        """Remember where a server says that it is dialled."""
+        """Remember the address that a node announces in its handshake."""
         if handshake.address:
             self.said[handshake.server_id] = handshake.address
             if not is_member:
-                # A server that founds or grows a cluster speaks first; the answer needs a way
-                # back. It may have joined after the configuration that this node has come to.
+                # A node that bootstraps or extends a cluster connects first, and this node needs an
+                # address for its replies. The node may also have joined after the latest
+                # configuration in this node's log.
                 self.foreign_nodes[handshake.server_id] = handshake.address
 
-    def follow(self, members: Mapping[str, str], beside: frozenset[str]) -> None:
-        """Dial `members` at their addresses, and others that are needed if they are known."""
+    def update(self, members: Mapping[str, str], beside: frozenset[str]) -> None:
+        """Dial `members` at their addresses, and the nodes in `beside` if theirs are known."""
         known = self.said | self.foreign_nodes | self.addresses
         self.addresses = {**members, **{peer: known[peer] for peer in beside if peer in known}}
         self._dial()
@@ -61,19 +62,20 @@ class Connections:
         detour = {id: address for id, address in self._detour.items() if id in addresses}
         self.network.set_peers(_dialable(addresses | detour))
 
-    def reach_astray(self) -> None:
-        """Dial a server that does not answer where it says that it is, in turns [RULES M7].
+    def try_other_addresses(self) -> None:
+        """Alternate between an unreachable node's logged and announced addresses [RULES M7].
 
-        A leader may have moved behind where this server's log has come to, and the log comes no
-        farther while the leader has no answers. A server that was moved by a change alone says
-        where it was before; one with edited files is where the log does not have it yet.
+        Either address can be the right one. A leader may have moved in an entry that this node's
+        log lacks, and the log cannot advance until the leader gets replies. A node that was moved
+        only by a membership change still announces its old address, while one whose file was edited
+        is at an address that the log does not have yet.
         """
         now = self.context.clock()
         if self._unreached_since:
             self.context.turns.review_by(now + DETOUR_SECONDS / 4)
-        if now < self._looks_at:
+        if now < self._check_at:
             return
-        self._looks_at = now + DETOUR_SECONDS / 4
+        self._check_at = now + DETOUR_SECONDS / 4
         turned = False
         for id, address in (self.addresses or self.foreign_nodes).items():
             if id == self.context.id or self.network.is_connected(id):
@@ -91,10 +93,10 @@ class Connections:
             self._dial()
 
     def client_address(self, id: str) -> str:
-        """Return where clients reach a member, or nothing.
+        """Return the client address of member `id`, or "" if it is not known.
 
-        One that answers other servers at another address than the log has, answers clients where
-        this node's file says so.
+        If the member is being dialled at an address other than the logged one, the client address
+        from this node's configuration file is used.
         """
         member = self.context.server.configuration.member(id)
         given = {each.id: each.client_address for each in self.context.settings.first_members}
@@ -104,7 +106,7 @@ class Connections:
 
 
 def _dialable(addresses: dict[str, str]) -> dict[str, str]:
-    """Leave out what cannot be dialled: one bad address must not stop every member."""
+    """Leave out invalid addresses, because one of them must not stop every member."""
     found = {}
     for server, address in addresses.items():
         try:

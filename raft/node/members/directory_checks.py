@@ -1,9 +1,9 @@
-"""Two processes of one server, or an older disk than it had: found by what it has shown before.
+"""Detects a peer whose data directory was copied or rolled back, from what it has shown before.
 
-The starts of a directory (`raft.formats.start_history`) tell a copy that was started apart from one
-that its peers have seen start later. What they do not tell: an old copy of the very last start, and
-a copy of a directory while its server runs on. Here they are recognised by the terms that a server
-has shown, and by the process that answers at its address.
+`KnownStarts` compares start histories (`raft.formats.start_history`), which reveal a copy that
+lacks a start that peers have seen. They cannot reveal an old copy from the very last start, or a
+copy that runs beside its original. `ClonedDirectories` detects those from the terms that a node has
+shown, and from the process that answers at its address.
 """
 
 from __future__ import annotations
@@ -25,72 +25,72 @@ from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 REDIAL_SECONDS: Final = 60.0
-"""If a second process of a server comes, its address is dialled anew, at most this often."""
-LOOK_SECONDS: Final = 5.0
-"""How long only the process that answered before is let in, while its address is dialled anew."""
+"""The minimum interval for redialling a node because the same second process has connected."""
+REDIAL_GRACE_SECONDS: Final = 5.0
+"""How long only the previous process is accepted while its address is being redialled."""
 
 
 def durable_term(server: Server) -> int:
-    """Return the current term if it is saved, else 0: it may not be shown yet [RULES E1]."""
+    """Return the current term if it is durable, or 0, since it may not be shown yet [RULES E1]."""
     return server.current_term if server.hard_state_ticket <= server.saved_ticket else 0
 
 
 @define(eq=False)
 class ClonedDirectories:
-    """What one node remembers of the servers that it has met, as long as it runs."""
+    """Remembers, in memory only, the terms and processes of the peers that this node has met."""
 
     clock: Callable[[], float]
     network: PeerNetwork
     _shown: dict[str, tuple[str, int]] = Factory(dict)
-    """Server id -> its incarnation, and the highest term that it has shown: durable before."""
-    _looked_for: dict[str, tuple[Handshake, float, str]] = Factory(dict)
-    """Server id -> what answered when a second process came, when it was dialled anew, and the
-    start of the directory that the second one named."""
+    """By node id: its incarnation, and the highest term that it has shown to be durable."""
+    _redialled: dict[str, tuple[Handshake, float, str]] = Factory(dict)
+    """By node id, its last redial: (connected handshake, time, start of the second process)."""
 
     def heard(self, sender: str, message: Message) -> None:
-        """Remember the term of a message, unless it is one that nobody has made durable."""
+        """Remember the term of a message, except of pre-votes, whose term is not durable."""
         incarnation, term = self._shown.get(sender, ("", 0))
         if message.term > term and incarnation and not isinstance(message, PreVote | PreVoteResult):
             self._shown[sender] = incarnation, message.term
 
     def let_in(self, handshake: Handshake) -> None:
-        """Remember a server that is let in."""
+        """Remember the incarnation and term of a peer that has been accepted."""
         incarnation, term = self._shown.get(handshake.server_id, ("", 0))
         if incarnation != handshake.incarnation:
             term = 0
         self._shown[handshake.server_id] = handshake.incarnation, max(term, handshake.term)
 
     def rejection_reason(self, handshake: Handshake, remedy: str) -> str | None:
-        """Return why a server is not let in, or None [RULES M9]; `remedy` ends the text."""
+        """Return the reason to refuse a peer, ending in `remedy`, or None [RULES M9]."""
         id = handshake.server_id
         incarnation, term = self._shown.get(id, ("", 0))
         if incarnation == handshake.incarnation and 0 < handshake.term < term:
             return (
-                f"server {id!r} had made term {term} durable, and is at term {handshake.term}: an "
-                f"old copy of its data directory was put back; {remedy}"
+                f"node {id!r} had made term {term} durable, but is now at term {handshake.term}: "
+                f"an old copy of its data directory was put back; {remedy}"
             )
         if self._answers_elsewhere(handshake):
-            self._look_again(handshake)
+            self._redial(handshake)
             return (
-                f"another process with the data directory of server {id!r} answers at its address:"
-                " unless it was started again just now, its directory was copied; stop one of the "
+                f"another process with the data directory of node {id!r} answers at its address: "
+                "unless it was restarted just now, its directory was copied; stop one of the "
                 f"two, {remedy}"
             )
         return None
 
     def _answers_elsewhere(self, handshake: Handshake) -> bool:
-        """Tell whether another process than the one that greets answers at the server's address.
+        """Return whether a process other than the connecting one answers at the peer's address.
 
-        Two with one data directory would vote twice. The process that answers at the address is
-        the server. While the address is dialled anew, only that process is let in.
+        Two processes with the same data directory could vote twice. The one that answers at the
+        node's address is the real node. While the address is being redialled, only that process is
+        accepted.
         """
         if not handshake.target:
-            # A server that dials names its target: this is an answer, of the one that was dialled.
+            # A node that dials names its target, so this is the reply of a node that was dialled.
             return False
         answering = self.network.handshake_of(handshake.server_id)
         if answering is None:
-            answering, since, _ = self._looked_for.get(handshake.server_id, (None, -math.inf, ""))
-            if self.clock() - since >= LOOK_SECONDS:
+            answering, since, _ = self._redialled.get(handshake.server_id, (None, -math.inf, ""))
+            if self.clock() - since >= REDIAL_GRACE_SECONDS:
                 return False
         return (
             answering is not None
@@ -99,18 +99,18 @@ class ClonedDirectories:
             and answering.start_history.names[0] != handshake.start_history.names[0]
         )
 
-    def _look_again(self, handshake: Handshake) -> None:
-        """Dial a server anew: the process that answered may have died without a word.
+    def _redial(self, handshake: Handshake) -> None:
+        """Redial a peer, because the process that answered may have died silently.
 
-        The other one's next attempt is judged by what answers then. Not with each of its attempts:
-        it would cut the connections of the first one for ever. But once for each of its starts: a
-        machine may lose power twice in a minute.
+        The second process's next attempt is then checked against whichever process answers.
+        Redialling on each attempt would keep breaking the first process's connections. It is always
+        done for a new start, though, because a host may lose power twice in a minute.
         """
         id, start = handshake.server_id, handshake.start_history.names[0]
         now, answering = self.clock(), self.network.handshake_of(id)
-        _, since, looked = self._looked_for.get(id, (None, -math.inf, ""))
+        _, since, looked = self._redialled.get(id, (None, -math.inf, ""))
         if answering is not None and (start != looked or now - since >= REDIAL_SECONDS):
-            self._looked_for[id] = answering, now, start
+            self._redialled[id] = answering, now, start
             self.network.redial(id)
 
 
@@ -121,11 +121,11 @@ REJOIN = "remove the member and let it join again with an empty directory"
 
 @define(eq=False)
 class KnownStarts:
-    """What one node has seen of other servers' starts.
+    """The start histories that this node has seen in the handshakes of its peers.
 
     Attributes:
-        noted: of the members, as this node's own directory has it: their last starts alone.
-        seen: of all servers, as long as this node runs.
+        noted: the last start of each member, as recorded in this node's data directory.
+        seen: the histories of all peers, in memory only.
     """
 
     context: NodeContext
@@ -134,30 +134,31 @@ class KnownStarts:
     _write: Callable[[PeerStartHistories], None]
 
     def rejection_reason(self, handshake: Handshake) -> str | None:
-        """Return why this cannot be the directory that was seen last, or None."""
+        """Return the reason to refuse a peer whose history lacks its last known start, or None."""
         incarnation, known = self.seen.get(handshake.server_id, ("", StartHistory()))
         if incarnation != handshake.incarnation or handshake.start_history.go_on_from(known):
             return None
         return (
-            f"server {handshake.server_id!r} was last seen at start {known.count} of its data "
-            f"directory ({known.names[0]}), and this is start {handshake.start_history.count} of one that "
-            f"does not know of it: an old copy was put back, or a copy runs twice; {REJOIN}"
+            f"node {handshake.server_id!r} was last seen at start {known.count} of its data "
+            f"directory ({known.names[0]}), but this is start {handshake.start_history.count} of "
+            "a directory without that start: an old copy was put back, or a copy runs twice; "
+            f"{REJOIN}"
         )
 
     def see(self, handshake: Handshake) -> bool:
-        """Remember a start, and note it before its server is answered; False if that fails."""
+        """Durably record a peer's start before it is answered. Return False if that fails."""
         if not handshake.start_history.count:
             return True
         self.seen[handshake.server_id] = handshake.incarnation, handshake.start_history
         return self.note()
 
     def note(self) -> bool:
-        """Note the last starts of the members durably, if one is new.
+        """Durably record the last start of each member, if any of them is new.
 
-        Returns False if that failed, and this server with it.
+        Returns False if the write failed, which also stops this node.
 
-        This server may forget everything else in a restart of its own. It notes the members only,
-        which are few: others may call themselves anything.
+        Only members are recorded, because there are few of them, while other peers can claim any
+        number of ids. Everything else is forgotten when this node restarts.
         """
         members = [member.id for member in self.context.server.configuration.members]
         last = {id: (self.seen[id][0], self.seen[id][1].last) for id in members if id in self.seen}
@@ -166,8 +167,12 @@ class KnownStarts:
         try:
             self._write(last)
         except StorageFull as error:
-            # Votes and reads need this server: it remembers as long as it runs [RULES D4].
-            _log.warn("{id} noted no starts: {error}", id=self.context.id, error=error)
+            # Votes and reads still need this node, so it keeps the starts in memory [RULES D4].
+            _log.warn(
+                "{id} could not record the starts of its peers: {error}",
+                id=self.context.id,
+                error=error,
+            )
         except StorageFailed as error:
             self.context.turns.fail(error)
             return False

@@ -1,4 +1,4 @@
-"""The members as this node knows them: which servers are let in, and which are pinned."""
+"""Admits or refuses peers, and pins each member to the incarnation of its data directory."""
 
 from __future__ import annotations
 
@@ -26,23 +26,25 @@ _log = Logger()
 _NOBODY: frozenset[str] = frozenset()
 
 MOST_HEARD = 1024
-"""How many servers are remembered that are no members."""
+"""Once this many nodes are remembered, further non-members are not."""
 
 REMEDY = f"its data directory was wiped, swapped or copied: {REJOIN}"
 
 RejectionReason = Callable[[Handshake], str | None]
-"""Returns why a server is not let in, or None."""
+"""Returns the reason to refuse a peer, or None to accept it."""
 
 
 @define(eq=False)
 class KnownMembers:
-    """Follows the configuration of one node, and pins the members that it has met [RULES M7].
+    """Tracks a node's configuration, and pins the members that it has met [RULES M7].
 
     Attributes:
-        objections: are asked in their order, behind those that are known here.
-        join_cluster: lets this node belong to a cluster from here on, durably.
-        heard: server id -> incarnation, as each said in its greeting.
-        clusters: server id -> cluster id, for a node that belongs to no cluster yet.
+        rejection_reasons: further checks of a handshake, which run in order after the built-in
+            ones.
+        join_cluster: durably adopts a cluster id for this node.
+        heard: by node id, the incarnation in its handshake.
+        clusters: by node id, the cluster id in its handshake. A node without a cluster adopts its
+            leader's.
     """
 
     context: NodeContext
@@ -57,22 +59,22 @@ class KnownMembers:
     clusters: dict[str, str] = Factory(dict)
     _followed: Configuration | None = None
     _beside: frozenset[str] = _NOBODY
-    """Servers that are no members and still connected."""
+    """The non-members to which a connection is still needed."""
     _was_member: bool = False
     _dismissed: tuple[int, frozenset[str]] = (0, _NOBODY)
-    _is_told: bool = False
-    """Whether the log says that this server was removed."""
+    _is_logged: bool = False
+    """Whether this node's removal has been logged."""
     _is_other: bool = False
-    """Whether the latest configuration names another incarnation of this server."""
+    """Whether the latest configuration names another incarnation of this node."""
     _unpinned: bool = False
     _asked: tuple[int, Configuration | None, dict[str, str]] = (0, None, {})
-    """In which term, of which configuration, and which members the core was last asked to pin."""
+    """(term, configuration, incarnations) of the last request to the core to pin members."""
 
     def check_handshake(self, handshake: Handshake) -> str | None:
-        """Return why a server is not let in, or None [RULES M7, M9].
+        """Return the reason to refuse a peer, or None to accept it [RULES M7, M9].
 
-        A server with a diverged state is refused here too, as long as this process runs: it may
-        have lost its own mark.
+        A peer with a diverged state is refused too, for as long as this process runs, because the
+        mark in its own directory may have been lost.
         """
         context, id = self.context, handshake.server_id
         member = context.server.configuration.member(id)
@@ -86,12 +88,12 @@ class KnownMembers:
             if (reason := rejection_reason(handshake)) is not None:
                 return reason
         if member is None and len(self.heard) >= MOST_HEARD:
-            # Otherwise anything that can dial could fill this node's memory with names.
+            # Remember nothing more, or anything that can connect could fill the memory with ids.
             return None
         self.heard[id] = handshake.incarnation
         self.clones.let_in(handshake)
         if not self.starts.see(handshake):
-            return "the disk of the server that was dialled has failed"
+            return "the disk of the node that was dialled has failed"
         self.clusters[id] = handshake.cluster_id
         self._unpinned = self._has_unpinned()
         self.connections.heard(handshake, is_member=member is not None)
@@ -103,22 +105,23 @@ class KnownMembers:
         return None
 
     def is_wrong_directory(self, handshake: Handshake) -> bool:
-        """Tell whether a server is refused because another directory of it lives, or has lived."""
+        """Return whether a peer is refused because the cluster knows another directory for it."""
         return (
             self.is_another(handshake) is not None
             or self.starts.rejection_reason(handshake) is not None
         )
 
     def is_another(self, handshake: Handshake) -> str | None:
-        """Return why this is not the member of its name, if so [RULES M7].
+        """Return a reason if the peer is not the pinned incarnation of its id, or None [RULES M7].
 
-        A non-voter may have come to a part of the log where the leader that sends it was
-        another. It can wait: it asks nobody for a vote, and nobody's acknowledgement counts for it.
+        A non-voter does not check this, because it may be replaying a part of the log in which its
+        current leader had another incarnation. That is safe: it requests no votes, and counts no
+        acknowledgements.
 
-        Nor is it another that a configuration names that was committed behind the latest one that
-        this server has, committed or not: it joined since, under that id, and may lead. Whatever
-        this server's own configuration makes of its votes, it gives none to a log without that
-        entry. A removed server that tells of its past names no such entry.
+        A peer is also accepted if a committed configuration names it that is newer than any in this
+        node's log. It has then rejoined under the same id, and may be the leader. However this node
+        counts its votes, the peer never votes for a log that lacks that configuration. A removed
+        node cannot name such a configuration.
         """
         server = self.context.server
         member = server.configuration.member(handshake.server_id)
@@ -127,22 +130,23 @@ class KnownMembers:
         if not server.is_voter or handshake.member_index > server.log.configuration_index:
             return None
         return (
-            f"server {handshake.server_id!r} is known as incarnation {member.incarnation}, "
-            f"not {handshake.incarnation}; {REMEDY}"
+            f"node {handshake.server_id!r} is known as incarnation {member.incarnation}, not "
+            f"{handshake.incarnation}; {REMEDY}"
         )
 
     @property
     def own_index(self) -> int:
-        """The index of the committed configuration that names this very directory, or 0."""
+        """The index of the committed configuration if it names this node's incarnation, or 0."""
         server = self.context.server
         index, committed = server.log.configuration_at(server.commit_index)
         me = committed.member(self.context.id)
         return index if me and me.incarnation == self.context.identity.incarnation else 0
 
     def exclusion(self, handshake: Handshake) -> int:
-        """Return the index of the committed configuration without that server, or 0 [RULES M6].
+        """Return the index of the committed configuration that excludes the peer, or 0 [RULES M6].
 
-        Only a server in touch with a leader says so: others may not know of it yet.
+        Only a node in contact with a leader reports this. Others may not know yet that the peer has
+        joined.
         """
         server = self.context.server
         index, committed = server.log.configuration_at(server.commit_index)
@@ -151,7 +155,7 @@ class KnownMembers:
         return index if knows and committed.members else 0
 
     def _is_outsider(self, id: str) -> bool:
-        """Tell whether a server is a member neither of what is committed nor of what may be."""
+        """Return whether node `id` is in neither the committed nor the latest configuration."""
         server = self.context.server
         _, committed = server.log.configuration_at(server.commit_index)
         return not (
@@ -162,33 +166,33 @@ class KnownMembers:
         )
 
     def _dismiss(self, server: Server) -> None:
-        """Let removed servers dial again, and learn of it: they may not have been told."""
+        """Disconnect removed nodes, so that they learn of their removal when they reconnect."""
         done = server.told_configuration, self._beside
         if self._dismissed != done and server.configuration.members:
             self._dismissed = done
-            self.network.dismiss(self._is_outsider, "this server is no member any more")
+            self.network.dismiss(self._is_outsider, "this node is no longer a member")
 
-    def follow(self) -> None:
-        """At the end of a turn: connect to the members of the latest configuration, pin them."""
+    def update(self) -> None:
+        """Connect to the members of the latest configuration and pin them, at the end of a turn."""
         context, server = self.context, self.context.server
         configuration = server.configuration
         beside = self._still_needed(server)
         if configuration is not self._followed or beside != self._beside:
             self._followed, self._beside = configuration, beside
-            self._look_at_self(configuration)
+            self._check_own_incarnation(configuration)
             self._was_member |= context.id in configuration.ids
             members = {m.id: m.peer_address for m in configuration.members if m.peer_address}
-            # A server that this log removes may lead meanwhile, and needs answers.
-            self.connections.follow(members, beside)
+            # A node that this log has removed may be the leader by now, and needs replies.
+            self.connections.update(members, beside)
             self.heard[context.id] = context.identity.incarnation
             self._unpinned = self._has_unpinned()
             self.starts.note()
-            # A server that was let in before its name was pinned to another directory goes.
+            # Disconnect a peer that was accepted before its id was pinned to another directory.
             self.network.review(self.is_another)
-        self.connections.reach_astray()
+        self.connections.try_other_addresses()
         is_out = self._was_member and context.id not in configuration.ids
-        if is_out or server.excluded_index or self._is_told:
-            self._tell_removal()
+        if is_out or server.excluded_index or self._is_logged:
+            self._log_removal()
         self._dismiss(server)
         if self._unpinned and membership.may_change(server):
             self._pin()
@@ -198,7 +202,7 @@ class KnownMembers:
 
     @property
     def is_removed(self) -> bool:
-        """Whether this server was a member, and is none in what is committed [RULES M6]."""
+        """Whether this node was a member, but is not in the committed configuration [RULES M6]."""
         server = self.context.server
         if server.excluded_index:
             return True
@@ -213,21 +217,22 @@ class KnownMembers:
             each.member(self.context.id) for _, each in server.log.configurations
         )
 
-    def _tell_removal(self) -> None:
+    def _log_removal(self) -> None:
         is_removed = self.is_removed
-        if is_removed and not self._is_told:
+        if is_removed and not self._is_logged:
             _log.warn(
-                "{id} was removed from the cluster: it votes no more and gets no entries. Stop "
-                "it; to let it join again, start it with an empty data directory.",
+                "{id} was removed from the cluster: it no longer votes or receives entries. Stop "
+                "it. To let it join again, start it with an empty data directory.",
                 id=self.context.id,
             )
-        self._is_told = is_removed
+        self._is_logged = is_removed
 
     def _still_needed(self, server: Server) -> frozenset[str]:
-        """Return the servers that are no members and still needed [RULES M6].
+        """Return the non-members to which this node must stay connected [RULES M6].
 
-        A leader tells members that leave until they know. It may itself be one that leaves, or
-        one that joined after the configuration that this server has come to.
+        A leader keeps replicating to departing members until they know of their removal. A follower
+        needs its leader, which may itself be departing, or may have joined after the latest
+        configuration in this node's log.
         """
         state = server.state
         if isinstance(state, Leader):
@@ -238,10 +243,10 @@ class KnownMembers:
         return frozenset((leader,))
 
     def _pin(self) -> None:
-        """Ask the core to pin the members that are connected.
+        """Ask the core to pin the incarnations of the unpinned members that are connected.
 
-        One that was heard long ago may have had another directory since: a wiped server that was
-        removed, and joins again, would be shut out by what it called itself before.
+        A disconnected member may have a new directory by now. Pinning its old incarnation would
+        lock out a node that was removed, wiped and added again.
         """
         context, server = self.context, self.context.server
         unpinned = [member.id for member in server.configuration.members if not member.incarnation]
@@ -259,18 +264,19 @@ class KnownMembers:
         configuration = self.context.server.configuration
         return any(not m.incarnation and m.id in self.heard for m in configuration.members)
 
-    def _look_at_self(self, configuration: Configuration) -> None:
-        """Say once that the log names a predecessor of this server: it does not vote so long.
+    def _check_own_incarnation(self, configuration: Configuration) -> None:
+        """Log once that the configuration names an earlier incarnation of this node.
 
-        Its log has come so far, no farther, if it joined again under its old id.
+        This happens while a node that has rejoined under its old id is catching up. It does not
+        vote until then.
         """
         me, mine = configuration.member(self.context.id), self.context.identity.incarnation
         is_other = bool(me and me.incarnation and me.incarnation != mine)
         if me and is_other and not self._is_other:
             _log.info(
-                "{id} is incarnation {mine} of its data directory, and its log has come to where "
-                "incarnation {theirs} was the member: it does not vote until the log names it. "
-                "If no leader takes it in, {remedy}.",
+                "{id} is incarnation {mine} of its data directory, but its log so far names "
+                "incarnation {theirs} as the member, so it does not vote until the log names it. "
+                "If no leader adds it, {remedy}.",
                 id=me.id,
                 mine=mine,
                 theirs=me.incarnation,
@@ -279,16 +285,16 @@ class KnownMembers:
         self._is_other = is_other
 
     def found(self, members: tuple[Member, ...]) -> None:
-        """Let this empty node found a cluster of `members`.
+        """Bootstrap a cluster of `members` from this empty node.
 
         Raises:
-            BadConfiguration: it has a log or a cluster already, or is not among them.
+            BadConfiguration: the node already has a log or a cluster, or is not among `members`.
         """
         context, server = self.context, self.context.server
         if server.log.last_index or server.current_term or context.identity.cluster_id:
             raise BadConfiguration(
                 f"{context.id} belongs to cluster {context.identity.cluster_id or '?'} already; a "
-                "cluster is founded once, from an empty node"
+                "cluster is bootstrapped only once, from an empty node"
             )
         check_founders(members, context.id)
         self.join_cluster(new_cluster_id())

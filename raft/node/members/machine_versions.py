@@ -1,8 +1,9 @@
-"""When the cluster goes over to the next version of its machine, and which members hold it up.
+"""Decides when the cluster switches to the next version or schema of its state machine.
 
-Safety does not rest on anything in here: a server that cannot a version stops where the log
-begins it (`raft.replica.versions`). What a leader does is to spare servers that stop: it appends
-the switch once every member is connected and can the version, and lets no server in that cannot.
+Safety does not depend on this module: a node that does not support a version stops at the entry
+that switches to it (`raft.replica.versions`). The leader only tries to avoid such stops. It appends
+the switch once every member is connected and supports the version, and refuses new nodes that do
+not.
 """
 
 from __future__ import annotations
@@ -39,13 +40,15 @@ from raft.transport.peer.network import PeerNetwork
 
 _log = Logger()
 
-PATIENCE_SECONDS = 1.0
-"""How long a leader waits before it appends a switch again that was refused."""
+RETRY_SECONDS = 1.0
+"""How long the leader waits before it retries a switch that was refused."""
 
-_NOT_FINAL = "which would end the way back to the former release; run raft upgrade finalize first"
+_NOT_FINAL = (
+    "which would prevent a rollback to the previous release; run raft upgrade finalize first"
+)
 
 Span = tuple[int, int]
-"""The oldest and the newest version that a server's machine can."""
+"""The oldest and the newest version that a node's state machine supports."""
 
 
 def _numbers(engine: str) -> list[int]:
@@ -54,7 +57,7 @@ def _numbers(engine: str) -> list[int]:
 
 @define(eq=False)
 class MachineVersions:
-    """The versions that the members of one node's cluster can, and what a leader makes of it."""
+    """Tracks the versions that the members support, and on the leader appends the switch."""
 
     context: NodeContext
     pending: PendingRequests
@@ -63,20 +66,20 @@ class MachineVersions:
     engines: dict[str, str] = Factory(dict)
     """The `engine` in the last handshake of each peer, also while it is not connected."""
     _asked: tuple[int, int] = (0, 0)
-    """In which term this node has appended which version, until that is applied."""
+    """(term, version) of the switch that this node has appended, until it is applied."""
     _not_before: float = 0.0
     _confirming: tuple[int, float] = (0, 0.0)
-    """The failed switch for which a SKIP entry is in flight, and until when."""
+    """(index, deadline) of the failed switch for which a SKIP entry is in flight."""
 
     @property
     def required(self) -> int:
-        """The version that a server must be able to, to join: in force, or about to be."""
+        """The version that a joining node must support: the one in force, or about to be."""
         term, version = self._asked
         active = self.context.replica.versions.active
         return max(active, version) if term == self.context.server.current_term else active
 
     def span_of(self, member: str) -> Span | None:
-        """Return what `member` can, as its present process says; None while it is not connected."""
+        """Return the versions that `member` supports, or None while it is not connected."""
         if member == self.context.id:
             versions = self.context.replica.versions
             return versions.oldest, versions.newest
@@ -85,7 +88,7 @@ class MachineVersions:
 
     @property
     def waits_for(self) -> list[str]:
-        """The members that keep the newest version from beginning, in order."""
+        """The members that hold back the switch to the newest version, sorted by id."""
         newest = self.context.replica.versions.newest
         if self.upgrades.has_new_schema:
             return self._with_another_schema
@@ -116,9 +119,10 @@ class MachineVersions:
         return compatible if found or self.upgrades.is_manual else b""
 
     def rejection_reason(self, handshake: Handshake) -> str | None:
-        """Return why a server is not let in because of its machine, or None.
+        """Return the reason to refuse a peer whose state machine is too old, or None.
 
-        A voter is let in: it stores entries, whatever they mean, and stops by itself.
+        A voter is always accepted, because it can store entries that it cannot apply, and stops by
+        itself.
         """
         configuration = self.context.server.configuration
         if handshake.versions[1] >= self.required or configuration.is_voter(handshake.server_id):
@@ -130,7 +134,10 @@ class MachineVersions:
     def _mismatch(self, span: Span) -> str:
         can = f"{span[0]} to {span[1]}" if span[0] < span[1] else f"{span[1]}"
         remedy = "upgrade it" if span[1] < self.required else "start an older release of it first"
-        return f"its machine can version {can}, the cluster needs {self.required}: {remedy}"
+        return (
+            f"its state machine supports version {can}, but the cluster needs {self.required}: "
+            f"{remedy}"
+        )
 
     def _give_up(self, newcomer: str, reason: str) -> None:
         server = self.context.server
@@ -138,25 +145,26 @@ class MachineVersions:
             self.context.turns.post(ev.Unfit(newcomer, reason))
 
     def check_backup(self, meta: BackupMeta) -> None:
-        """Raise `BadBackup` if a member that is connected cannot the version of a backup.
+        """Raise `BadBackup` if a connected member does not support the version of a backup.
 
-        Its state would be of that version on every server, until the leader switches again.
+        After the restore, every node's state would have that version until the leader switches
+        again.
         """
         version, versions = max(1, meta.machine_version), self.context.replica.versions
         if versions.has_any and version > versions.active and self.upgrades.is_manual:
-            raise BadBackup(f"it is of version {version} of the machine, {_NOT_FINAL}")
+            raise BadBackup(f"it is of version {version} of the state machine, {_NOT_FINAL}")
         for member in sorted(self.context.server.configuration.ids):
             oldest, newest = self.span_of(member) or (version, version)
             if not oldest <= version <= newest:
                 raise BadBackup(
-                    f"it is of version {version} of the machine, {member} can read {oldest} to "
-                    f"{newest}: run a release there that can"
+                    f"it is of version {version} of the state machine, but {member} can read "
+                    f"{oldest} to {newest}: run a release there that supports this version"
                 )
 
     def check_backup_schema(self, content: Iterator[bytes]) -> None:
         """Raise `BadBackup` unless every member is known to read the schema of a backup.
 
-        A member that cannot would refuse the backup while the others take it.
+        Otherwise one member could refuse the backup while the others restore it.
         """
         replica, fitting = self.context.replica, {self.network.identity.schema}
         if (machine := replica.class_machine) is not None:
@@ -183,9 +191,9 @@ class MachineVersions:
             )
 
     def check_engines(self, doubtful: list[str]) -> None:
-        """Raise `BadBackup` if a member may have too old an engine for these parts of a backup.
+        """Raise `BadBackup` if a member's SQLite may be too old for a backup's `doubtful` parts.
 
-        This node has read them, and so can every engine that is not older.
+        This node has read those parts, so every version that is at least as new can read them.
         """
         if not doubtful:
             return
@@ -207,13 +215,13 @@ class MachineVersions:
         if self.upgrades.is_manual:
             raise BadBackup(f"it has another schema, {_NOT_FINAL}")
 
-    def follow(self) -> None:
-        """At the end of a leader's turn: judge newcomers, append the switch if it is time."""
+    def update(self) -> None:
+        """On the leader, check new members and append a due switch, at the end of a turn."""
         server = self.context.server
         if not isinstance(server.state, Leader) or self.context.settings.hold:
             return
         if server.configuration.target:
-            self._judge_newcomers(server.configuration.newcomers)
+            self._check_newcomers(server.configuration.newcomers)
         versions = self.context.replica.versions
         if self.context.replica.skips.unconfirmed:
             self._confirm_failed_switch()
@@ -228,13 +236,13 @@ class MachineVersions:
             self._append_schema()
 
     def _confirm_failed_switch(self) -> None:
-        """Let the log skip a switch whose migration has failed; see `raft.replica.skips`."""
+        """Append a skip for a switch whose migration has failed; see `raft.replica.skips`."""
         now, index = self.context.clock(), min(self.context.replica.skips.unconfirmed)
         if self._confirming[0] != index or now >= self._confirming[1]:
             self._confirming = index, now + self.context.settings.timeout_seconds
             self.pending.write(Batch([encode_skip(index)], self._confirming[1], nobody, Kind.SKIP))
 
-    def _judge_newcomers(self, newcomers: tuple[str, ...]) -> None:
+    def _check_newcomers(self, newcomers: tuple[str, ...]) -> None:
         for newcomer in newcomers:
             span = self.span_of(newcomer)
             if span is not None and not span[0] <= self.required <= span[1]:
@@ -254,7 +262,7 @@ class MachineVersions:
             return
         # An entry that is appended twice has no effect.
         self._not_before = now + context.settings.timeout_seconds
-        _log.info("All members run code with a new schema: the log switches to it")
+        _log.info("All members run code with a new schema; switching to it")
 
         def answer(_: object) -> None:
             context.turns.review()
@@ -262,10 +270,10 @@ class MachineVersions:
         self.pending.write(Batch([switch_payload(machine)], self._not_before, answer, Kind.SCHEMA))
 
     def _next(self) -> int:
-        """Return the greatest version that every member can, or 0 if none is to be appended.
+        """Return the highest version that every member supports, or 0 if it is unknown.
 
-        Learners count as voters do: one that stops serves no reads. While members change, and
-        while a configuration is not committed, the members are not known well enough.
+        Learners count like voters, because a learner that stops serves no reads. The members are
+        not known well enough during a membership change, or while a configuration is uncommitted.
         """
         if not self._knows_members:
             return 0
@@ -287,18 +295,20 @@ class MachineVersions:
             if self._asked == asking:
                 self._asked = (0, 0)
             if isinstance(result, RaftError):
-                # To append it twice does no harm; to ask in each turn would.
-                self._not_before = self.context.clock() + PATIENCE_SECONDS
+                # Appending the switch twice is harmless, but retrying in every turn is not.
+                self._not_before = self.context.clock() + RETRY_SECONDS
                 _log.info(
-                    "The switch to version {version} waits: {error}", version=version, error=result
+                    "The switch to version {version} is delayed: {error}",
+                    version=version,
+                    error=result,
                 )
             else:
-                # The new version may have a quota, which must not wait for the next second.
+                # The new version may have a quota, which should be appended without delay.
                 self.context.turns.review()
 
         deadline = now + self.context.settings.timeout_seconds
         _log.info(
-            "All members can version {version} of the machine: the log switches to it",
+            "All members support state machine version {version}; switching to it",
             version=version,
         )
         self.pending.write(Batch([encode_version(version)], deadline, answer, kind=Kind.VERSION))

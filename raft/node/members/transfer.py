@@ -1,4 +1,4 @@
-"""Handing the leadership over, and waiting until that is done [RULES M10]."""
+"""Starts a leadership transfer and waits for its outcome [RULES M10]."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ def transfer_leadership(
     timeout_seconds: float,
     transfer_targets: Sequence[str] = (),
 ) -> Deferred[str]:
-    """Hand the leadership to `target`, or the best voter; fires with the new leader's id.
+    """Transfer leadership to `target` or the best voter, and fire with the new leader's id.
 
-    With `transfer_targets` it is given up as soon as none of these servers is connected any more: if a
-    whole cluster stops, nobody is left to take over.
+    If `transfer_targets` are given, the transfer fails as soon as none of them is connected. This
+    avoids a pointless wait when the whole cluster is stopping.
 
     Raises:
         NotLeader, ElectionInProgress: the node does not lead.
-        BadConfiguration: the target is no voter, or there is no other one.
-        NotAppended: a transfer is under way already, or no heir is left.
+        BadConfiguration: the target is not a voter, or there is no other voter.
+        NotAppended: another transfer is in progress, or none of `transfer_targets` is connected.
         Timeout: the target did not take over in time.
     """
     server = context.server
@@ -45,7 +45,9 @@ def transfer_leadership(
         return fail(BadConfiguration(f"{server.id} is the only voter; add another one first"))
     if target is not None and target not in voters:
         names = ", ".join(sorted(server.configuration.voters))
-        return fail(BadConfiguration(f"{target!r} is no voter of this cluster; those are {names}"))
+        return fail(
+            BadConfiguration(f"{target!r} is no voter of this cluster; the voters are {names}")
+        )
     number = core.transfer(target)
     ended = core.transfers[number]
 
@@ -55,7 +57,7 @@ def transfer_leadership(
         if ended and ended[0].reason is not None:
             return refusal(server, ended[0].reason)
         if ended and server.role is Role.LEADER:
-            return Timeout(False, "the target did not take over; this node leads on")
+            return Timeout(False, "the target did not take over; this node remains the leader")
         if transfer_targets and not any(map(context.network.is_connected, transfer_targets)):
             return NotAppended("no other voter is left to take over")
         return None
@@ -65,6 +67,6 @@ def transfer_leadership(
         return result
 
     waiting: Deferred[str] = waiters.wait(
-        done, timeout_seconds, "the leadership was not taken over"
+        done, timeout_seconds, "no other node took over the leadership"
     )
     return waiting.addBoth(forget)

@@ -1,7 +1,7 @@
 """Whether a leader switches to a new version by itself, or waits for `raft upgrade finalize`.
 
-Until the switch, every node can go back to its former release. A member with manual upgrades says
-so in its handshake, and one such member is enough to hold the switch back.
+Until the switch, every node can be rolled back to its previous release. A member with manual
+upgrades announces that in its handshake, and one such member is enough to hold back the switch.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from raft.transport.handshake import Handshake
 from raft.transport.peer.network import PeerNetwork
 
 MANUAL: Final = "upgrade"
-"""Stands in the `withheld` of a handshake for `node.upgrades = "manual"`."""
+"""The marker in a handshake's `withheld` that means `node.upgrades = "manual"`."""
 
 
 @define(eq=False)
 class Upgrades:
-    """What one node knows of the code of all members, and whether a switch may happen."""
+    """Compares the code versions of all members, and decides whether a switch may happen."""
 
     context: NodeContext
     network: PeerNetwork
@@ -39,22 +39,22 @@ class Upgrades:
         return {id: found for id in others if (found := self.network.handshake_of(id)) is not None}
 
     def own_withheld(self) -> set[str]:
-        """Return what this node asks leaders not to append."""
+        """Return the kinds of entries that this node asks leaders not to append."""
         skipped = self.context.replica.skips.withheld
         return skipped | {MANUAL} if self.context.settings.upgrades == "manual" else skipped
 
     def withheld(self) -> set[str]:
-        """Return what this node or another member asks leaders not to append."""
+        """Return the kinds of entries that any member asks leaders not to append."""
         return self.own_withheld().union(*(each.withheld for each in self.handshakes().values()))
 
     @property
     def is_manual(self) -> bool:
-        """Whether nothing may be written that a former release cannot read."""
+        """Whether upgrades are manual, so that entries must suit the previous release."""
         return MANUAL in self.withheld() and not self._is_new_cluster
 
     @property
     def _is_new_cluster(self) -> bool:
-        """Whether the running processes have bootstrapped the cluster: no release came before."""
+        """Whether the running processes bootstrapped the cluster, so no release preceded them."""
         context = self.context
         first_ids = {each.id for each in context.settings.first_members}
         counts = {
@@ -70,13 +70,13 @@ class Upgrades:
         """Whether a leader may append a switch that all members support."""
         if self._finalizing:
             return True
-        # A machine that has lost the code of the version in force can do nothing else.
+        # A state machine that no longer supports the version in force has to switch.
         is_held = self.is_manual and not self.context.replica.versions.is_behind
         return not is_held and SWITCH not in self.withheld()
 
     @property
     def has_new_schema(self) -> bool:
-        """Whether this node's code has another schema than the one in force."""
+        """Whether this node's code has a different schema than the one in force."""
         machine = self.context.replica.schemas
         return machine is not None and machine.active_schema not in (b"", machine.schema)
 

@@ -1,5 +1,5 @@
-"""What an operator does in need: backups, restorations, commands that no server executes.
+"""Operator tools for disaster recovery: backups, restores and skipping a poison command.
 
-In come orders; out go entries of the log, or pieces of a snapshot. What cannot be undone is refused
-until it is asked for by name.
+Requests become log entries, or read the chunks of a snapshot. An operation that cannot be undone is
+refused unless the caller asks for it explicitly.
 """

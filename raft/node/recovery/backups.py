@@ -1,8 +1,8 @@
-"""Backups that are being taken from this node: a snapshot of its own, read out piece by piece.
+"""Backups of this node, each of which streams one of its snapshots chunk by chunk.
 
-A snapshot file is what a backup is made of: it is consistent, it is on the disk, and it stays
-readable while newer ones take its place. Pieces are read in another thread and asked for one after
-the other, so that one piece for each backup is all that is ever in memory.
+A snapshot file suits a backup because it is consistent, is on disk, and stays readable while newer
+snapshots replace it. Chunks are read in another thread and requested one at a time, so each backup
+keeps only one chunk in memory.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from raft.node.snapshots.snapshots import Snapshots
 
 CHUNK_BYTES: Final = 256 * 1024
 IDLE_SECONDS: Final = 60.0
-"""A backup of which nobody asks for the next piece for so long is given up."""
+"""A backup is abandoned if its next chunk is not requested within this time."""
 MOST_TRIES: Final = 5
 
 _LINEARIZABLE: Final = ReadTerms("linearizable")
@@ -35,19 +35,19 @@ _LINEARIZABLE: Final = ReadTerms("linearizable")
 
 @define(eq=False)
 class Source:
-    """One backup that is being read out."""
+    """The snapshot file of one backup that is being read."""
 
     chunks: Iterator[bytes]
     timer: Any
     number: int = 0
-    """Of the next piece; the one before may be asked for once more."""
+    """The number of the next chunk. The previous chunk may be requested again."""
     last: bytes = b""
     held: bytes = b""
     is_busy: bool = False
     is_dropped: bool = False
 
     def next_chunk(self) -> bytes:
-        """Return the next piece, or nothing at the end. Blocks."""
+        """Read and return the next chunk, or b"" at the end. This blocks."""
         chunks, size = [self.held], len(self.held)
         while size < CHUNK_BYTES and (chunk := next(self.chunks, None)) is not None:
             chunks.append(chunk)
@@ -57,7 +57,7 @@ class Source:
         return joined[:CHUNK_BYTES]
 
     def close(self) -> None:
-        """Close the snapshot's file, unless a thread reads it; then it is closed afterwards."""
+        """Close the snapshot file, as soon as no thread is reading it."""
         self.is_dropped = True
         if self.timer is not None and self.timer.active():
             self.timer.cancel()
@@ -70,7 +70,7 @@ class Source:
 
 @define(eq=False)
 class Backups:
-    """Gives backups of one node's state, to its clients and to this process."""
+    """Provides backups of a node's state, to its clients and to this process."""
 
     context: NodeContext
     serving: Serving
@@ -80,7 +80,7 @@ class Backups:
     _beginning: int = 0
 
     async def begin(self, timeout_seconds: float) -> tuple[str, bytes]:
-        """Begin a backup of the state at this moment or later; return its name and its meta.
+        """Begin a backup of the current state, and return its name and encoded metadata.
 
         Raises:
             RaftError: there is no leader, no quorum, or the snapshot could not be taken.
@@ -90,7 +90,8 @@ class Backups:
         if len(self._open) + self._beginning >= most:
             raise Overloaded(f"{most} backups are being taken already")
         if self.context.storage.full and self.context.server.leader_id != self.context.id:
-            # It stores no entries, so it would wait in vain for those that the backup must have.
+            # A follower with a full disk stores no entries, so it would never reach the index that
+            # the backup needs.
             raise StorageFull(f"the disk of {self.context.id} is full")
         self._beginning += 1
         try:
@@ -116,7 +117,7 @@ class Backups:
         )
 
     def _confirmed_index(self, deadline: float) -> Deferred[int]:
-        """Fire with an index that is applied here and holds all that was answered before."""
+        """Fire with a locally applied index that covers all writes acknowledged so far."""
         confirmed: Deferred[int] = Deferred(lambda _: batch.finish([]))
 
         def answer(result: list[Outcome] | RaftError) -> None:
@@ -134,7 +135,7 @@ class Backups:
     async def _snapshot(self, wanted: int) -> tuple[SnapshotMeta, Iterator[bytes]]:
         """Open a snapshot of the state at `wanted` or later."""
         for _ in range(MOST_TRIES):
-            # The one that is being taken already may be of a moment before.
+            # A snapshot that was already in progress may be too old.
             index = await self.snapshots.take()
             if index >= wanted:
                 with suppress(KeyError):
@@ -142,18 +143,21 @@ class Backups:
         raise NotFound(f"no snapshot up to entry {wanted} or later could be kept; try again")
 
     async def chunk(self, name: str, number: int) -> bytes:
-        """Return piece `number` of a backup, counted from 0; nothing after the last one.
+        """Return chunk `number` of a backup, counting from 0, or b"" after the last one.
 
-        Pieces are asked for in order. The last one that was given may be asked for again: its
-        answer may have been lost with a connection.
+        Chunks must be requested in order. The most recent one may be requested again, because its
+        response may have been lost with a connection.
 
         Raises:
-            NotFound: there is no such backup (any more), or the piece is out of order.
+            NotFound: the backup is unknown or was abandoned, or the chunk is out of order.
             RaftError: the snapshot cannot be read.
         """
         source = self._open.get(name)
         if source is None or source.is_busy or not source.number - 1 <= number <= source.number:
-            raise NotFound(f"piece {number} of the backup {name!r}: it was given up; begin anew")
+            raise NotFound(
+                f"chunk {number} of the backup {name!r} is not available, because the backup was "
+                "given up or the chunk is out of order; start the backup again"
+            )
         if number == source.number:
             source.is_busy = True
             try:
@@ -171,7 +175,7 @@ class Backups:
             chunk: Any = await self.snapshots.threads.call(source.next_chunk)
             return bytes(chunk)
         except StorageDamaged:
-            # The next try gets another one.
+            # Replace the damaged snapshot, so that the next backup can succeed.
             self.snapshots.take_anew()
             raise
         finally:
@@ -190,16 +194,16 @@ class Backups:
             source.close()
 
     def end(self, name: str) -> None:
-        """Forget a backup: it is complete, or nobody wants it any more."""
+        """Release a backup that is complete or no longer wanted."""
         self._drop(name)
 
     def close(self) -> None:
-        """Give up all of them."""
+        """Abandon all backups."""
         for name in list(self._open):
             self._drop(name)
 
     async def save(self, path: str, timeout_seconds: float) -> BackupMeta:
-        """Write a backup of this node to the file `path`; return what it says of itself."""
+        """Write a backup of this node to the file `path`, and return its metadata."""
         name, meta_bytes = await self.begin(timeout_seconds)
         call = self.snapshots.threads.call
         writer: Any = None

@@ -1,7 +1,7 @@
-"""A backup that is being restored through this leader: pieces in, entries of the log out.
+"""Restores a backup on the leader, by appending its chunks to the log.
 
-One at a time. Its id and its position are all that is kept here. If its client is
-silent for too long, an entry gives it up, and snapshots may be taken again.
+Only one restore runs at a time, and its chunks are not kept here. If its client is silent for too
+long, the leader appends an entry that aborts it, so that nodes may take snapshots again.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ from raft.replica.backups import IBackupCheckingStateMachine, machine_chunks
 from raft.replica.restoration import CHUNK_BYTES, ID_BYTES, End, GiveUp, Piece, Step, encode_step
 
 IDLE_SECONDS: Final = 60.0
-"""A restoration of which nothing is heard for so long is given up."""
+"""A restore is aborted if its client sends nothing for this long."""
 GIVE_UP_SECONDS: Final = 10.0
 CHECK_SECONDS: Final = 0.01
-"""How long a backup's values are checked before the node serves others."""
-LOOKED_AT: Final = 10_000
-"""A log with more entries than this is not looked through for one that changed the machine."""
-LOOK_BYTES: Final = 1 << 20
+"""How long a backup's values are checked before the reactor gets a turn."""
+SCAN_ENTRIES: Final = 10_000
+"""A log with more entries than this is assumed to contain commands, without being scanned."""
+SCAN_BYTES: Final = 1 << 20
 
 _CHANGING: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND, Kind.RESTORE})
 
@@ -60,7 +60,7 @@ _log = Logger()
 
 @define(eq=False)
 class Current:
-    """The restoration that this leader takes pieces of."""
+    """The restore that is in progress on this leader."""
 
     id: bytes
     meta: BackupMeta
@@ -72,7 +72,7 @@ class Current:
 
 @define(eq=False)
 class Restorations:
-    """Takes the pieces of one backup at a time, and appends them."""
+    """Accepts the chunks of one backup at a time, and appends them to the log."""
 
     context: NodeContext
     serving: Serving
@@ -83,17 +83,17 @@ class Restorations:
     _current: Current | None = None
 
     def begin(self, id: bytes, meta_bytes: bytes, replace: bool) -> None:
-        """Take the pieces of a backup from here on; the same `id` may begin anew.
+        """Begin a restore, or start it over if `id` is that of the current one.
 
         Raises:
             NotLeader, ElectionInProgress: this node does not lead.
-            RestoreInProgress: another one is under way.
-            BadBackup: this cluster's machine cannot take it.
-            WouldReplace: the machine was changed by a command before, and `replace` is not set.
+            RestoreInProgress: another restore is in progress.
+            BadBackup: this cluster's state machine cannot read the backup.
+            WouldReplace: a command has already changed the state, and `replace` is not set.
         """
         self.serving.seconds_of(None)
         if len(id) != ID_BYTES:
-            raise BadCommand(f"the restoration's id has {len(id)} bytes; give {ID_BYTES}")
+            raise BadCommand(f"the id of the restore has {len(id)} bytes; give {ID_BYTES}")
         server, replica = self.context.server, self.context.replica
         if server.role is not Role.LEADER:
             raise refusal(server, Refusal.NOT_LEADER)
@@ -115,26 +115,26 @@ class Restorations:
         self._wait(self._current)
 
     async def chunk(self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float) -> None:
-        """Append a piece of the backup's content; return once it is applied.
+        """Append a chunk of the backup's content, and return once it is applied.
 
         Raises:
-            RestoreAbandoned: it does not follow the one before: begin anew.
-            RaftError: as a write.
+            RestoreAbandoned: the chunk does not follow the previous one. Start the restore again.
+            RaftError: as for a write.
         """
         if not 0 < len(chunk) <= CHUNK_BYTES:
-            raise BadCommand(f"a piece of {len(chunk)} bytes; give 1 to {CHUNK_BYTES}")
+            raise BadCommand(f"the chunk has {len(chunk)} bytes; give 1 to {CHUNK_BYTES}")
         await self._propose(self._of(id), Piece(id, offset, chunk), timeout_seconds)
 
     async def end(self, id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float) -> int:
-        """Let the backup replace the state; return the index from which on it has.
+        """Replace the state with the backup, and return the index at which that happened.
 
         Raises:
-            BadBackup: the pieces have another size or digest. Nothing is changed.
+            BadBackup: the chunks do not match the size or the digest. Nothing is changed.
             RestoreAbandoned: a new leader was elected meanwhile. Nothing is changed.
             OutcomeUnknown, Timeout: it may happen yet.
         """
         if len(digest) != 32:
-            raise BadCommand(f"a digest of {len(digest)} bytes; give the 32 of SHA-256")
+            raise BadCommand(f"the digest has {len(digest)} bytes; give the 32 of SHA-256")
         current = self._of(id)
         await self._check_members(current, timeout_seconds)
         step = End(id, size_bytes, digest, current.meta_bytes)
@@ -154,7 +154,7 @@ class Restorations:
         return int(self.codec.decode_result(outcome[1]))  # type: ignore[arg-type]
 
     async def _check_members(self, current: Current, timeout_seconds: float) -> None:
-        """Give the restoration up, and raise `BadBackup`, if a member may not be able to end it."""
+        """Abort the restore and raise `BadBackup` if a member may be unable to complete it."""
         replica = self.context.replica
         try:
             self.versions.check_backup(current.meta)
@@ -181,7 +181,7 @@ class Restorations:
             self.versions.check_engines(doubtful)
 
     async def _run_check(self, current: Current, begin: Callable[[], Iterator[None]]) -> None:
-        """Take the steps of a check, and serve others between them."""
+        """Run a check step by step, and let the reactor serve other requests in between."""
         context, current.is_busy = self.context, True
         try:
             steps, pause_at = begin(), 0.0
@@ -189,7 +189,7 @@ class Restorations:
                 if context.clock() >= pause_at:
                     await deferLater(context.reactor, 0)
                     if self._of_this_term() is not current:
-                        raise RestoreAbandoned("its leader has changed: begin anew")
+                        raise RestoreAbandoned("the leader has changed; start the restore again")
                     pause_at = context.clock() + CHECK_SECONDS
         except StateMachineFailed as error:
             raise BadBackup(*error.args) from error
@@ -199,20 +199,20 @@ class Restorations:
             current.is_busy = False
 
     def _end(self, current: Current) -> None:
-        """Forget a restoration of which the log has the end; others are given up in time."""
+        """Forget a restore whose last entry is in the log. Any other is aborted by its timer."""
         if self._current is current:
             self._forget()
 
     def _of(self, id: bytes) -> Current:
         current = self._of_this_term()
         if current is None or current.id != id:
-            raise RestoreAbandoned("this leader knows nothing of it: begin anew")
+            raise RestoreAbandoned("this leader does not know this restore; start it again")
         if current.is_busy:
-            raise RestoreInProgress("the piece before is not applied yet; wait for its answer")
+            raise RestoreInProgress("the previous chunk is not applied yet; wait for its answer")
         return current
 
     def _of_this_term(self) -> Current | None:
-        """Return the one under way; a new term has ended any of before."""
+        """Return the restore in progress, or None. A new term ends any earlier restore."""
         server = self.context.server
         current = self._current
         if current and (server.role is not Role.LEADER or server.current_term != current.term):
@@ -254,16 +254,16 @@ class Restorations:
         current.timer = self.context.reactor.callLater(IDLE_SECONDS, self.give_up)
 
     def give_up(self) -> None:
-        """Let the log say that the restoration under way will not end."""
+        """Append an entry that aborts the restore in progress."""
         current = self._of_this_term()
         if current is None:
             return
         if current.is_busy:
             self._wait(current)
             return
-        _log.warn("A restoration is given up: its client was not heard for a minute")
-        # Nothing more of it is taken, and nothing of another one, before the log says so: till
-        # then no server takes a snapshot.
+        _log.warn("Aborting a restore, because its client has sent nothing for a minute")
+        # Accept no chunks of this or another restore until the abort is in the log. Until then, no
+        # node takes a snapshot.
         current.is_busy = True
         given_up = self._append(GiveUp(current.id), GIVE_UP_SECONDS, frees_log=True)
         given_up.addBoth(self._given_up, current)
@@ -271,7 +271,7 @@ class Restorations:
     def _given_up(self, result: Outcome | Failure, current: Current) -> None:
         current.is_busy = False
         if isinstance(result, Failure):
-            _log.warn("It is not given up yet: {why}", why=result.value)
+            _log.warn("The restore could not be aborted yet: {why}", why=result.value)
             if self._current is current:
                 self._wait(current)
         else:
@@ -283,19 +283,19 @@ class Restorations:
             current.timer.cancel()
 
     def close(self) -> None:
-        """Take no more pieces."""
+        """Forget the restore in progress, so that no more of its chunks are accepted."""
         self._forget()
 
 
 def holds_state(context: NodeContext, node_log: NodeLog) -> bool:
-    """Tell whether a command may have changed the machine since the cluster was founded."""
+    """Return whether a command may have changed the state since the cluster's bootstrap."""
     log, end = context.server.log, context.replica.last_applied + 1
-    if log.first_index > 1 or end > LOOKED_AT:
+    if log.first_index > 1 or end > SCAN_ENTRIES:
         return True
     index = 1
     while index < end:
         try:
-            index, records = node_log.cache.slice(index, end, LOOK_BYTES)
+            index, records = node_log.cache.slice(index, end, SCAN_BYTES)
         except KeyError as error:
             raise NotAppended(f"entry {index} cannot be read at the moment") from error
         if any(record.kind in _CHANGING for record in decode(records)):

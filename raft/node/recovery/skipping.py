@@ -1,7 +1,7 @@
-"""Asking the log to skip an entry: what a leader checks before it appends that.
+"""The leader's checks before it appends an entry that skips a command.
 
-The checks spare servers that stop. That no server goes another way than the others does not rest
-on them: a server that executed the entry stops where the log skips it (`raft.replica.skips`).
+The checks only keep nodes from stopping needlessly. Safety does not depend on them: a node that has
+executed the command stops when it reaches the skip entry (`raft.replica.skips`).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _log = Logger()
 
 @define(eq=False)
 class Skipping:
-    """Takes the order to skip an entry, at the leader."""
+    """Handles requests to skip an entry, on the leader."""
 
     context: NodeContext
     serving: Serving
@@ -35,12 +35,12 @@ class Skipping:
     pending: PendingRequests
 
     async def skip(self, index: int, timeout_seconds: float) -> int:
-        """Let no server execute the command of entry `index`; return where the log says so.
+        """Make all nodes skip the command of entry `index`, and return the skip entry's index.
 
-        It is committed then. An entry that the log skips already is not skipped again.
+        The skip entry is committed by then. If the log already has one, no other is appended.
 
         Raises:
-            RaftError: as `RaftService.skip`.
+            RaftError: as for `RaftService.skip`.
         """
         at = self._checked(index)
         if at:
@@ -58,23 +58,24 @@ class Skipping:
         self.pending.write(batch)
         await answered
         if not batch.start:
-            raise OutcomeUnknown("the entry's place in the log is not known")
+            raise OutcomeUnknown("the index of the skip entry in the log is not known")
         _log.warn("Entry {at} says that entry {index} is skipped", at=batch.start, index=index)
         return batch.start
 
     def _checked(self, index: int) -> int:
-        """Refuse what cannot be skipped; return where the log skips the entry already, or 0."""
+        """Refuse an entry that cannot be skipped. Return the index of an existing skip, or 0."""
         self.serving.seconds_of(None)
         if not isinstance(index, int) or index < 1:
-            raise BadCommand(f"index is {index!r}; give the number of an entry")
+            raise BadCommand(f"index is {index!r}, but must be the integer index of a log entry")
         server, skips = self.context.server, self.log.encoding.skips
         state = server.state
         if not isinstance(state, Leader):
             raise refusal(server, Refusal.NOT_LEADER)
         if not self.context.settings.hold:
             raise Refused(
-                "nothing can be skipped while machines run: start the nodes with --hold (an "
-                "embedding application sets NodeSettings.hold), then skip, then start them as usual"
+                "nothing can be skipped while the nodes apply entries: start the nodes with "
+                "--hold (an embedding application sets NodeSettings.hold), then skip, then start "
+                "them as usual"
             )
         if server.commit_index < state.first_index:
             raise NotAppended("this leader does not know yet what is committed")
@@ -95,17 +96,19 @@ class Skipping:
         )
         if index <= last_applied:
             raise Refused(
-                f"entry {index} is in the state that this server started with, which is of entry "
-                f"{last_applied}: a machine could apply it"
+                f"entry {index} cannot be skipped, because it was applied successfully: this node "
+                f"started with the state as of entry {last_applied}"
             )
         if index > commit_index:
-            raise NotFound(f"entry {index} is not committed; the last one is {commit_index}")
+            raise NotFound(
+                f"entry {index} is not committed; the last committed entry is {commit_index}"
+            )
         try:
             kind = self.log.record(index).kind
         except KeyError:
             raise NotFound(f"entry {index} is compacted into a snapshot") from None
         if kind not in SKIPPABLE:
             raise Refused(
-                f"entry {index} is no command but of kind {Kind(kind).name.lower()}, which runs "
-                "no code of the application and cannot be skipped"
+                f"entry {index} is not a command but of kind {Kind(kind).name.lower()}, which "
+                "runs no application code and cannot be skipped"
             )

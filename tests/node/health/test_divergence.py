@@ -413,14 +413,14 @@ def test_what_an_earlier_incarnation_said_does_not_count() -> None:
     world.run(2 * PERIOD_SECONDS)
     guard, index = guard_of(leader), leader.applied
     for node in followers:
-        guard._note(node.id, index, 0, 7)
+        guard._record(node.id, index, 0, 7)
     server = leader.context.server
     for member in server.configuration.members:
         guard._reports[index][member.id] = ("older", *guard._reports[index][member.id][1:])
     own = leader.replica.rolling.at(index)
     assert own is not None
-    guard._note(leader.id, index, 0, own)
-    guard._judge(index)
+    guard._record(leader.id, index, 0, own)
+    guard._compare(index)
     assert guard.narrowing is None
     assert not guard.accused
 

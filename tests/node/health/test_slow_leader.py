@@ -65,10 +65,13 @@ async def test_a_slow_disk_costs_the_lead_once_another_node_is_well(
     slow, well = nodes.others(leader)
     delays.update(dict.fromkeys("abc", 0.08))
     await write_until(nodes, lambda: seen(slow) >= {("slow-disk", id) for id in "abc"})
-    assert not any("hands the lead" in text for text in logged_texts)
+    assert not any("is transferring the leadership" in text for text in logged_texts)
     del delays[well.id]
     await write_until(nodes, lambda: leader.status()["handover_reason"])
-    assert any(f"hands the lead to {well.id}: a sync of its disk" in text for text in logged_texts)
+    assert any(
+        f"is transferring the leadership to {well.id}: an fsync of its disk" in text
+        for text in logged_texts
+    )
     assert b'raft_handovers_total{reason="slow-disk"} 1.0' in Metrics(leader).page()
     delays.clear()
 
@@ -83,7 +86,10 @@ async def test_a_disk_that_hangs_is_named_and_its_node_is_seen_to_fall_behind(
     try:
         await write_until(nodes, lambda: leader.status()["handover_reason"])
         assert leader.status()["handovers"] == {"hung-disk": 1, "slow-disk": 0, "slow-reactor": 0}
-        assert any("leads no more: its disk has saved nothing" in text for text in logged_texts)
+        assert any(
+            "has stepped down as leader: its disk has saved nothing" in text
+            for text in logged_texts
+        )
         await until(lambda: all(("behind", leader.id) in seen(n) for n in nodes.others(leader)), 30)
     finally:
         delays.clear()

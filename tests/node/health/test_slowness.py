@@ -78,7 +78,7 @@ def beating(
     watch = SlownessWatch(context, Serving(context.turns, 1.0, is_begun=True), saves)
 
     def turn() -> None:
-        watch.look()
+        watch.check()
         alarm.set(watch.due)
 
     alarm = Alarm(clock, clock.seconds, turn, stalled=watch.stalled)
@@ -105,7 +105,7 @@ def test_a_process_that_stood_still_is_told_with_what_it_took(lines: Lines) -> N
     assert watch.stalls.count == 1
     assert watch.stalls.longest_seconds == pytest.approx(3 * T - T / BEATS)
     (line,) = lines.of(LogLevel.warn)
-    assert "did nothing for 1.12 s" in line
+    assert "stalled for 1.12 s" in line
     assert "the election timeout is 0.4 s" in line
 
 
@@ -123,7 +123,7 @@ def test_a_long_turn_that_makes_the_timer_late_is_one_stall() -> None:
     clock = Clock()
     watch, _ = beating(clock)
     clock.rightNow += 3 * T
-    watch.look(3 * T)
+    watch.check(3 * T)
     clock.advance(0)
     assert watch.stalls.count == 1
 
@@ -136,7 +136,7 @@ def test_a_disk_that_is_too_slow_for_the_election_timeout_is_told(lines: Lines) 
     for _ in range(6):
         clock.advance(T / BEATS)
     (line,) = lines.of(LogLevel.warn)
-    assert "the disk has been at one save for 0.24 s" in line
+    assert "a write to the disk has been pending for at least 0.24 s" in line
     assert f"timings.election_timeout to {better_timeout(0.24):g}" in line
     assert watch.saves.longest_seconds == pytest.approx(T)
 
@@ -198,7 +198,7 @@ def test_members_that_are_too_far_away_for_the_election_timeout_are_told(
     assert bool(watch.trips.count) is is_told
     assert watch.trips.longest_seconds <= trip * T
     told = [
-        re.search(r"a message to b and its answer take 0\.\d+ s", line) is not None
+        re.search(r"a round trip to b takes at least 0\.\d+ s", line) is not None
         for line in lines.of(LogLevel.warn)
     ]
     assert told == [True] * is_told
@@ -301,7 +301,7 @@ async def test_a_node_tells_what_it_read_and_where_its_file_and_its_log_differ(
     assert re.match(r"a starts with (\d+) entries, up to \1, and a snapshot up to 0, read in", told)
     (warned,) = [line for line in lines.of(LogLevel.warn) if "[[members]]" in line]
     assert "b is in the file alone" in warned
-    assert "The cluster's hold" in warned
+    assert "The cluster's members apply" in warned
 
 
 @pytest.mark.integration
@@ -319,17 +319,17 @@ async def test_the_status_says_why_there_is_no_leader(nodes: Nodes) -> None:
     await until(
         lambda: (
             node.status()["leaderless_reason"]
-            == "1 of 2 voters are in its reach, no majority; b is not"
+            == "no quorum: it reaches 1 of 2 voters (unreachable: b)"
         )
     )
 
 
 def test_a_status_says_that_a_damaged_log_keeps_a_server_from_elections() -> None:
     """D1, sc-F28: it was told to found a cluster, or that it waits for others as any follower."""
-    owed = "up to entry 6 of term 3 it stands for no election"
+    owed = "up to entry 6 of term 3, it stands for no election"
     for server, expected in (
         (newcomer("a", term=3, lost=(3, 6)), "its log was damaged: "),
-        (build("a", [1, 1], term=3, lost=(3, 6)), "3 of 3 voters are in its reach; its log was"),
+        (build("a", [1, 1], term=3, lost=(3, 6)), "it reaches 3 of 3 voters; its log was"),
     ):
         reason = leaderless_reason(a_context(server, Clock()), False, ())
         assert reason.startswith(expected)

@@ -215,9 +215,9 @@ def test_a_leader_skips_nothing_that_its_machine_has_applied_or_that_is_no_poiso
     world, wire, _, poison = poisoned()
     leader, follower = leader_of(wire), others(wire, leader_of(wire))[0]
     for index, told in (
-        (poison - 1, "is in the state that this server started with"),
+        (poison - 1, "cannot be skipped, because it was applied"),
         (poison + 100, "is not committed"),
-        (0, "give the number of an entry"),
+        (0, "must be the integer index of a log entry"),
     ):
         assert told in str(asked(leader, index).value)
     assert isinstance(asked(follower, poison).value, NotLeader)

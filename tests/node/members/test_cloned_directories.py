@@ -203,7 +203,7 @@ async def test_a_disk_that_refuses_a_note_is_told_and_a_full_one_does_no_harm(
     monkeypatch.setattr(leader.members.starts, "_write", refuse)
     second = evolve(answer_of(other), start_history=other.identity.start_history.begin("second"))
     assert leader.members.check_handshake(second) is None
-    assert "does not know of it" in str(leader.members.check_handshake(answer_of(other)))
+    assert "without that start" in str(leader.members.check_handshake(answer_of(other)))
     assert leader.serves
     del errors[0]
     assert "disk" in str(leader.members.check_handshake(second))
@@ -262,12 +262,12 @@ async def test_who_answers_is_looked_up_again_where_another_life_greets(
     again = evolve(
         handshake_of(other), start_history=other.identity.start_history.begin("another1")
     )
-    assert "started again just now" in str(leader.members.check_handshake(again))
+    assert "restarted just now" in str(leader.members.check_handshake(again))
     assert not leader.network.is_connected(other.id)
     # Until it is known who answers, nobody else is let in; for a while.
     assert leader.clones.rejection_reason(again, "") is not None
     assert leader.clones.rejection_reason(evolve(again, target=""), "") is None
-    monkeypatch.setattr(cloned_directories, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(cloned_directories, "REDIAL_GRACE_SECONDS", 0.0)
     assert leader.clones.rejection_reason(again, "") is None
     await until(lambda: leader.network.is_connected(other.id))
     assert leader.members.check_handshake(again) is not None
@@ -436,16 +436,16 @@ async def test_a_member_that_cannot_be_reached_is_dialled_at_both_addresses_in_t
     monkeypatch.setattr(other.network, "is_connected", lambda _: False)
     monkeypatch.setattr(other.network, "set_peers", lambda found: dialled.append(found[leader.id]))
     monkeypatch.setattr(connections, "DETOUR_SECONDS", 0.0)
-    members.connections._looks_at = 0.0
+    members.connections._check_at = 0.0
     members.connections.said[leader.id] = "tcp:127.0.0.1:1"
     del dialled[:]
     for _ in range(3):
-        members.connections.reach_astray()
+        members.connections.try_other_addresses()
     assert dialled == ["tcp:127.0.0.1:1", right, "tcp:127.0.0.1:1"]
     # It says that it is where the log has it, and is dialled nowhere else.
     members.connections.said[leader.id] = right
     for _ in range(2):
-        members.connections.reach_astray()
+        members.connections.try_other_addresses()
     assert dialled[3:] == [right]
     monkeypatch.undo()
     await nodes.stop()

@@ -184,7 +184,9 @@ async def test_a_server_that_is_too_old_does_not_join_and_the_caller_hears_why(
     error = await outcome(leader.set_configuration([nodes.member(old)], 15.0))
     assert isinstance(error, ConfigurationAbandoned)
     assert error.server == "d"
-    assert error.reason == "its machine can version 1, the cluster needs 2: upgrade it"
+    assert (
+        error.reason == "its state machine supports version 1, but the cluster needs 2: upgrade it"
+    )
     assert set(leader.context.server.configuration.ids) == {"a", "b"}
     assert old.replica.last_applied == 0
     upgraded = await replaced(nodes, old, Ledger2())
@@ -199,7 +201,10 @@ async def test_a_server_that_dropped_the_version_in_force_does_not_join(nodes: N
     late = nodes.start("d", Ledger3(), options=OPTIONS)
     error = await outcome(leader.set_configuration([nodes.member(late)], 15.0))
     assert isinstance(error, ConfigurationAbandoned)
-    assert "its machine can version 2 to 3, the cluster needs 1: start an older" in error.reason
+    assert (
+        "its state machine supports version 2 to 3, but the cluster needs 1: start an older"
+        in error.reason
+    )
 
 
 @pytest_twisted.ensureDeferred
@@ -258,7 +263,7 @@ async def test_who_joins_while_a_switch_is_not_committed_must_be_able_to_it(node
     await until(lambda: leader.context.server.log.last_index > last)
     assert leader.replica.versions.active == 1
     old = Handshake(1, leader.identity.cluster_id, "d", "i-d")
-    assert "can version 1, the cluster needs 2" in str(leader.members.check_handshake(old))
+    assert "supports version 1, but the cluster needs 2" in str(leader.members.check_handshake(old))
     assert leader.members.check_handshake(evolve(old, versions=(1, 2))) is None
     voter = evolve(old, server_id="b", incarnation=started[1].identity.incarnation)
     assert leader.members.check_handshake(voter) is None
@@ -333,7 +338,7 @@ async def test_a_backup_that_a_member_could_not_read_is_not_restored(
             await started[1].transfer_leadership("a")
         error = await outcome((await others.leader()).restore(path))
         assert isinstance(error, BadBackup)
-        assert "version 2 of the machine, b can read 1 to 1" in str(error)
+        assert "version 2 of the state machine, but b can read 1 to 1" in str(error)
         assert not any(node.failure for node in started)
     finally:
         await others.stop()

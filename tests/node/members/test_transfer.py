@@ -53,7 +53,7 @@ async def test_a_transfer_that_is_given_up_fails_when_it_is(nodes: Nodes) -> Non
     leader.network.send = lossy
     error = await outcome(leader.transfer_leadership(transfer_target.id, LONG_SECONDS))
     assert isinstance(error, Timeout)
-    assert "leads on" in str(error)
+    assert "remains the leader" in str(error)
     assert leader.leader() == leader.id
     await leader.write(["set", "k", 1])
 

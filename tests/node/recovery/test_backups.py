@@ -280,7 +280,7 @@ async def test_a_backup_that_nobody_reads_is_given_up(
         await node.backups.chunk("none", 0)
     name, _ = await node.backups.begin(3.0)
     assert await node.backups.chunk(name, 0)
-    with pytest.raises(NotFound, match="begin anew"):
+    with pytest.raises(NotFound, match="start the backup again"):
         await node.backups.chunk(name, 2)
     assert await node.backups.chunk(name, 1) == b""
     monkeypatch.setattr(backups, "IDLE_SECONDS", 0.01)

@@ -263,7 +263,7 @@ async def test_what_cannot_be_skipped_is_refused_with_the_reason(nodes: Nodes) -
         assert isinstance(error, (Refused, NotFound)), error
         return str(error)
 
-    assert "is no command but of kind" in await refused(1)
+    assert "is not a command but of kind" in await refused(1)
     assert "is not committed" in await refused(poison + 1000)
     assert isinstance(await outcome(leader.skip(0)), BadCommand)
     assert leader.turn.log.encoding.skips.named == {}
@@ -277,7 +277,7 @@ async def test_what_cannot_be_skipped_is_refused_with_the_reason(nodes: Nodes) -
     await fleet.stop()
     await fleet.start(Mended, hold=True)
     leader = await nodes.leader()
-    assert "a machine could apply it" in await refused(poison)
+    assert "it was applied successfully" in await refused(poison)
     await fleet.stop()
 
 

@@ -580,6 +580,6 @@ def test_a_leader_with_a_full_disk_passes_over_a_voter_that_does_not_take_over()
     )
     leader.storage.full = True
     while len(asked) < 2:
-        watch.follow()
+        watch.update()
         world.run(0.5)
     assert set(asked) == {each.id for each in others(wire, leader)}
