@@ -61,7 +61,7 @@ class Application:
     """Writes numbers, each once; sometimes it dies, and goes on with what it had saved."""
 
     def __init__(self, name: int, storm: Storm) -> None:
-        self.name, self.storm, self.chance = name, storm, storm.rng
+        self.name, self.storm, self.chance = name, storm, storm.chance
         self.life = Life()
         self.outcomes: dict[int, list[Outcome]] = {}
         self.next_tag = name * 1_000_000

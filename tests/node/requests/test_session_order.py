@@ -88,7 +88,7 @@ class Leader:
             assert set(sent.numbers) <= covered
 
     def covered(self) -> set[int]:
-        session = self.sequences.sessions.get(SESSION)
+        session = self.sequences.pending_sessions.get(SESSION)
         pending = session.pending if session is not None else {}
         return {
             n
@@ -176,7 +176,7 @@ class Leader:
                 ):
                     # Definite: nothing of this copy is in the log.
                     assert sent.tag not in {tag for _, _, tag in self.log}
-        session = self.sequences.sessions.get(SESSION)
+        session = self.sequences.pending_sessions.get(SESSION)
         if session is not None:
             assert session.pending or session.early
             assert len(session.early) <= Bounds().early_batches
@@ -212,7 +212,7 @@ class Leader:
         self.turn(99)
         self.check()
         assert all(len(sent.answers) == 1 for sent in self.sent)
-        assert not self.sequences.sessions
+        assert not self.sequences.pending_sessions
         assert not self.sequences.early_bytes
 
 
