@@ -210,7 +210,7 @@ def outcomes_of(seed: int) -> Counter[str]:
     with node_seeds, (storm := Storm(seed)).cluster:
         for _ in range(BLOWS):
             for application in storm.applications:
-                if storm.rng.random() < 0.5:
+                if storm.chance.random() < 0.5:
                     application.act()
             storm.blow()
         storm.end()

@@ -92,7 +92,7 @@ async def test_emptied_first_members_found_no_second_cluster_beside_the_living_o
     await until(lambda: removed.context.server.standing is not Standing.FREE)
     assert has_no_say(removed)
     assert has_no_say(wiped)
-    assert "without it" in str(wiped.status()["leaderless_reason"])
+    assert "without this data directory" in str(wiped.status()["leaderless_reason"])
     assert {removed.context.server.role, wiped.context.server.role} == {Role.FOLLOWER}
     await nodes.stop()
 
