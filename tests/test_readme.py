@@ -59,7 +59,7 @@ def test_the_readme_leads_to_every_page() -> None:
 
 
 def test_every_rule_that_the_code_cites_is_on_the_page_of_rules() -> None:
-    page = (ROOT / "docs" / "reference" / "rules.md").read_text("utf-8")
+    page = (ROOT / "docs" / "internals" / "rules.md").read_text("utf-8")
     stated = set(re.findall(r"^\| ([A-Z]\d+) \|", page, re.MULTILINE))
     package = Path(raft.__file__).parent
     cited = {

@@ -21,7 +21,7 @@ from raft.transport.peer import incoming, outgoing
 from raft.transport.peer.network import PeerLimits
 
 HERE = Path(__file__).parent
-PAGE = HERE.parents[1] / "docs" / "reference" / "wire.md"
+PAGE = HERE.parents[1] / "docs" / "internals" / "wire.md"
 GOLDEN = HERE / "golden_boxes.txt"
 APPEND = m.AppendEntries(3, 7, 2, m.Entries(8), 6, 41)
 IDENTITY = Identity("cluster", "a", "i-a", "tcp:10.0.0.1:7000")

@@ -1,6 +1,6 @@
 """A stock `twisted.protocols.amp.AMP` talks to a node, in every role.
 
-The commands are declared here again, as `docs/reference/wire.md` says, and nothing of the
+The commands are declared here again, as `docs/internals/wire.md` says, and nothing of the
 library's own codec is used on the stock side.
 """
 
