@@ -164,6 +164,8 @@ def logged_errors() -> Iterator[LoggedErrors]:
         yield seen
         # A Deferred in a cycle reports its failure only when it is collected.
         gc.collect()
+        # What has survived, such as caches and imports, would slow every later collection.
+        gc.freeze()
     finally:
         globalLogPublisher.removeObserver(observe)
     texts = "\n".join(failure.getTraceback() for failure in seen)

@@ -23,30 +23,7 @@ from raft.codec import (
     is_deeper,
 )
 from raft.errors import BadCommand, CommandTooLarge
-
-SCALARS = (
-    st.none()
-    | st.booleans()
-    | st.integers(-(2**63), 2**64 - 1)
-    | st.floats(allow_nan=False)
-    | st.text(st.characters(exclude_categories=["Cs"]))
-    | st.binary()
-)
-VALUES = st.recursive(
-    SCALARS,
-    lambda inner: (
-        st.lists(inner, max_size=5)
-        | st.dictionaries(st.text(st.characters(exclude_categories=["Cs"])), inner, max_size=5)
-    ),
-    max_leaves=20,
-)
-
-
-def nested(depth: int, inside: object = 1) -> object:
-    """Return `inside` in `depth` lists."""
-    for _ in range(depth):
-        inside = [inside]
-    return inside
+from tests.payloads import VALUES, nested
 
 
 def depth_of(value: object) -> int:

@@ -15,7 +15,7 @@ from raft import errors
 from raft.formats.records import BadRecord
 from raft.testing import MachineFault
 from tests.replica import odd_outcomes as odd
-from tests.transport.test_arguments import EVERY_ERROR
+from tests.transport.every_error import EVERY_ERROR
 
 EXAMPLES = [
     *EVERY_ERROR,

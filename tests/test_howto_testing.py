@@ -49,7 +49,9 @@ def broken(diff: str, directory: Path) -> Any:
 
 
 def test_the_guide_shows_the_examples_as_they_are() -> None:
-    blocks = re.findall(r"```python\n(.*?)```", GUIDE.partition("## Test a whole cluster")[0], re.DOTALL)
+    blocks = re.findall(
+        r"```python\n(.*?)```", GUIDE.partition("## Test a whole cluster")[0], re.DOTALL
+    )
     assert len(blocks) == 4
     for block in blocks[:2]:
         assert block in LOCKERS or block in TESTS

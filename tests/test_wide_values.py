@@ -3,27 +3,23 @@
 from __future__ import annotations
 
 import gc
-import random
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raft import codec, scanning
-from raft.codec import DECODE_ERRORS, DEPTH_LIMIT, PLAIN, Codec, is_deeper, is_wide
+from raft.codec import DEPTH_LIMIT, PLAIN, Codec, is_deeper, is_wide
 from raft.errors import BadCommand
 from raft.formats import records
 from raft.machines.echo import Echo
 from raft.replica import Replica
 from raft.replica.outcomes import Outcomes
-from tests.test_codec import VALUES, nested
-
-encode = msgspec.msgpack.encode
+from tests.payloads import VALUES, damaged_payloads, encode, nested, outcome
 
 WIDE = {
     "table": [[1] * 100] * 1000,
@@ -94,25 +90,6 @@ def test_the_depth_of_the_last_value_counts(
     assert PLAIN.decode(encode(value)) == value
     with pytest.raises(BadCommand, match="nest deeper"):
         PLAIN.check(encode([value]))
-
-
-def outcome(decode: Callable[[bytes], object], payload: bytes) -> bytes | None:
-    try:
-        return encode(decode(payload))
-    except DECODE_ERRORS:
-        return None
-
-
-def damaged_payloads(seed: int) -> Iterator[bytes]:
-    """Yield short payloads of every form, most of them with a changed byte or another length."""
-    rng = random.Random(seed)
-    value = [{n % 7: [n, {"k": "é" * n, (n,): 0.5}], "x": [[]] * n} for n in range(0, 20, 3)]
-    for _ in range(300):
-        payload = bytearray(encode(value))
-        for _ in range(rng.randrange(3)):
-            at = rng.randrange(len(payload))
-            payload[at : at + rng.choice([0, 1, 1, 1, 1, 999])] = rng.randbytes(1)
-        yield bytes(payload)
 
 
 @pytest.mark.parametrize("run_bytes", [1, 7, 50])

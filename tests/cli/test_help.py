@@ -16,6 +16,7 @@ import pytest
 
 from raft.cli import main
 from raft.cli.examples import EXAMPLES
+from tests.cli.parsing import parse
 
 COMMON = "--config --endpoint --timeout --json --context --certificate --key --token-file".split()
 WITHOUT_A_CLUSTER = (
@@ -29,18 +30,6 @@ def commands(group: Any = main.raft, path: tuple[str, ...] = ()) -> Iterator[tup
         yield (*path, name), command
         if isinstance(command, click.Group):
             yield from commands(command, (*path, name))
-
-
-def parse(words: list[str]) -> None:
-    """Read a command line without running it; files that it names need not be there."""
-    command: Any = main.raft
-    while isinstance(command, click.Group):
-        command = command.get_command(None, words.pop(0))
-    try:
-        command.make_context("raft", words)
-    except click.UsageError as error:
-        if "does not exist" not in error.format_message():
-            raise
 
 
 @pytest.mark.parametrize("line", EXAMPLES)

@@ -9,11 +9,9 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import wraps
 from pathlib import Path
 from typing import Any
 
-import attrs
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
@@ -26,6 +24,8 @@ from raft.codec import Codec
 from raft.coordination import CoordinationMachine
 from raft.testing.processes import ProcessCluster
 from tests.contract.callers import interrupted_at, until
+from tests.contract.seats import Seat, in_thread
+from tests.contract.seats import three as three
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
 
@@ -47,11 +47,6 @@ class Waited:
         return call
 
 
-def in_thread(test: Any) -> Any:
-    """Run a test that blocks beside the reactor."""
-    return wraps(test)(lambda **fixtures: deferToThread(test, **fixtures))
-
-
 @pytest.fixture(params=[RaftClient, AsyncClient, BlockingClient], ids=lambda kind: kind.__name__)
 def connect(request: pytest.FixtureRequest) -> Iterator[Any]:
     made: list[Waited] = []
@@ -63,23 +58,6 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Any]:
     yield make
     for client in made:
         pytest_twisted.blockon(deferToThread(client.close))
-
-
-@pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
-    cluster = ProcessCluster(tmp_path_factory.mktemp("three"))
-    try:
-        cluster.start_processes()
-        with BlockingClient(cluster.addresses) as client:
-            client.read(["count"], 60)
-        yield cluster
-    finally:
-        cluster.destroy()
-
-
-@attrs.frozen
-class Seat:
-    row: int
 
 
 @in_thread

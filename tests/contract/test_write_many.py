@@ -18,7 +18,7 @@ from raft.aio import AsyncClient, AsyncNode
 from raft.blocking import BlockingClient
 from raft.codec import COMMAND_LIMIT_BYTES, Codec
 from raft.testing.processes import ProcessCluster
-from tests.contract.test_clients import Seat, in_thread, three  # noqa: F401
+from tests.contract.seats import Seat, in_thread, three  # noqa: F401
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
 

@@ -8,7 +8,7 @@ import pytest
 
 from raft import errors
 from raft.testing.cluster.world import Outcome
-from tests.coordination.test_timers import Leader
+from tests.coordination.ticking import Leader
 
 
 @pytest.mark.parametrize("branch", ["then", "otherwise"])

@@ -25,7 +25,7 @@ from raft.replica import Replica
 from raft.replica.machine import CommandContext
 from tests.coordination.audit import Audit, rows_of
 from tests.coordination.drill import drill
-from tests.coordination.test_timers import DAY, Leader
+from tests.coordination.ticking import DAY, Leader
 
 WIDE = [[]] * 200_000
 

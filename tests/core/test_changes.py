@@ -17,6 +17,7 @@ from raft.core.configuration import Configuration
 from raft.core.events import Event, Propose, Read, TransferLeadership
 from raft.core.outputs import Configured, Outputs, Role
 from raft.core.server import Server
+from tests.core.change_steps import change, ready, settle
 from tests.core.cluster import (
     ENTRY_BYTES,
     HEARTBEAT,
@@ -26,7 +27,6 @@ from tests.core.cluster import (
     configuration,
     newcomer,
 )
-from tests.core.test_membership import change, ready, settle
 
 IDS = "abcde"
 PATIENCE = 1.0

@@ -42,6 +42,7 @@ from raft.core.outputs import (
 )
 from raft.core.progress import Pace
 from raft.core.server import Options, Server
+from tests.core.change_steps import answer, change, ready, settle
 from tests.core.cluster import (
     HEARTBEAT,
     TIMEOUT,
@@ -59,41 +60,9 @@ from tests.core.cluster import (
     step,
     time_out,
 )
-from tests.core.test_ordinary import settled as settled_leader
+from tests.core.steady_state import settled as settled_leader
 
 PATIENCE = 30.0
-
-
-def change(server: Server, voters: str, learners: str = "", **keywords: object) -> Outputs:
-    """Ask `server` to make those the members."""
-    members = configuration(voters, learners).members
-    return step(server, ChangeConfiguration(7, members, **keywords))
-
-
-def answer(server: Server, peer: str, match: int | None = None) -> Outputs:
-    """Let `peer` say that it holds everything, or that much."""
-    last = server.log.last_index if match is None else match
-    sequence = server.state.sequence
-    return hear(server, peer, AppendEntriesResult(server.current_term, True, last, sequence, last))
-
-
-def ready(id: str = "a", members: Configuration | None = None, **keywords: object) -> Server:
-    """Return a leader of term 2 with all its log, [1, 2], committed and on every peer."""
-    server = leader(id, members=members or configuration(), **keywords)
-    for peer in server.peers:
-        answer(server, peer)
-    return server
-
-
-def settle(server: Server, *silent: str) -> list[Configuration]:
-    """Let all but the `silent` save and answer until nothing is new; return what was appended."""
-    begin = server.log.configuration_index
-    for _ in range(12):
-        save(server)
-        for peer in list(getattr(server.state, "progress", {})):
-            if server.role is Role.LEADER and peer in server.state.progress and peer not in silent:
-                answer(server, peer)
-    return [each for index, each in server.log.configurations if index > begin]
 
 
 def wait(server: Server, seconds: float, *silent: str, busy: bool = False) -> list[object]:

@@ -16,24 +16,11 @@ from raft.core.events import (
     TransferLeadership,
     Unreachable,
 )
-from raft.core.messages import AppendEntries, AppendEntriesResult, Entries, Run
+from raft.core.messages import AppendEntries, Entries, Run
 from raft.core.replication import IDLE_HEARTBEATS
-from tests.core.cluster import append, build, hear, leader, stepped
+from tests.core.cluster import append, build, hear, stepped
+from tests.core.steady_state import answer, settled
 from tests.simulators import twin
-
-
-def answer(server, **changes):
-    last = server.log.last_index
-    found = AppendEntriesResult(server.current_term, True, last, server.state.sequence, last)
-    return evolve(found, **changes)
-
-
-def settled():
-    """Return a leader of three whose log is committed, and known to be on all of them."""
-    server = leader()
-    for peer in "bc":
-        hear(server, peer, answer(server))
-    return server
 
 
 def following():

@@ -34,7 +34,7 @@ from tests.core.cluster import (
     save,
     step,
 )
-from tests.core.test_replication import no, pace, propose, replicating, yes
+from tests.core.replicating import no, pace, propose, replicating, yes
 
 SEEDS = 30
 STEPS = 120

@@ -31,7 +31,6 @@ from raft.core.outputs import (
     StartSnapshot,
 )
 from raft.core.progress import Pace
-from raft.core.server import Server
 from raft.errors import InvariantViolated
 from tests.core.cluster import (
     ENTRY_BYTES,
@@ -51,59 +50,15 @@ from tests.core.cluster import (
     save,
     step,
 )
+from tests.core.replicating import no, pace, propose, replicating, yes
 
 NO_OP_BYTES = 64
-
-
-def yes(
-    server: Server, match: int, received: int | None = None, sequence: int | None = None
-) -> AppendEntriesResult:
-    """Return a follower's success, by default to the leader's last message."""
-    return AppendEntriesResult(
-        server.current_term,
-        True,
-        match,
-        server.state.sequence if sequence is None else sequence,
-        match if received is None else received,
-        promise_seconds=TIMEOUT,
-    )
-
-
-def no(
-    server: Server, asked: int, last: int, hint: tuple[int, int], sequence: int | None = None
-) -> AppendEntriesResult:
-    """Return a follower's refusal of the entry `asked`."""
-    return AppendEntriesResult(
-        server.current_term,
-        False,
-        asked,
-        server.state.sequence if sequence is None else sequence,
-        last,
-        *hint,
-        TIMEOUT,
-    )
-
-
-def propose(server: Server, count: int = 1, request: int = 1) -> Outputs:
-    return step(server, Propose(request, count, count * ENTRY_BYTES))
-
-
-def replicating(**keywords: object) -> Server:
-    """Return a leader of term 2 whose followers have its whole log, [1, 2]."""
-    server = leader("a", **keywords)
-    for peer in server.peers:
-        hear(server, peer, yes(server, 2))
-    return server
 
 
 def spans(outputs: Outputs, receiver: str = "b") -> list[tuple[int, int]]:
     """Return the ranges of entries that are sent to `receiver`."""
     sent = only(outputs, AppendEntries, receiver)
     return [(each.entries.start, each.entries.end) for each in sent]
-
-
-def pace(server: Server, peer: str = "b") -> Pace:
-    return server.state.progress[peer].pace
 
 
 # L1: what a follower acknowledges.

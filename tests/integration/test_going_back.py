@@ -13,11 +13,10 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from raft.testing.processes import twistd
-from tests.integration.test_releases import MACHINES, restarted, unpacked
+from tests.integration.releases import FORMER_COMMIT, MACHINES, restarted, unpacked
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(240)]
 
-COMMIT = "3c1410d"
 FORMER_CLASS = """
 import enum
 from attrs import Factory, define, frozen
@@ -72,7 +71,7 @@ async def test_all_nodes_are_upgraded_restarted_and_taken_back(
 ):
     first, command, query, numbers = WORK[machine]
     (tmp_path / "release").mkdir()
-    former = [*unpacked(COMMIT, tmp_path / "release"), *twistd()]
+    former = [*unpacked(FORMER_COMMIT, tmp_path / "release"), *twistd()]
     cluster = make_cluster(machine=machine, settings={"snapshot_entries": 300})
     files = {id: node.config_path.read_text() for id, node in cluster.nodes.items()}
 

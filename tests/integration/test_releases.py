@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
-import subprocess
 import sys
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -16,72 +14,20 @@ import pytest_twisted
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.utils import getProcessOutput
-from twisted.protocols.policies import WrappingFactory
 
 from raft.client import RaftClient
 from raft.coordination import Coordination
 from raft.errors import BadConfiguration
-from raft.testing.processes import NodeProcess, ProcessCluster, twistd
+from raft.testing.processes import ProcessCluster, twistd
+from tests.integration.releases import MACHINES, restarted, unpacked
+from tests.integration.releases import release as release
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]
 
-COMMIT = "297b231"
-"""The first release."""
 COORDINATION_COMMIT = "f571513"
 """The release with version 1 of the coordination machine."""
 COMPARED_SECONDS = 2.5
 """In that time all servers that can have compared their digests."""
-
-
-def unpacked(commit: str, directory: Path) -> list[str]:
-    """Return the words that run a command with the release of `commit`."""
-    checkout = os.environ.get("RAFT_CHECKOUT", Path(__file__).parents[2])
-    archive = subprocess.run(
-        ["git", "-C", checkout, "archive", commit, "raft", "twisted"], capture_output=True
-    )
-    if archive.returncode:
-        pytest.skip(f"needs git, and the commit {commit}: {archive.stderr.decode()[:200]}")
-    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
-    return ["env", f"PYTHONPATH={directory}"]
-
-
-@pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
-    """Return the command that runs `twistd` with the first release."""
-    if not hasattr(WrappingFactory, "__class_getitem__"):
-        pytest.skip("the first release does not run with this old Twisted")
-    return [*unpacked(COMMIT, tmp_path_factory.mktemp("release")), *twistd()]
-
-
-async def restarted(cluster: ProcessCluster, node: NodeProcess, program: list[str]) -> None:
-    async def ended() -> bool:
-        return not node.running
-
-    async def follows() -> bool:
-        status = (await cluster.statuses([node.id]))[node.id]
-        return bool(status and status["leader"] and status["last_applied"])
-
-    node.signal(signal.SIGTERM)
-    await cluster.until(ended, 15.0, f"{node.id} does not end", [node])
-    node.program = program
-    node.start()
-    await cluster.until(follows, 20.0, f"{node.id} does not follow", [node])
-
-
-MACHINES: dict[str, tuple[list[Any], Callable[[int], Any], Any, Callable[[Any], Any]]] = {
-    "kv": (
-        ["set", "numbers", []],
-        lambda number: ["append", "numbers", number],
-        ["get", "numbers"],
-        lambda found: found,
-    ),
-    "sqlite": (
-        ["execute", "CREATE TABLE t (a INTEGER)"],
-        lambda number: ["execute", "INSERT INTO t VALUES (?) RETURNING a", [number]],
-        ["query", "SELECT a FROM t ORDER BY rowid"],
-        lambda found: [row[0] for row in found["rows"]],
-    ),
-}
 
 
 @pytest.mark.parametrize("machine", MACHINES)

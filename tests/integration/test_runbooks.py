@@ -19,8 +19,7 @@ from attrs import Factory, define
 
 from raft.release import VERSION
 from tests.integration.hosts import COMMAND_SECONDS, PYTHON, Host, NoNamespaces, Site
-from tests.integration.test_going_back import COMMIT
-from tests.integration.test_releases import unpacked
+from tests.integration.releases import FORMER_COMMIT, unpacked
 from tests.transcripts import LOOKS, Directive, commands, fits, steps
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -328,7 +327,7 @@ def test_a_cluster_is_upgraded_taken_back_and_upgraded_for_good(
     former.mkdir()
     # A checkout without the package stands for the one under test.
     present.mkdir()
-    as_former = shlex.join(unpacked(COMMIT, former))
+    as_former = shlex.join(unpacked(FORMER_COMMIT, former))
 
     def install(checkout: Path, key: str, release: str) -> None:
         before = f"cd {shlex.quote(str(checkout))}\n"

@@ -22,7 +22,7 @@ from raft.coordination import Coordination
 from raft.tap import make_node
 from raft.testing.processes import ProcessCluster, twistd
 from tests.integration.busy_machines import Slow
-from tests.integration.test_releases import COMMIT, unpacked
+from tests.integration.releases import COMMIT, unpacked
 from tests.node.running import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(120)]

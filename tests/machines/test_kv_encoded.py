@@ -20,7 +20,7 @@ from raft.machines.encoded import comparing, normalizing
 from raft.machines.kv import KeyValueStore
 from raft.replica import Replica
 from raft.scanning import finish
-from tests.test_wide_values import damaged_payloads, outcome
+from tests.payloads import damaged_payloads, outcome
 
 encode = msgspec.msgpack.encode
 

@@ -11,7 +11,7 @@ from raft.machines import kv
 from raft.machines.kv import KeyValueStore
 from raft.machines.pages import KEY_OVERHEAD_BYTES
 from raft.replica.restoration import Piece
-from tests.replica.test_restoration import ID, Log, end_of, kv_backup
+from tests.replica.restoring import ID, Log, end_of, kv_backup
 
 LONG = "x" * 2000
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -11,49 +10,19 @@ from typing import Any
 import pytest
 
 from raft.codec import PLAIN
-from raft.errors import CommandError
-from raft.formats.records import Kind, encode, encode_commands, encode_version
+from raft.formats.records import encode_commands
 from tests.machines.sqlite_node import TIME_US, Node, outcome
+from tests.machines.sqlite_versions import FAMILY, many, run, switch
+from tests.machines.sqlite_versions import node as node
 
 LARGEST = 2**63 - 1
 OFF = "PRAGMA foreign_keys = OFF"
-FAMILY = [
-    'CREATE TABLE "Ärzte" (id INTEGER PRIMARY KEY, name)',
-    'CREATE TABLE visit (doctor REFERENCES "ÄRZTE" ON DELETE CASCADE)',
-    """INSERT INTO "Ärzte" VALUES (1, 'Ada'), (2, 'Bo')""",
-    "INSERT INTO visit VALUES (1), (2)",
-]
 REBUILD = [
     "CREATE TABLE fresh (id INTEGER PRIMARY KEY, name TEXT NOT NULL)",
     'INSERT INTO fresh SELECT * FROM "Ärzte"',
     "/* now */ drop table if exists main.[ÄRZTE];",
     'ALTER TABLE fresh RENAME TO "Ärzte"',
 ]
-
-
-def switch(node: Node, version: int) -> None:
-    index = node.replica.last_applied + 1
-    node.apply(encode(index, 1, TIME_US, Kind.VERSION, encode_version(version)), 1)
-
-
-def many(*statements: str) -> Any:
-    return ["many", [[each] for each in statements]]
-
-
-def run(node: Node, *statements: str) -> Any:
-    """Return the rows of each statement, or the text of the refusal."""
-    (found,) = node.command(many(*statements))
-    results: Any = found
-    return found.detail if isinstance(found, CommandError) else [each["rows"] for each in results]
-
-
-@pytest.fixture
-def node(tmp_path: Path) -> Iterator[Node]:
-    node = Node(tmp_path / "db")
-    switch(node, 4)
-    run(node, *FAMILY)
-    yield node
-    node.replica.close()
 
 
 def test_a_rebuild_keeps_the_rows_and_the_commands_around_it_have_foreign_keys(node: Node) -> None:

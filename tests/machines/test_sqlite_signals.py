@@ -15,7 +15,7 @@ import pytest
 from raft.errors import StateMachineFailed
 from raft.machines.sqlite.statements import run
 from tests.machines.sqlite_node import Node
-from tests.machines.test_sqlite_migrations import switch
+from tests.machines.sqlite_versions import switch
 
 NUMBERS = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c LIMIT {})"
 

@@ -45,7 +45,7 @@ STORAGE_TESTS = (
     f"--deselect={UNHURRIED}",
     *("tests/storage/test_contract.py", "tests/storage/test_directory.py"),
     *("tests/storage/test_faults.py", "tests/storage/test_formats.py"),
-    *("tests/storage/test_ledger.py", "tests/storage/test_starts.py"),
+    *("tests/storage/test_segment_index.py", "tests/storage/test_starts.py"),
     *("tests/storage/test_survey.py", "tests/storage/test_machine.py"),
     *("tests/storage/test_segments.py", "tests/storage/test_reading.py"),
     *("tests/storage/test_writer.py", "tests/storage/test_recovery.py"),

@@ -74,7 +74,7 @@ SENTINELS = (
         "raft.transport.client.protocol",
         "if asked.writes and self.rests and",
         "if asked.changes and self.rests and",
-        "tests/transport/test_question_times.py::test_a_full_table_of_sessions_does_not_stop_plain_writes",
+        "tests/transport/test_request_times.py::test_a_full_table_of_sessions_does_not_stop_plain_writes",
     ),
     Sentinel(
         "an older term's entry commits by counting",
@@ -818,7 +818,7 @@ SENTINELS = (
         "raft.storage.wal.index",
         "        while self._firsts and self._firsts[-1] >= start:",
         "        while False:",
-        "tests/storage/test_ledger.py::test_an_entry_that_replaces_another_is_read_from_its_own_place",
+        "tests/storage/test_segment_index.py::test_an_entry_that_replaces_another_is_read_from_its_own_place",
     ),
     Sentinel(
         "the checker says OK when its budget is spent",

@@ -15,7 +15,7 @@ from tests.mutants.mutation import answers, bench, tell
 from tests.mutants.sentinels import SENTINELS
 from tests.mutants.watches import WATCHERS, watches
 from tests.simulation.broken_promises import BROKEN
-from tests.simulation.test_monitors import ONCE, RULES
+from tests.simulation.monitor_rules import ONCE, RULES
 
 ROOMS = sorted({each.room for each in SENTINELS})
 SPEAKS = "tests/simulation/test_monitors.py::test_"

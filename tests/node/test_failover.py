@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 
 from raft.core.options import Options
 from raft.testing import InProcessCluster
-from tests.node.test_health import block_dials
+from tests.node.firewall import block_dials
 
 SET = ["set", "key", 1]
 

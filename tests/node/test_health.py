@@ -18,8 +18,8 @@ from raft import RaftClient
 from raft.errors import RaftError
 from raft.machines.kv import KeyValueStore
 from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.hosts import SimulatedHost
-from tests.node.test_verified_state import Deployment
+from tests.node.deployment import Deployment
+from tests.node.firewall import block_dials
 
 SLOW_SECONDS = 4.0
 """Longer than the request timeout."""
@@ -207,16 +207,6 @@ def test_a_leader_that_cannot_serve_hands_over_unless_all_are_as_bad(condition):
         condition(cluster, leader)
         assert not writes(cluster, 20)
         assert cluster.leader == leader
-
-
-def block_dials(monkeypatch, is_blocked):
-    """Let a firewall refuse the dials for which `is_blocked(host, port)` is true."""
-    connect = SimulatedHost.connectTCP
-
-    def filtered(host, name, port, *rest, **more):
-        connect(host, name, 1 if is_blocked(host, port) else port, *rest, **more)
-
-    monkeypatch.setattr(SimulatedHost, "connectTCP", filtered)
 
 
 def test_a_firewall_between_the_nodes_is_no_outage(monkeypatch):

@@ -9,42 +9,16 @@ from pathlib import Path
 
 import pytest
 from attrs import Factory, define, evolve, field, frozen, validators
-from zope.interface import implementer
 
-from raft import IStateMachine
 from raft.errors import BadBackup, BadConfiguration, Diverged
 from raft.formats.checkpoint import Checkpoint
 from raft.machines.coordination import CoordinationMachine
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.bounds import Bounds
 from raft.node.health import row_checks
-from raft.objects import Replicated, Table, command, query
+from raft.objects import Table, command
 from raft.storage.directory.checkpoint import decode_checkpoint, encode_checkpoint
-from raft.testing import InProcessCluster
-
-
-@frozen
-class Sale:
-    price: int
-
-
-@define
-class Till(Replicated):
-    total: int = 0
-    sales: Table[int, Sale] = Factory(Table)
-
-    @command
-    def sell(self, price: int) -> None:
-        self.total += price
-        self.sales[len(self.sales)] = Sale(price)
-
-    @command
-    def reset(self) -> None:
-        self.total = 0
-
-    @query
-    def takings(self) -> int:
-        return self.total
+from tests.node.deployment import SELL, Adder, Deployment, Till
 
 
 @define
@@ -64,65 +38,8 @@ class StrictTill(Till):
     sales: Table[int, SmallSale] = Factory(Table)
 
 
-@implementer(IStateMachine)
-class Adder:
-    step, total = 1, 0
-
-    def apply(self, command, context):
-        self.total += self.step
-        return self.total
-
-    def query(self, query):
-        return self.total
-
-    def snapshot(self):
-        return [b"%d" % self.total]
-
-    def restore(self, chunks):
-        self.total = int(b"".join(chunks))
-
-
 class Doubler(Adder):
     step = 2
-
-
-class Deployment(InProcessCluster):
-    """A cluster whose nodes can be restarted with other code."""
-
-    def __init__(self, code, **options):
-        self.code = code
-        super().__init__(lambda: self.code(), **options)
-        self.caller = self.client(timeout_seconds=20)
-
-    def install(self, id, code=None, hold=False):
-        if id in self.nodes:
-            self.crash(id)
-        self.code, self._settings["hold"] = code or self.code, hold
-        self.restart(id)
-
-    def write(self, command):
-        result = self.run(self.caller.write(command))
-        self.advance(1.5)
-        return result
-
-    def read(self, query):
-        return self.run(self.caller.read(query))
-
-    @property
-    def follower(self):
-        return next(id for id in sorted(self.nodes) if id != self.leader)
-
-    def directory(self, id):
-        return Path(self._path, id)
-
-    def problems(self):
-        return [each["kind"] for each in self.nodes[self.leader].status()["problems"]]
-
-    def failures(self):
-        return {id: node.failure for id, node in self.nodes.items() if node.failure}
-
-
-SELL = ["sell", {"price": 250}]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 from attrs import define
 from zope.interface import implementer
@@ -18,39 +16,17 @@ from raft.node.requests.batches import Batch
 from raft.objects import Replicated, command
 from raft.replica.schemas import switch_payload
 from raft.storage.memory import MemoryStorage
-from tests.node.test_verified_state import SELL, Adder, Deployment, Till
-
-
-def skip_the_failure(cluster):
-    """Follow the manual once the nodes have stopped."""
-    cluster.until(lambda: len(cluster.failures()) >= 2)
-    (index,) = {re.search(r"raft skip (\d+)", str(it))[1] for it in cluster.failures().values()}
-    cluster.advance(1)
-    for hold in (True, False):
-        for id in sorted(cluster.nodes):
-            cluster.crash(id)
-        for id in ("n1", "n2", "n3"):
-            cluster.install(id, hold=hold)
-        cluster.advance(3)
-        if hold:
-            cluster.run(cluster.caller.skip(int(index)))
-            cluster.advance(1)
-    cluster.advance(10)
-    assert not cluster.failures()
-
-
-def roll_out(cluster, code):
-    for id in sorted(cluster.nodes):
-        cluster.install(id, code)
-        cluster.advance(2)
-
-
-@implementer(raft.IVersionedStateMachine)
-class Second(Adder):
-    version, active_version = 2, 1
-
-    def switch(self, version):
-        self.total += 100
+from tests.node.deployment import (
+    SELL,
+    Adder,
+    Deployment,
+    LargerTill,
+    Second,
+    Till,
+    backup_of,
+    roll_out,
+    skip_the_failure,
+)
 
 
 class BadSecond(Second):
@@ -172,18 +148,6 @@ class Flags(Replicated):
     @command
     def flip(self) -> None:
         self.is_on = not self.is_on
-
-
-@define
-class LargerTill(Till):
-    extra: int = 0
-
-
-def backup_of(code, first_command, path):
-    with Deployment(code, nodes=1) as cluster:
-        cluster.write(first_command)
-        cluster.run(cluster.caller.backup(str(path / "backup")))
-    return str(path / "backup")
 
 
 @pytest.mark.parametrize("is_checked", [True, False], ids=["by the leader", "in an old log"])

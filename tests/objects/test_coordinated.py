@@ -2,28 +2,15 @@
 
 from __future__ import annotations
 
-from datetime import date
-
 import pytest
-from attrs import Factory, define, frozen
+from attrs import Factory, define
 
 from raft.errors import BadConfiguration, CommandError, CommandFailed, LeaseLost, LimitReached
-from raft.objects import Coordinated, DeferredProxy, Refusal, Replicated, Table, command, query
+from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
 from raft.objects import timers as timers_module
 from raft.testing import SimCluster, check_determinism
-from tests.node.test_verified_state import Deployment
-from tests.node.test_ways_out import roll_out, skip_the_failure
-
-
-@define
-class Taken(Refusal):
-    seat: str
-
-
-@frozen
-class Letter:
-    seat: str
-    day: date
+from tests.node.deployment import Deployment, roll_out, skip_the_failure
+from tests.objects.coordinated_hall import Hall, Taken
 
 
 @define
@@ -37,64 +24,6 @@ class PlainHall(Replicated):
     @query
     def holder(self, seat: str) -> str | None:
         return self.seats.get(seat)
-
-
-@define
-class Hall(Coordinated, version=2):
-    seats: Table[str, str] = Factory(Table)
-    late: Table[str, float] = Factory(Table)
-
-    @command
-    def reserve(self, seat: str, name: str, seconds: float = 600) -> None:
-        if self.active_version >= 2:
-            self.start_timer(seat, seconds, self.expire, seat, due=self.context.time + seconds)
-            if seat in self.seats:
-                self.enqueue("mail", "never sent")
-                raise Taken(seat)
-        self.seats[seat] = name
-
-    @command
-    def pay(self, seat: str) -> bool:
-        return self.cancel_timer(seat)
-
-    @command
-    def expire(self, seat: str, due: float) -> None:
-        name = self.seats.pop(seat)
-        self.late[seat] = self.context.time - due
-        self.enqueue("mail", Letter(seat, date(2030, 1, 2)))
-        if name == "refuses":
-            raise Taken(seat)
-        if name in ("fails", "stops"):
-            raise KeyError if name == "fails" else OSError("on every node")
-
-    @command
-    def rename(self, seat: str, name: str) -> None:
-        self.seats[seat] = name
-
-    @command
-    def flood(self, count: int) -> None:
-        self.seats["flood"] = ""
-        for number in range(count):
-            self.enqueue("mail", number)
-
-    @command
-    def try_to_reserve(self, seat: str) -> None:
-        try:
-            self.reserve(seat, "second", 1)
-        except Taken:
-            self.enqueue("mail", "sorry")
-
-    @command
-    def get(self, key: str) -> str:
-        return key
-
-    @query
-    def holder(self, seat: str) -> str | None:
-        return self.seats.get(seat)
-
-    @query
-    def lateness(self) -> list[float]:
-        return list(self.late.values())
 
 
 class RemoteHall(DeferredProxy, Hall):

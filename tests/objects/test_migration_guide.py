@@ -15,8 +15,7 @@ from msgspec import Meta
 from raft import IStateMachine
 from raft.errors import BadConfiguration
 from raft.objects import Replicated, Table, command, migration
-from tests.node.test_verified_state import Deployment
-from tests.node.test_ways_out import roll_out
+from tests.node.deployment import Deployment, roll_out
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples" / "migrations"

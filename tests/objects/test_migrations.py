@@ -8,8 +8,7 @@ from attrs import Factory, define, frozen
 from raft.errors import BadConfiguration, CommandError, Refused
 from raft.objects import Coordinated, Replicated, Table, command, migration, query
 from raft.testing import SimCluster
-from tests.node.test_verified_state import Deployment
-from tests.node.test_ways_out import roll_out, skip_the_failure
+from tests.node.deployment import Deployment, roll_out, skip_the_failure
 
 
 @frozen

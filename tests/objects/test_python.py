@@ -15,8 +15,8 @@ from raft.errors import BadCommand, BadConfiguration, CommandError
 from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy
 from raft.objects.values import BadValue
+from tests.objects.loading import load
 from tests.objects.shop import Direct
-from tests.objects.test_schema import load
 
 IMPORTS = """
 import dataclasses, functools, math, raft

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-import types
 from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -18,15 +15,9 @@ from raft.interfaces import IStateMachine
 from raft.objects import BlockingProxy, DeferredProxy
 from raft.testing import InProcessCluster
 from tests.node.running import Nodes
+from tests.objects.loading import load
 from tests.objects.shop import Direct
 
-IMPORTS = """
-import enum, uuid
-from datetime import datetime
-from typing import *
-from attrs import Factory, define, field, frozen
-from raft.objects import *
-"""
 FIRST = """
 class Tier(enum.Enum):
     BOX = 1
@@ -86,14 +77,6 @@ SECOND = (
 """
 )
 ADA = {"seat": "A1", "booking": {"name": "Ada"}}
-_numbers = count()
-
-
-def load(source: str) -> Any:
-    module = types.ModuleType(f"tests.objects.made{next(_numbers)}")
-    sys.modules[module.__name__] = module
-    exec(compile(IMPORTS + source, module.__name__, "exec", dont_inherit=True), vars(module))
-    return module
 
 
 def schema_of(source: str) -> bytes:

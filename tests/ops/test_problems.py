@@ -14,7 +14,7 @@ from raft.ops.chronicle import EVENT_SECONDS, MOST_EVENTS, SAMPLES, Chronicle
 from raft.ops.histogram import Histogram
 from raft.ops.problems import KINDS, problems, seen_from_outside, verdict
 from raft.transport.handshake import _left_behind
-from tests.cli.test_help import parse
+from tests.cli.parsing import parse
 from tests.ops.statuses import status_with
 
 

@@ -18,7 +18,7 @@ from raft.machines.kv import KeyValueStore
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.service import RaftService
 from raft.transport.ports import address_of
-from tests.compat.test_replay import data_of
+from tests.compat.stored_data import data_of
 from tests.node.running import Nodes, outcome, until
 from tests.replay.data import listing, replay, typed
 from tests.replay.machines import Tally, Till

@@ -16,7 +16,7 @@ from raft.formats.records import Kind, encode, encode_commands
 from raft.interfaces import Context, IStateMachine, Value
 from raft.replica import Replica
 from raft.replica.digest import BLOCK_ENTRIES, FORMAT, KEPT_BLOCKS, Digest, folded, stream_of
-from tests.replica.test_sessions_model import Disk, Shelf
+from tests.replica.shelf import Disk, Shelf
 
 
 @implementer(IStateMachine)

@@ -43,7 +43,7 @@ from raft.interfaces import Context, IStateMachine, Value
 from raft.machines.kv import KeyValueStore
 from raft.replica import Applied, Replica, Result
 from raft.replica.snapshot_format import GivenUp, Header, wrap
-from tests.replica.test_sessions_model import Disk, Shelf
+from tests.replica.shelf import Disk, Shelf
 
 GOLDEN_CONTENT = (
     "52414654534e415001003e00000085ab7265636f7264735f637263cea2809970ac6f7574636f6d65735f637263"

@@ -7,7 +7,6 @@ rules S2 and S3 what must become of each entry. A follower is fed the same log i
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
 from itertools import islice
 
 import attrs
@@ -17,10 +16,9 @@ from attrs import define, evolve, field
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
-from zope.interface import implementer
 
 from raft.codec import PLAIN
-from raft.errors import CommandError, StateMachineFailed
+from raft.errors import StateMachineFailed
 from raft.formats.records import (
     Kind,
     SessionLimits,
@@ -30,8 +28,9 @@ from raft.formats.records import (
     session_id,
     session_payloads,
 )
-from raft.interfaces import Context, IOnDiskStateMachine, IStateMachine, SnapshotMeta, Value
+from raft.interfaces import SnapshotMeta
 from raft.replica import Applied, Replica, Result
+from tests.replica.shelf import Disk, Effects, Shelf
 
 EXPIRED, STALE, DROPPED = "SESSION_EXPIRED", "STALE_SEQUENCE", "RESULT_DROPPED"
 LIMITS = (
@@ -40,90 +39,6 @@ LIMITS = (
     SessionLimits(5000, 6, 3, 5),
     None,
 )
-
-
-@implementer(IStateMachine)
-class Effects:
-    """Writes down each effect: [session, number]; the answer is how many there were."""
-
-    def __init__(self) -> None:
-        self.effects: list[Value] = []
-
-    def apply(self, command: Value, context: Context) -> Value:
-        assert isinstance(command, list)
-        self.effects.append(command)
-        count = len(self.effects)
-        if count % 5 == 4:
-            raise CommandError("refused", str(count))
-        return [count, b"x" * (count % 7) * 3]
-
-    def query(self, query: Value) -> Value:
-        return None
-
-    def snapshot(self) -> list[bytes]:
-        return [msgspec.msgpack.encode(self.effects)]
-
-    def restore(self, chunks: object) -> None:
-        self.effects = msgspec.msgpack.decode(b"".join(chunks))  # type: ignore[call-overload]
-
-
-@define
-class Disk:
-    """What outlives a process."""
-
-    effects: list[Value] = field(factory=list)
-    notes: dict[bytes, bytes] = field(factory=dict)
-    last_applied: int = 0
-    broken: bool = False
-    commits: int = 0
-
-
-@implementer(IOnDiskStateMachine)
-class Shelf(Effects):
-    """The same, with a disk: what is not committed is lost."""
-
-    def __init__(self, disk: Disk) -> None:
-        super().__init__()
-        self.disk = disk
-        self.inside = False
-        self.notes: dict[bytes, bytes] = {}
-
-    def open(self) -> list[tuple[bytes, bytes]]:
-        self.effects = list(self.disk.effects)
-        self.notes = dict(self.disk.notes)
-        # In no order that anybody is promised.
-        return list(reversed(self.notes.items()))
-
-    def begin(self) -> None:
-        assert not self.inside
-        self.inside = True
-
-    def apply(self, command: Value, context: Context) -> Value:
-        assert self.inside
-        return super().apply(command, context)
-
-    def restore(self, chunks: object) -> None:
-        assert self.inside
-        super().restore(chunks)
-        self.notes = {}
-
-    def commit(self, last_applied: int, notes: Mapping[bytes, bytes | None]) -> None:
-        assert self.inside
-        self.inside = False
-        if self.disk.broken:
-            raise OSError(5, "the computer has lost power")
-        for key, value in notes.items():
-            if value is None:
-                # Only what is there is removed: the replica knows what it has stored.
-                del self.notes[key]
-            else:
-                self.notes[key] = value
-        self.disk.effects, self.disk.notes = list(self.effects), dict(self.notes)
-        self.disk.last_applied = last_applied
-        self.disk.commits += 1
-
-    def close(self) -> None:
-        self.inside = False
 
 
 @define

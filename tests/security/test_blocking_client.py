@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import ipaddress
 import select
 
 import pytest
 from cryptography import x509
-from twisted.internet.threads import deferToThread
 
 from raft.blocking import BlockingClient
 from raft.blocking.sockets import Sockets
@@ -15,27 +13,13 @@ from raft.errors import BadConfiguration, NotAppended, PeerRefused, Unauthorized
 from raft.security.access import hashed
 from raft.security.authority import Authority
 from raft.transport.ports import address_of
+from tests.security.blocking_steps import LOOPBACK, call, id_at
 from tests.security.secured import SECONDS
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(120)]
 
 TOKEN = "canary-token-of-enough-letters"
-LOOPBACK = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
 NODE = x509.UniformResourceIdentifier("raft://demo/peer/a")
-PATIENT = {"timeout_seconds": SECONDS, "connect_timeout_seconds": SECONDS}
-
-
-def call(address, method, *arguments, **options):
-    def work():
-        with BlockingClient(address, **PATIENT, **options) as client:
-            return getattr(client, method)(*arguments)
-
-    return deferToThread(work)
-
-
-async def id_at(address, **options):
-    """Dial once, so that a refusal comes at once and as it is."""
-    return (await call(address, "status", address, **options))["id"]
 
 
 async def test_a_token_gives_its_role_and_no_more(nodes):

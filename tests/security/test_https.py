@@ -15,7 +15,7 @@ from raft.security.names import Principal
 from raft.security.private_files import write_private
 from tests.node.running import LOOPBACK, outcome
 from tests.security.secured import SECONDS
-from tests.security.test_roles import TOKEN, TOKENS
+from tests.security.tokens import TOKEN, TOKENS
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 

@@ -7,7 +7,7 @@ import pytest
 from raft.coordination import CoordinationMachine
 from tests.node.running import LOOPBACK
 from tests.ops.json_api import post
-from tests.security.test_roles import TOKEN, TOKENS
+from tests.security.tokens import TOKEN, TOKENS
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 

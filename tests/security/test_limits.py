@@ -14,7 +14,7 @@ from raft.transport.unauthenticated import ACCEPTS
 from tests.node.running import until
 from tests.security.crowd import Crowd
 from tests.security.secured import ask, client_hello
-from tests.security.test_roles import TOKENS
+from tests.security.tokens import TOKENS
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 

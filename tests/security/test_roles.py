@@ -16,13 +16,12 @@ from raft.security.names import Principal
 from raft.transport.commands import MESSAGES, QUESTIONS, Hello, Question
 from tests.node.running import outcome, until
 from tests.security.secured import SECONDS, ask
+from tests.security.tokens import TOKEN, TOKENS
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 
 ASKED = [each for each in QUESTIONS if each is not Hello]
 ORDER = ["reader", "writer", "admin"]
-TOKEN = "canary-token-of-enough-letters"
-TOKENS = f'[tokens]\n"writer/ci" = "{hashed(TOKEN.encode())}"\n'
 SET, DELETE = PLAIN.encode(["set", "k", 1]), PLAIN.encode(["delete", "k"])
 MS = int(SECONDS * 1000)
 

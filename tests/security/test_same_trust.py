@@ -26,7 +26,7 @@ from raft.security.private_files import write_private
 from raft.transport.tls.client_side import ClientTls
 from raft.transport.tls.node_side import NodeContexts
 from tests.node.running import outcome
-from tests.security.test_blocking_client import LOOPBACK, id_at
+from tests.security.blocking_steps import LOOPBACK, id_at
 
 pytestmark = [pytest.mark.integration, pytest.mark.deadline(60)]
 

@@ -14,19 +14,14 @@ from raft.interfaces import SnapshotMeta
 from raft.storage.wal import log as wal
 from raft.storage.wal.brief_wait import MOST_SECONDS, BriefWait
 from tests.simulators.disk import ImaginedDisk
-from tests.storage.test_faults import SEGMENT_BYTES, Direct, record, reopened, saves
+from tests.storage.direct import SEGMENT_BYTES, VOTE, Direct, append, record, reopened, saves
 
-VOTE = (1, HardState(1, "a"), None, 0, 0, b"")
 LONG_SECONDS = 10.0
 RACES = 300
 
 
 def waited(direct, save):
     return direct.store.save(*save, True)
-
-
-def append(index, size=200):
-    return (1 + index, None, None, index, index + 1, record(index, 1, size))
 
 
 class Race(BriefWait):

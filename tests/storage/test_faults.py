@@ -18,91 +18,27 @@ from attrs import evolve
 from raft.core.configuration import Configuration
 from raft.core.outputs import HardState
 from raft.errors import RaftError, StorageDamaged, StorageFailed, StorageFull
-from raft.formats.records import HEADER_BYTES, encode
+from raft.formats.records import HEADER_BYTES
 from raft.interfaces import SnapshotMeta
 from raft.storage.files import RealFiles
 from raft.storage.reserve import ReservedFiles
-from raft.storage.wal import frames, segments
+from raft.storage.wal import frames
 from raft.storage.wal.log import WriteAheadLog
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.crashes import Script, recovered
+from tests.storage.direct import (
+    DEADLINE_SECONDS,
+    SEGMENT_BYTES,
+    Direct,
+    frames_of,
+    record,
+    reopened,
+    saves,
+)
 
-SEGMENT_BYTES = 4096
 LAST_CALL = 90
 LENGTH_OFFSET = 12
 """Where a frame says how long its body is."""
-
-
-def record(index, term, size=200):
-    return encode(index, term, index, 1, random.Random(index).randbytes(size))
-
-
-DEADLINE_SECONDS = 10.0
-
-
-class Direct:
-    """A store whose thread reports straight away: what was reported, in order."""
-
-    def __init__(self, disk):
-        self.disk = disk
-        self.saved = []
-        self.failed = []
-        self.reported = threading.Condition()
-        self.store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES)
-        self.recovered = self.store.recover()
-        self.store.start(self.call, self.saved.append, self.failed.append)
-
-    def call(self, function, *arguments):
-        with self.reported:
-            function(*arguments)
-            self.reported.notify_all()
-
-    def wait(self, condition):
-        with self.reported:
-            assert self.reported.wait_for(condition, DEADLINE_SECONDS)
-
-    def save(self, *saves):
-        """Queue saves and wait until they are written, or something failed."""
-        for save in saves:
-            self.store.save(*save)
-            last = save[0]
-        self.wait(lambda: self.failed or (self.saved and self.saved[-1] >= last))
-
-    def tidied(self):
-        """Wait until the writer thread has removed and prepared all that it can."""
-        deadline = time.monotonic() + DEADLINE_SECONDS
-        while self.store._writer.untidy:
-            assert time.monotonic() < deadline
-            threading.Event().wait(0.001)
-
-    def stop(self):
-        stopped = []
-        self.store.stop().addCallback(stopped.append)
-        self.wait(lambda: stopped)
-
-    def run(self, saves):
-        self.save(*saves)
-        self.stop()
-
-
-def saves():
-    """Votes, entries over several segments and a conflict."""
-    yield (1, HardState(1, "a"), None, 0, 0, b"")
-    for index in range(1, 31):
-        yield (1 + index, None, None, index, index + 1, record(index, 1))
-    yield (32, HardState(2, None), 25, 25, 27, record(25, 2) + record(26, 2))
-
-
-def entries(store, found):
-    """All entries of a store that was recovered, by index."""
-    index = found.first_index
-    end = found.runs[-1].end if found.runs else index
-    read = {}
-    while index < end:
-        after, content = store.read(index, end, 1)
-        read[index] = content
-        index = after
-    return read
 
 
 def state_after(count):
@@ -116,16 +52,6 @@ def state_after(count):
         for index in range(start, end):
             log[index] = records[(index - start) * size :][:size]
     return hard_state, log
-
-
-def reopened(disk):
-    disk.fault = None
-    disk._open.clear()
-    store = WriteAheadLog("/imagined", disk, SEGMENT_BYTES)
-    found = store.recover()
-    state = (found.hard_state, entries(store, found))
-    store.stop()
-    return state
 
 
 @pytest.mark.parametrize(
@@ -524,17 +450,6 @@ def test_frames_of_another_log_do_not_pass():
     name = sorted(files)[0]
     mixed = files[name][:512] + others[name][512:]
     assert outcome({**files, name: mixed}) is None
-
-
-def frames_of(content):
-    """Return (offset, end) of each frame in a segment."""
-    found = []
-    offset = 512
-    owner = segments.HEADER.unpack_from(content)[3]
-    while (frame := frames.find(memoryview(content), offset, owner)) is not None:
-        found.append((offset, frame.end))
-        offset = frame.end
-    return found, owner
 
 
 def even_log():

@@ -9,8 +9,7 @@ import pytest
 
 from raft.storage.files import RealFiles
 from tests.simulators.disk import ImaginedDisk
-from tests.storage.test_brief_wait import VOTE, append
-from tests.storage.test_faults import Direct, record
+from tests.storage.direct import VOTE, Direct, append, record
 
 needs_the_call = pytest.mark.skipif(not hasattr(os, "RWF_DSYNC"), reason="needs pwritev2")
 

@@ -28,7 +28,6 @@ from raft.storage.wal import frames, segments
 from raft.storage.wal.marks import (
     How,
     Mark,
-    encode_hard_state,
     encode_mark,
     encode_segment,
     encode_truncate,
@@ -36,40 +35,14 @@ from raft.storage.wal.marks import (
 from raft.storage.wal.recovery import Recovery
 from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
+from tests.storage.crafted import BLOCK, SEGMENT_BYTES, VOTE, chained, opening, segment_of
 
 DIRECTORY = "/imagined"
-SEGMENT_BYTES = 4096
-BLOCK = segments.HEADER_BLOCK_BYTES
 CONFIGURATION = Configuration((Member("a"),))
-VOTE = encode_hard_state(HardState(3, "a"))
 
 
 def record(index, term=1, size=10, kind=1, time_us=0):
     return encode(index, term, time_us, kind, bytes([index % 256]) * size)
-
-
-def opening(index=1, term=0, hard_state=VOTE):
-    """Return the records that begin a segment."""
-    return encode_segment(index, term) + hard_state
-
-
-def chained(bodies, number=1, sequence=0, previous=0):
-    """Return frames of segment `number` around the bodies, with the last one's place in the chain.
-
-    The first one follows the frame `sequence` of checksum `previous`.
-    """
-    made = []
-    for body in bodies:
-        sequence += 1
-        header, previous = frames.encode_header(number, sequence, previous, [body])
-        made.append(header + body)
-    return made, sequence, previous
-
-
-def segment_of(number, made, size_bytes=SEGMENT_BYTES):
-    """Return a segment file with these frames behind its header; its id is its number."""
-    header = segments.encode_header(number, number, 0, size_bytes)
-    return (header.ljust(BLOCK, b"\0") + b"".join(made)).ljust(size_bytes, b"\0")
 
 
 def log_of(*segments_bodies, size_bytes=SEGMENT_BYTES):

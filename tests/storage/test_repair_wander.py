@@ -19,8 +19,8 @@ from raft.storage.repair import plan as repair_plan
 from raft.storage.repair.execution import DONE, FETCHING, Repair
 from tests.simulators.disk import ImaginedDisk
 from tests.storage.crashes import DIRECTORY, SEGMENT_BYTES, Held, Script, recovered, wanders
-from tests.storage.test_faults import frames_of
-from tests.storage.test_repair import last_of, with_peers
+from tests.storage.damaged_logs import last_of, with_peers
+from tests.storage.direct import frames_of
 
 SEEDS = 120
 SECTOR_BYTES = 512

@@ -45,7 +45,7 @@ from raft.storage.repair.survey import RecoveryPlan, Survey, plan, surveyed
 from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.recovery import Recovery
 from tests.simulators.disk import ImaginedDisk
-from tests.storage.test_repair import damaged, in_the_middle, last_of, long_log, wals
+from tests.storage.damaged_logs import damaged, in_the_middle, last_of, long_log, wals
 
 DIRECTORY = "/imagined"
 SEGMENT_BYTES = 1 << 16

@@ -22,7 +22,7 @@ from raft.storage.wal.log import WriteAheadLog
 from raft.storage.wal.marks import How, Mark, encode_mark
 from raft.storage.wal.writer import MarkSave
 from tests.simulators.disk import ImaginedDisk
-from tests.storage.test_recovery import chained, opening, segment_of
+from tests.storage.crafted import chained, opening, segment_of
 
 SEGMENT_BYTES = 4096
 META = SnapshotMeta(4, 1, Configuration(), 0, 5, "kv", 1)

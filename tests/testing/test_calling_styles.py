@@ -14,7 +14,7 @@ from raft.errors import AlreadyHeld, LeaseLost, Timeout, WrongThread
 from raft.objects import AsyncProxy, BlockingProxy
 from raft.testing import InProcessCluster, SimCluster
 from raft.testing.cluster.threads import STEP_SECONDS
-from tests.objects.test_coordinated import Hall, Taken
+from tests.objects.coordinated_hall import Hall, Taken
 
 
 class AsyncHall(AsyncProxy, Hall): ...

@@ -14,7 +14,7 @@ from twisted.protocols import amp
 from raft.errors import BadCommand, NotAppended, OutcomeUnknown
 from raft.numbering import OpenedSession, SessionCall
 from raft.transport import commands
-from tests.transport.test_clients import place  # noqa: F401 -- A fixture.
+from tests.transport.sockets import place  # noqa: F401 -- A fixture.
 
 encode = msgspec.msgpack.encode
 SESSION = bytes(range(16))

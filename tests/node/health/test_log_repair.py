@@ -12,7 +12,7 @@ from raft.storage.directory.data_directory import DataDirectory
 from raft.storage.repair import execution as repair
 from raft.storage.repair.execution import DONE, FETCHING
 from tests.simulators.disk import ImaginedDisk
-from tests.storage.test_repair import GOLDEN
+from tests.storage.damaged_logs import GOLDEN
 
 PATH = "/node"
 

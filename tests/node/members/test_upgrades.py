@@ -5,8 +5,16 @@ from __future__ import annotations
 import pytest
 
 from raft.errors import BadBackup, Refused
-from tests.node.test_verified_state import SELL, Adder, Deployment, Till
-from tests.node.test_ways_out import LargerTill, Second, backup_of, roll_out
+from tests.node.deployment import (
+    SELL,
+    Adder,
+    Deployment,
+    LargerTill,
+    Second,
+    Till,
+    backup_of,
+    roll_out,
+)
 
 
 def state(cluster):

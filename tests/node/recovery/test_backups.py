@@ -8,7 +8,6 @@ import random
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -19,7 +18,6 @@ from twisted.internet.task import LoopingCall
 
 from raft.cli import main
 from raft.cli.backup import describe_backup
-from raft.client import RaftClient
 from raft.errors import (
     BadBackup,
     BadCommand,
@@ -32,7 +30,6 @@ from raft.errors import (
 from raft.formats import backup_file as room
 from raft.formats.backup_file import (
     Backup,
-    BackupMeta,
     BackupReader,
     BackupWriter,
     decode_meta,
@@ -44,14 +41,13 @@ from raft.machines.kv import KeyValueStore
 from raft.node.bounds import Bounds
 from raft.node.recovery import backups
 from raft.node.recovery.backups import Backups
-from raft.node.service import RaftService
 from raft.node.snapshots.snapshots import Snapshots
 from raft.node.turn import applying
 from raft.replica.backups import machine_chunks
-from raft.transport.ports import address_of
+from tests.node.recovery.backup_steps import META, client_of, written
+from tests.node.recovery.backup_steps import nodes as nodes
 from tests.node.running import Nodes, outcome, until
 
-META = BackupMeta("demo-1", 5, 2, 7_000_000, "kv", 1, "a", 1_700_000_000)
 GOLDEN = bytes.fromhex(
     "5241465442414b0a010000005e229c5b6300000088aa636c75737465725f6964a664656d6f2d31a5696e6465"
     "7805a47465726d02a774696d655f7573ce006acfc0a76d616368696e65a26b76af6d616368696e655f766572"
@@ -59,14 +55,6 @@ GOLDEN = bytes.fromhex(
     "060000008a80e9587365636f6e64000000008a80e95802000000000000000b0000000000000045bdf9615722"
     "f757bcf94b154810f254d0232277653fef719ecf3ad1824beedd0d5ebbcb"
 )
-
-
-def written(path: Path, *chunks: bytes) -> Path:
-    writer = BackupWriter.open(str(path), encode_meta(META))
-    for chunk in chunks:
-        writer.write(chunk)
-    writer.commit()
-    return path
 
 
 def test_the_format_stands_still(tmp_path: Path) -> None:
@@ -187,15 +175,6 @@ def state_of(path: Path) -> KeyValueStore:
     with BackupReader.open(str(path)) as reader:
         machine.restore(machine_chunks(reader.chunks()))
     return machine
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> Any:
-    return Nodes(tmp_path)
-
-
-def client_of(*nodes: RaftService) -> RaftClient:
-    return RaftClient([address_of(node.client_port) for node in nodes if node.client_port])
 
 
 @ensureDeferred

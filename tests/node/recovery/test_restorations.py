@@ -32,7 +32,7 @@ from raft.node.recovery import restorations as restore_file
 from raft.node.recovery.restorations import Restorations
 from raft.node.service import RaftService
 from raft.numbering import Numbering
-from tests.node.recovery.test_backups import client_of, written
+from tests.node.recovery.backup_steps import client_of, written
 from tests.node.running import Nodes, outcome, until
 
 CHUNK = 500

@@ -13,7 +13,7 @@ from raft.errors import BadBackup, StateMachineFailed
 from raft.machines.sqlite import SQLiteDatabase
 from raft.machines.sqlite.machine import MAKE_NOTES
 from raft.machines.sqlite.portability import doubtful_definitions
-from tests.node.test_verified_state import Deployment
+from tests.node.deployment import Deployment
 
 TABLE = "CREATE TABLE t (a INTEGER PRIMARY KEY, b VARCHAR(9) DEFAULT 'as' REFERENCES t (a))"
 VIEW = "CREATE VIEW v AS SELECT a FROM t"

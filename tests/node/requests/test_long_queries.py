@@ -22,7 +22,7 @@ from raft.node.requests import long_queries
 from raft.node.service import RaftService
 from raft.testing.cluster.in_process import InProcessCluster
 from raft.transport.arguments import unpack_results
-from tests.node.recovery.test_backups import client_of
+from tests.node.recovery.backup_steps import client_of
 from tests.node.running import Nodes, outcome, until
 
 pytestmark = pytest.mark.integration

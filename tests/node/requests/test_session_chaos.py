@@ -20,7 +20,7 @@ from raft.formats.records import (
 )
 from raft.node.requests.batches import Batch, SequenceRange
 from raft.numbering import Numbering, OpenedSession, SessionCall
-from tests.node.test_chaos import Storm
+from tests.node.faults import Storm
 from tests.node.world import Node, Told, leader_of
 
 SEEDS = range(6)

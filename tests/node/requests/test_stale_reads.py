@@ -20,7 +20,7 @@ from raft.core.server import Options, Server
 from raft.machines.kv import KeyValueStore
 from raft.testing.history import Recorder
 from raft.testing.linearizability import Verdict, check
-from tests.node.test_linearizable_histories import Client
+from tests.node.recording_client import Client
 from tests.node.world import Node, Outcome, Wire, World, cluster, leader_of, others
 
 BOUND = 3.0

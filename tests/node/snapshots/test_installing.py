@@ -15,7 +15,7 @@ from raft.interfaces import IGradualStateMachine
 from raft.machines.sqlite import SQLiteDatabase
 from raft.node.snapshots.installing import STEPS_AT_ONCE, Installing
 from raft.replica import Replica
-from tests.node.snapshots.test_snapshots import caught_up, compacted
+from tests.node.snapshots.snapshot_steps import caught_up, compacted
 from tests.node.world import Journal, Node, Outcome, Wire, World, others
 
 STEPS = 100

@@ -15,7 +15,7 @@ from raft.machines.overlaid import POUR_KEYS, Overlaid
 from raft.machines.slices import SLICE_BYTES, packed
 from raft.node.snapshots.sending import CHUNK_BYTES
 from raft.storage.memory import MemorySnapshotWriter
-from tests.node.snapshots.test_snapshots import Bulky, Chunks
+from tests.node.snapshots.snapshot_steps import Bulky, Chunks
 from tests.node.world import Node, Outcome, Wire, World, cluster, leader_of, others
 
 KEYS = 50_000

@@ -4,20 +4,8 @@ from __future__ import annotations
 
 from raft.core import messages as ms
 from raft.core.roles import Leader
-from raft.storage.memory import MemoryStorage
-from raft.testing.cluster.world import LeapingWorld
-from tests.node.world import Node, Wire, World, leader_of, others
-
-
-def quick_cluster(count: int) -> tuple[World, Wire[Node], Node]:
-    world = LeapingWorld()
-    wire: Wire[Node] = Wire(world)
-    ids = "abcde"[:count]
-    for id in ids:
-        Node(wire, id, ids, MemoryStorage(quick=True))
-    leader = leader_of(wire)
-    world.run(0.2)
-    return world, wire, leader
+from tests.node.turn.quick_disk import quick_cluster
+from tests.node.world import others
 
 
 def test_a_follower_acknowledges_before_it_applies() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from raft.errors import Timeout
 from raft.node.turn.turn import REVIEW_SECONDS
-from tests.node.turn.test_quick_disk import quick_cluster
+from tests.node.turn.quick_disk import quick_cluster
 from tests.node.world import others
 
 

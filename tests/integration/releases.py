@@ -1,0 +1,72 @@
+"""Released versions of txraft, unpacked from the history."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from twisted.protocols.policies import WrappingFactory
+
+from raft.testing.processes import NodeProcess, ProcessCluster, twistd
+
+COMMIT = "297b231"
+"""The first release."""
+
+
+def unpacked(commit: str, directory: Path) -> list[str]:
+    """Return the words that run a command with the release of `commit`."""
+    checkout = os.environ.get("RAFT_CHECKOUT", Path(__file__).parents[2])
+    archive = subprocess.run(
+        ["git", "-C", checkout, "archive", commit, "raft", "twisted"], capture_output=True
+    )
+    if archive.returncode:
+        pytest.skip(f"needs git, and the commit {commit}: {archive.stderr.decode()[:200]}")
+    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
+    return ["env", f"PYTHONPATH={directory}"]
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    """Return the command that runs `twistd` with the first release."""
+    if not hasattr(WrappingFactory, "__class_getitem__"):
+        pytest.skip("the first release does not run with this old Twisted")
+    return [*unpacked(COMMIT, tmp_path_factory.mktemp("release")), *twistd()]
+
+
+async def restarted(cluster: ProcessCluster, node: NodeProcess, program: list[str]) -> None:
+    async def ended() -> bool:
+        return not node.running
+
+    async def follows() -> bool:
+        status = (await cluster.statuses([node.id]))[node.id]
+        return bool(status and status["leader"] and status["last_applied"])
+
+    node.signal(signal.SIGTERM)
+    await cluster.until(ended, 15.0, f"{node.id} does not end", [node])
+    node.program = program
+    node.start()
+    await cluster.until(follows, 20.0, f"{node.id} does not follow", [node])
+
+
+MACHINES: dict[str, tuple[list[Any], Callable[[int], Any], Any, Callable[[Any], Any]]] = {
+    "kv": (
+        ["set", "numbers", []],
+        lambda number: ["append", "numbers", number],
+        ["get", "numbers"],
+        lambda found: found,
+    ),
+    "sqlite": (
+        ["execute", "CREATE TABLE t (a INTEGER)"],
+        lambda number: ["execute", "INSERT INTO t VALUES (?) RETURNING a", [number]],
+        ["query", "SELECT a FROM t ORDER BY rowid"],
+        lambda found: [row[0] for row in found["rows"]],
+    ),
+}
+
+
+FORMER_COMMIT = "3c1410d"

@@ -1,0 +1,78 @@
+"""A Coordinated class for tests."""
+
+from __future__ import annotations
+
+from datetime import date
+
+from attrs import Factory, define, frozen
+
+from raft.objects import Coordinated, Refusal, Table, command, query
+
+
+@define
+class Taken(Refusal):
+    seat: str
+
+
+@frozen
+class Letter:
+    seat: str
+    day: date
+
+
+@define
+class Hall(Coordinated, version=2):
+    seats: Table[str, str] = Factory(Table)
+    late: Table[str, float] = Factory(Table)
+
+    @command
+    def reserve(self, seat: str, name: str, seconds: float = 600) -> None:
+        if self.active_version >= 2:
+            self.start_timer(seat, seconds, self.expire, seat, due=self.context.time + seconds)
+            if seat in self.seats:
+                self.enqueue("mail", "never sent")
+                raise Taken(seat)
+        self.seats[seat] = name
+
+    @command
+    def pay(self, seat: str) -> bool:
+        return self.cancel_timer(seat)
+
+    @command
+    def expire(self, seat: str, due: float) -> None:
+        name = self.seats.pop(seat)
+        self.late[seat] = self.context.time - due
+        self.enqueue("mail", Letter(seat, date(2030, 1, 2)))
+        if name == "refuses":
+            raise Taken(seat)
+        if name in ("fails", "stops"):
+            raise KeyError if name == "fails" else OSError("on every node")
+
+    @command
+    def rename(self, seat: str, name: str) -> None:
+        self.seats[seat] = name
+
+    @command
+    def flood(self, count: int) -> None:
+        self.seats["flood"] = ""
+        for number in range(count):
+            self.enqueue("mail", number)
+
+    @command
+    def try_to_reserve(self, seat: str) -> None:
+        try:
+            self.reserve(seat, "second", 1)
+        except Taken:
+            self.enqueue("mail", "sorry")
+
+    @command
+    def get(self, key: str) -> str:
+        return key
+
+    @query
+    def holder(self, seat: str) -> str | None:
+        return self.seats.get(seat)
+
+    @query
+    def lateness(self) -> list[float]:
+        return list(self.late.values())
