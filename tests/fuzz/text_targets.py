@@ -191,7 +191,7 @@ def http(octets: bytes) -> object:
     node: Any = Node()
     door = HttpServer(node, clock)
     address = IPv4Address("TCP", "127.0.0.1", 9001)
-    protocol: Any = door._door.buildProtocol(address)
+    protocol: Any = door._server.buildProtocol(address)
     transport = _Socket(address, address)
     with no_failure_logged():
         protocol.makeConnection(transport)

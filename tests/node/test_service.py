@@ -574,6 +574,7 @@ async def test_histories_are_linearizable_through_partitions_and_elections(nodes
                 found = await outcome(node.write(["set", key, value], 0.5))
             if not isinstance(found, Exception):
                 operation.returned(found)
+                succeeded.append(found)
             elif isinstance(found, NotApplied) or (
                 isinstance(found, Timeout) and not found.appended
             ):
@@ -584,16 +585,18 @@ async def test_histories_are_linearizable_through_partitions_and_elections(nodes
                 return await client(f"{name}'")
         return None
 
-    from twisted.internet import reactor
-    from twisted.internet.task import deferLater
+    async def progress() -> None:
+        goal = len(succeeded) + 20
+        await until(lambda: len(succeeded) >= goal)
 
+    succeeded: list[object] = []
     clients = [Deferred.fromCoroutine(client(f"c{n}")) for n in range(4)]
     for _ in range(3):
-        await deferLater(reactor, 0.3, lambda: None)
+        await progress()
         leader = await nodes.leader()
         nodes.isolate(leader.id)
         await nodes.leader([each.id for each in nodes.others(leader)])
-        await deferLater(reactor, 0.2, lambda: None)
+        await progress()
         nodes.cut.clear()
     stop = True
     await gatherResults(clients)

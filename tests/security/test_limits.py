@@ -103,7 +103,7 @@ async def test_a_handshake_has_few_bytes(nodes, logged_texts):
 
 
 async def test_strangers_make_room_and_a_verified_certificate_stays(nodes):
-    node = await nodes.alone(client_limits=ClientLimits(strangers=4, first_seconds=60))
+    node = await nodes.alone(client_limits=ClientLimits(unauthenticated=4, first_seconds=60))
     proven = await nodes.connect(node.client_port, nodes.issue("reader/x"))
     await until(lambda: any(each.is_proven for each in node.listener._connections))
     strangers = [await nodes.connect(node.client_port, None) for _ in range(10)]

@@ -21,7 +21,7 @@ import raft.storage.repair.plan
 import raft.storage.snapshots
 import raft.storage.wal.writer
 from raft.batching.request_queues import RequestQueue
-from raft.client.session import SessionLife
+from raft.client.session import SessionKeeper
 from raft.core.configuration import Configuration
 from raft.core.outputs import HardState, Send
 from raft.core.server import Server
@@ -318,7 +318,7 @@ def a_resumed_session_gets_new_numbers(patch: pytest.MonkeyPatch) -> None:
 @planted("I16", "I17")
 def an_application_resumes_without_its_session(patch: pytest.MonkeyPatch) -> None:
     """[S7]: what it repeats after its restart is new to the cluster."""
-    patch.setattr(SessionLife, "resume", lambda *_: None)
+    patch.setattr(SessionKeeper, "resume", lambda *_: None)
 
 
 @planted("I17")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from attrs import evolve
 from pytest_twisted import ensureDeferred
-from twisted.internet.task import Clock, deferLater
+from twisted.internet.task import Clock
 
 from raft.client import RaftClient
 from raft.codec import PLAIN
@@ -115,7 +115,8 @@ async def test_nobody_founds_a_cluster_before_all_first_members_have_answered(
     a, b = files.start("a", "a-empty"), files.start("b", "b-empty")
     await until(lambda: a.founding.awaited == b.founding.awaited == ["c"])
     assert "waits for c" in str(a.status()["leaderless_reason"])
-    await deferLater(a.reactor, 2.0)
+    deadline = max(each.context.server.election_deadline for each in (a, b))
+    await until(lambda: a.context.clock() > deadline)
     assert a.leader() is b.leader() is None
     kept = files.start("c")
     await until(lambda: Standing.OUTLIVED is a.founding.standing is b.founding.standing)
