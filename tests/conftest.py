@@ -23,9 +23,6 @@ from twisted.python.failure import Failure
 
 DEADLINE_SECONDS = 10.0
 CLOSING_TURNS = 100
-QUICK_DIRECTORIES = frozenset(
-    "tests client compat config coordination core formats machines objects replica".split()
-)
 
 
 def pytest_configure() -> None:
@@ -48,11 +45,11 @@ def pytest_sessionstart() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    """Mark as `quick` the tests of some directories that neither wait nor search."""
+    """Mark as `quick` all tests that neither wait nor search."""
     for item in items:
         marks = {mark.name for mark in item.iter_markers()}
         is_long = marks & {"slow", "integration"} or hasattr(item.obj, "hypothesis")
-        if item.path.parent.name in QUICK_DIRECTORIES and not is_long:
+        if not is_long:
             item.add_marker("quick")
 
 

@@ -144,7 +144,11 @@ class Drill:
         return set()
 
     def check(self):
-        assert until(self.is_idle, TIMEOUT_SECONDS), "timers or jobs are left"
+        assert until(self.is_idle, TIMEOUT_SECONDS), (
+            self.client.read(["$timers", False, 5]),
+            self.client.read(["queue", "mail"]),
+            self.mails.read_text()[-2000:],
+        )
         sent = defaultdict(list)
         for line in self.mails.read_text().splitlines():
             order, _, text = line.partition(" ")

@@ -306,13 +306,13 @@ def a_client_repeats_without_a_session(patch: pytest.MonkeyPatch) -> None:
 @planted("I16", "I17", "raised")
 def a_resumed_session_gets_new_numbers(patch: pytest.MonkeyPatch) -> None:
     """[S7]: a batch that comes back is numbered anew."""
-    call = raft.batching.session_writes.Account.call
+    call = raft.batching.session_writes.ClientSession.call
 
     def anew(account: Any, batch: Any) -> Any:
         batch.sequence = 0
         return call(account, batch)
 
-    patch.setattr(raft.batching.session_writes.Account, "call", anew)
+    patch.setattr(raft.batching.session_writes.ClientSession, "call", anew)
 
 
 @planted("I16", "I17")
