@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 from attrs import define, field
 
 from raft import errors
@@ -239,6 +240,7 @@ def run(seed: int, without: frozenset[str] = frozenset()) -> OneLog:
     return cluster
 
 
+@pytest.mark.slow
 def test_any_schedule_applies_each_command_once_and_in_order() -> None:
     """S2, S7, S9: whatever is lost, each write has one true outcome, and none is applied twice."""
     for seed in range(SEEDS):

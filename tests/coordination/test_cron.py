@@ -94,6 +94,7 @@ def check_around(zone: ZoneInfo, change: int) -> None:
             assert dates.until(change + 100 * DAY) == wanted[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "year"), ODD_YEARS)
 def test_dates_around_an_odd_change_follow_the_rules(name: str, year: int) -> None:
     found = list(changes(ZoneInfo(name), year, year + 1))

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raft.codec import PLAIN
 from raft.formats.records import Kind, encode_commands, session_payloads
 from raft.interfaces import Value
@@ -102,6 +104,7 @@ machine.commit(9, {b"0": b"new"})
 """
 
 
+@pytest.mark.slow
 def test_after_an_end_while_it_is_restored_it_is_the_old_one_or_the_new_one(
     tmp_path: Path,
 ) -> None:

@@ -68,6 +68,7 @@ def test_a_timer_applies_its_command_once_and_on_time(theatre):
     assert theatre.digests_agree()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crash_at", [3, 9.9, 299, 540, 599.9])
 def test_a_failover_in_an_idle_cluster_delays_a_timer_by_at_most_15_seconds(theatre, crash_at):
     theatre.run(theatre.hall.reserve("A1", "Ada"))

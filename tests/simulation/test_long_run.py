@@ -9,6 +9,7 @@ from tests.simulation.planted import BUGS
 from tests.simulators.cores.long_run import Tally, main, run_seeds
 
 
+@pytest.mark.slow
 def test_seeds_are_counted_with_what_befell_them() -> None:
     """Events, checks and faults add up."""
     total, parts = run_seeds(0, 4), [run_seeds(0, 2), run_seeds(2, 4)]

@@ -40,6 +40,7 @@ def chunks() -> list[object]:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", chunks())
 def test_every_property_holds_in_every_world(first: int) -> None:
     """I1 to I20 after each step; L1 to L4, and L6, once the world is healed.
@@ -87,6 +88,7 @@ def test_a_leader_is_known_to_all_soon_after_healing(reports: list[Report]) -> N
     assert max(report.leader_seconds for report in reports) < 12 * TIMEOUT_SECONDS * 1.2
 
 
+@pytest.mark.slow
 def test_the_same_seed_tells_the_same_story() -> None:
     """I23: equal digests of every output, twenty seeds twice."""
     for seed in range(20):

@@ -322,6 +322,7 @@ def outcome(files):
         return None
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_never_makes_another_log():
     """sc-F2: every byte of a log that was stopped cleanly: the same log, or a refusal.
 

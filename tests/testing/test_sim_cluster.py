@@ -183,6 +183,7 @@ for seed in range(3):
 """
 
 
+@pytest.mark.slow
 def test_a_seed_does_the_same_in_every_process() -> None:
     """I23: a report is replayed elsewhere, where strings have other hashes."""
     stories = set()

@@ -109,6 +109,7 @@ def test_fragments_are_bounded_in_all() -> None:
     assert incoming.counters.malformed == 1
 
 
+@pytest.mark.slow
 def test_fragments_in_crumbs_cost_no_more_than_their_bytes() -> None:
     """sc-N10: a piece of nothing, again and again, is not kept as one more piece."""
     incoming, transport = connection([])

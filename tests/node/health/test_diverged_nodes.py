@@ -87,6 +87,7 @@ def critical(events: list[Any]) -> list[str]:
     ]
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_servers_that_are_alike_agree_and_nobody_is_named(
     nodes: Nodes, events: list[Any]
@@ -135,6 +136,7 @@ async def diverging(nodes: Nodes, node: RaftService, others: int = 40) -> int:
     return odd
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_follower_that_diverges_is_named_with_the_entry_and_stops(
     nodes: Nodes, events: list[Any]
@@ -222,6 +224,7 @@ async def asked(node: RaftService, ask: Callable[[Any], Any]) -> Any:
         client.close()
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_who_has_diverged_comes_back_with_an_empty_directory(nodes: Nodes) -> None:
     """M7, N6: removed and joined again it is another server, and is compared as one."""
@@ -260,6 +263,7 @@ async def test_two_voters_that_differ_are_not_judged(nodes: Nodes, events: list[
     assert any("No side is a majority" in line for line in critical(events))
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_third_voter_that_comes_back_settles_a_dispute(nodes: Nodes) -> None:
     """sc-SM3: without a majority nobody is judged, with one the wrong one is."""
@@ -292,6 +296,7 @@ async def test_a_learner_that_diverges_is_set_aside(nodes: Nodes) -> None:
     await until(lambda: node.status()["diverged"] == {"b": odd})
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_who_compares_no_digests_is_not_judged(nodes: Nodes) -> None:
     """An older release in the cluster is sent none: it would close the connection."""
@@ -343,6 +348,7 @@ async def test_a_mark_that_cannot_be_read_or_written_is_told(
     assert any("cannot be marked" in line for line in critical(events))
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_databases_are_compared_across_restarts_and_restored_backups(
     nodes: Nodes, events: list[Any], tmp_path: Path

@@ -392,6 +392,7 @@ async def test_only_who_is_in_touch_with_a_leader_tells_a_server_that_it_is_out(
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_who_replays_the_log_goes_on_with_a_leader_that_had_another_directory_then(
     nodes: Nodes,
