@@ -38,6 +38,7 @@ def test_every_name_that_a_test_cites_is_in_the_list() -> None:
     assert {place: names for place, names in strangers.items() if names} == {}
 
 
+@pytest.mark.slow
 def test_scenarios_are_cited_in_docstrings_of_tests_and_nowhere_else() -> None:
     """A citation in a comment looks like a proof and counts for nothing."""
     assert [path for path, text in modules() if cited_elsewhere(text)] == []

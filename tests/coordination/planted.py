@@ -39,9 +39,9 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
     "line-kept": (Tables._index_place, "(row.asked, key)", "(0, key)"),
     "no-ghost": (PlaceInLine._granted, "client.write", "express.write"),
     "cancel-leaves-nothing": (PlaceInLine.leave, "if not lease.is_lost:", "if False:"),
-    "elections-cost-nothing": (Ticks.follow, "if is_new or (", "if is_new: pass\n    elif ("),
+    "elections-cost-nothing": (Ticks.append_due, "if is_new or (", "if is_new: pass\n    elif ("),
     "elections-do-not-feed": (ticking.is_wanted, " or time - state.head.time > silence", ""),
-    "stall-forgiven": (Ticks.follow, "self._has_stalled(leader, now)", "False"),
+    "stall-forgiven": (Ticks.append_due, "self._has_stalled(leader, now)", "False"),
     "one-revision": (history._search, "[row.revision, items]", "[row.revision, items[:limit]]"),
     "watch-complete": (
         Watch.__anext__,

@@ -226,6 +226,7 @@ def test_after_a_restart_nothing_is_committed_but_the_snapshot() -> None:
     assert (server.commit_index, server.apply_end) == (7, 8)
 
 
+@pytest.mark.slow
 def test_acknowledged_writes_survive_any_leader_change() -> None:
     """L8: what was committed once is applied by every later leader (5.4.3)."""
     rng = random.Random(7)

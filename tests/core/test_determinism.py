@@ -11,6 +11,7 @@ from pathlib import Path
 
 from raft.core.events import Propose, Read, TransferLeadership, Unreachable
 from tests.core.cluster import TIMEOUT, Cluster, build, configuration
+import pytest
 
 ROOT = Path(__file__).parents[2]
 IDS = ["alpha", "beta", "gamma", "delta", "epsilon"]
@@ -57,12 +58,14 @@ def story(seed: int) -> str:
     return cluster.digest.hexdigest()
 
 
+@pytest.mark.slow
 def test_the_same_seed_and_events_give_equal_outputs() -> None:
     """E9: chance comes in once, as a seed: two runs are equal to the last Outputs (I23)."""
     assert story(3) == story(3)
     assert story(3) != story(4)
 
 
+@pytest.mark.slow
 def test_the_hash_seed_of_the_process_does_not_matter() -> None:
     """E9: no output depends on the order of a set (I23)."""
     told = {

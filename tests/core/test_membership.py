@@ -479,6 +479,7 @@ def test_a_newcomer_that_answers_and_takes_in_nothing_ends_the_change() -> None:
     assert server.configuration == configuration("abc")
 
 
+@pytest.mark.slow
 def test_snapshots_that_fail_again_and_again_end_the_change() -> None:
     """M5: a snapshot on its way is patience, ten that failed are none."""
     server = ready()

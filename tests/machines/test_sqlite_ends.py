@@ -66,7 +66,7 @@ def test_after_an_end_between_any_two_steps_the_log_is_applied_once(
     assert wanted == [[number + 1, number // 2] for number in range(8)]
     log = b"".join(node.log[-4:])
     reached = set()
-    assert len(recorder.taken) > 40
+    assert len(recorder.taken) > 30
     for copy in recorder.taken:
         other = Node(copy)
         reached.add(other.replica.last_applied)

@@ -159,6 +159,7 @@ def test_an_observer_hears_each_turn_s_keys_once(
     assert (len(heard), len(logged_errors.flush(ZeroDivisionError))) == (3, 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_random_commands_snapshots_and_restarts_follow_a_plain_model(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -53,6 +53,7 @@ def theatre():
         yield theatre
 
 
+@pytest.mark.slow
 def test_a_timer_applies_its_command_once_and_on_time(theatre):
     waits = [0, 0.05, 0.3, 0.99, 1.5, 2.7, 9, 33.3, 600]
     for seconds in waits:
@@ -285,6 +286,7 @@ def test_nodes_compare_timers_and_jobs(difference):
         assert list(cluster.failures()) == [odd]
 
 
+@pytest.mark.slow
 def test_the_checks_of_determinism_cover_timers_and_jobs():
     reserve = ["reserve", {"seat": "A", "name": "Ada"}]
     check_determinism(Hall, [reserve, ["flood", {"count": 2}], ["set", "key", 1]])

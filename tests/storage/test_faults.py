@@ -54,6 +54,7 @@ def state_after(count):
     return hard_state, log
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "code", [errno.EIO, errno.ENOSPC, errno.EROFS, errno.EACCES], ids=errno.errorcode.get
 )
@@ -164,6 +165,7 @@ def test_a_write_of_nothing_is_an_error_and_no_endless_loop():
     assert isinstance(under_test.failed[0], StorageFailed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["open", "sync_directory"])
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE], ids=errno.errorcode.get)
 def test_without_descriptors_votes_and_saves_go_on_and_nothing_fails(call, code):

@@ -247,6 +247,7 @@ PLANTED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bug", "look", "scenario"), PLANTED, ids=[bug.__name__ for bug, *_ in PLANTED]
 )

@@ -96,6 +96,7 @@ class Loud(Jobs):
         return super().apply(command, context)
 
 
+@pytest.mark.slow
 def test_a_machine_may_print(capsys: pytest.CaptureFixture[str]) -> None:
     check_determinism(Loud, drawn(5), processes=1)
     assert "assign" in capsys.readouterr().out
@@ -115,6 +116,7 @@ class Typed(Jobs):
         return super().apply(["join", command.worker], context)
 
 
+@pytest.mark.slow
 def test_types_and_a_view_of_its_own_reach_fresh_processes() -> None:
     check_determinism(Typed, [Join("ann"), Join("bob")], codec=CODEC, state=workers, processes=1)
 

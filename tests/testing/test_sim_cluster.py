@@ -216,6 +216,7 @@ def test_importing_the_package_does_not_import_the_simulator() -> None:
 # It finds bugs.
 
 
+@pytest.mark.slow
 def test_a_machine_that_is_right_passes_every_storm() -> None:
     befell: set[str] = set()
     for seed in SEEDS:

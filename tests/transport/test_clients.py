@@ -284,6 +284,7 @@ async def test_a_client_in_front_of_its_answers_is_not_read_from(place: Any, unt
     assert (server._in_flight, server._in_flight_bytes) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_client_that_never_reads_is_cut_at_its_queue(place: Any, until: Any) -> None:
     """SECURITY 16, sc-N8: bounded memory for answers nobody takes; others go on."""

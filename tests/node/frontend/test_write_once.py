@@ -295,6 +295,7 @@ async def test_a_call_from_another_thread_raises(nodes: Nodes) -> None:
     await client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_bursts_through_crashes_take_effect_once_and_in_order(seed: int) -> None:
     rng, ends = random.Random(seed), {}

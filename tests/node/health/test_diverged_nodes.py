@@ -170,6 +170,7 @@ async def test_a_follower_that_diverges_is_named_with_the_entry_and_stops(
     assert set(marked["majority"]) == {leader.id, healthy.id}
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_leader_that_diverges_leads_no_more(nodes: Nodes) -> None:
     """sc-SM4: the majority goes on without it."""
@@ -185,6 +186,7 @@ async def test_a_leader_that_diverges_leads_no_more(nodes: Nodes) -> None:
     assert {node.divergence.accused[leader.id].index for node in others} == {odd}
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_who_has_diverged_tells_its_status_and_stays_set_aside_after_a_restart(
     nodes: Nodes,
@@ -246,6 +248,7 @@ async def test_who_has_diverged_comes_back_with_an_empty_directory(nodes: Nodes)
     assert leader.status()["diverged"] == {}
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_two_voters_that_differ_are_not_judged(nodes: Nodes, events: list[Any]) -> None:
     """sc-SM3: nobody can tell who is right; both go on, and both say so."""
@@ -283,6 +286,7 @@ async def test_a_third_voter_that_comes_back_settles_a_dispute(nodes: Nodes) -> 
     await leader.write(["set", "after", 1])
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_learner_that_diverges_is_set_aside(nodes: Nodes) -> None:
     """sc-SM4: it serves reads, so it is judged; it has no voice in who is right."""

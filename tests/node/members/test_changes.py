@@ -208,6 +208,7 @@ async def test_a_leader_removes_itself_and_hands_over(nodes: Nodes) -> None:
     await until(lambda: leader.leader() != leader.id)
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_removed_follower_says_so_and_stands_for_no_election(nodes: Nodes) -> None:
     """M6: the leader speaks with it until it knows."""
@@ -236,6 +237,7 @@ async def test_a_removed_follower_says_so_and_stands_for_no_election(nodes: Node
     assert leader.status()["removed"] is False
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_who_asks_a_removed_server_is_sent_on_to_the_others(nodes: Nodes) -> None:
     """M6: a client may know no other address."""
@@ -362,6 +364,7 @@ async def test_a_change_is_compared_with_the_configuration_it_was_made_from(node
     assert index_of(leader) > seen
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_second_change_is_refused_and_the_first_is_taken_back(nodes: Nodes) -> None:
     """M2, M5: a newcomer that is never heard ends the change where it began, with the reason."""
@@ -378,6 +381,7 @@ async def test_a_second_change_is_refused_and_the_first_is_taken_back(nodes: Nod
     assert leader.context.server.configuration.ids == set("abc")
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_what_would_leave_no_live_majority_is_refused_unless_forced(nodes: Nodes) -> None:
     await nodes.found()
@@ -416,6 +420,7 @@ async def test_members_that_make_no_sense_are_refused(nodes: Nodes) -> None:
     assert voters(leader) == set("abc")
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_cancelling_forgets_the_caller_and_a_stop_leaves_the_outcome_open(
     nodes: Nodes,
@@ -470,6 +475,7 @@ async def test_a_removed_server_knows_it_after_compaction_and_a_restart(nodes: N
     await until(lambda: again.status()["removed"])
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_who_could_not_be_told_and_stayed_connected_dials_again(nodes: Nodes) -> None:
     """M6: a process that was paused for long finds its connections closed, and asks anew."""
@@ -483,6 +489,7 @@ async def test_who_could_not_be_told_and_stayed_connected_dials_again(nodes: Nod
     await until(lambda: deaf.status()["removed"])
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_whom_the_log_would_remove_is_answered_where_it_leads(nodes: Nodes) -> None:
     """M6: a leader's removal of a member was never committed, and that member leads now.
@@ -514,6 +521,7 @@ async def test_whom_the_log_would_remove_is_answered_where_it_leads(nodes: Nodes
     assert voters(leader) == set("abc")
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_who_was_away_follows_a_leader_that_came_under_an_old_id_meanwhile(
     nodes: Nodes,

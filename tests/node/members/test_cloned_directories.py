@@ -58,6 +58,7 @@ async def another_term(nodes: Nodes) -> RaftService:
     return await nodes.leader()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_an_old_copy_of_a_directory_that_was_put_back_is_refused(
     nodes: Nodes, tmp_path: Path
@@ -372,6 +373,7 @@ async def test_terms_that_were_shown_are_those_of_one_directory_and_durable(node
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_only_who_is_in_touch_with_a_leader_tells_a_server_that_it_is_out(
     nodes: Nodes,

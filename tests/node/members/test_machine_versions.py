@@ -321,6 +321,7 @@ async def test_a_backup_of_an_older_version_is_restored_and_switched_again(
     assert len({node.replica.digest for node in nodes.all.values()}) == 1
 
 
+@pytest.mark.slow
 @pytest_twisted.ensureDeferred
 async def test_a_backup_that_a_member_could_not_read_is_not_restored(
     nodes: Nodes, tmp_path: Path

@@ -219,6 +219,7 @@ async def test_a_damaged_snapshot_spoils_one_backup_and_not_the_next(
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_large_states_travel_in_pieces_and_are_resumed(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -309,6 +310,7 @@ async def test_no_more_backups_are_begun_at_once_than_there_may_be(nodes: Nodes)
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_without_a_majority_there_is_no_backup_and_no_file(
     nodes: Nodes, tmp_path: Path

@@ -101,6 +101,7 @@ async def test_a_backup_takes_the_place_of_the_state_on_all_servers(
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_a_new_cluster_takes_it_as_it_is_and_keeps_it_over_a_restart(
     nodes: Nodes, tmp_path: Path
@@ -375,6 +376,7 @@ async def test_sessions_end_with_the_state_that_they_were_of(nodes: Nodes, tmp_p
     await nodes.stop()
 
 
+@pytest.mark.slow
 @ensureDeferred
 async def test_what_does_not_fit_is_refused_before_anything_is_appended(
     nodes: Nodes, tmp_path: Path

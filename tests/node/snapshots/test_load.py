@@ -116,6 +116,7 @@ def slow_down(world: World, wire: Wire) -> None:
     wire.arrive = slow
 
 
+@pytest.mark.slow
 def test_a_follower_a_snapshot_behind_catches_up_under_load_by_one_snapshot() -> None:
     """N4, sc-S9, sc-S12: no newer snapshot takes from it what it needs next; memory is bounded."""
     world, wire, leader, behind = loaded(snapshot_floor_bytes=1 << 20, snapshot_factor=0.1)
