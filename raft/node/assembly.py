@@ -22,7 +22,7 @@ from raft.node.frontend.client_service import ClientService, NodeApi
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
 from raft.node.frontend.session_entries import SessionEntries
-from raft.node.frontend.waiting_queries import ParkedQueries
+from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.checkpoints import CheckpointWriter, replay_to_checkpoint
 from raft.node.health.client_port import ClientPortCheck
@@ -244,7 +244,7 @@ def _build_frontend(node: Components, api: NodeApi, date: Callable[[], float]) -
     context, serving, pending, log = node.context, node.serving, node.pending, node.turn.log
     node.writes = LocalWrites(context, pending, node.replica.codec)
     node.reads = LocalReads(context)
-    node.ticks, node.parked = Ticks.of(node.turn, date), ParkedQueries.of(node.turn)
+    node.ticks, node.parked = Ticks.of(node.turn, date), WaitingQueries.of(node.turn)
     if node.ticks is not None:
         node.ticks.withheld = node.upgrades.withheld
     node.forwarder = Forwarder(context, node.connections.client_address, node.tls)

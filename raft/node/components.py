@@ -21,7 +21,7 @@ from raft.node.frontend.client_service import ClientService
 from raft.node.frontend.forwarding import Forwarder
 from raft.node.frontend.local_calls import LocalReads, LocalWrites
 from raft.node.frontend.session_entries import SessionEntries
-from raft.node.frontend.waiting_queries import ParkedQueries
+from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.frontend.write_once import WriteOnce
 from raft.node.health.checkpoints import CheckpointWriter
 from raft.node.health.copied_state import CopiedState
@@ -114,7 +114,7 @@ class Components:
     forwarder: Forwarder
     session_entries: SessionEntries
     ticks: Ticks | None
-    parked: ParkedQueries | None
+    parked: WaitingQueries | None
     backups: Backups
     restorations: Restorations
     skipping: Skipping

@@ -16,7 +16,7 @@ from raft.coordination.waiters import PlaceInLine
 from raft.machines.coordination import history, leases, locks, queues, snapshots, ticking, timers
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.topics import ChangedTopics
-from raft.node.frontend.waiting_queries import ParkedQueries
+from raft.node.frontend.waiting_queries import WaitingQueries
 from raft.node.log.record_encoding import RecordEncoding
 from raft.node.turn.ticks import Ticks
 
@@ -49,7 +49,7 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
         "(self._ready.popleft(), self._ready.clear())[0]",
     ),
     "watch-any-replica": (history.changes, "[start, []]", "[head.revision, []]"),
-    "watch-after-snapshot": (ParkedQueries.follow, " or before != self._replaced", ""),
+    "watch-after-snapshot": (WaitingQueries.wake_changed, " or before != self._replaced", ""),
     "gap-told": (history.changes, "start < head.cut", "start < head.first_change"),
     "quiet-watch-lives": (ChangedTopics.quiet_until, "if after < since", "if True"),
     "quiet-watch-outlives-node": (history.awaited, " or after < state.topics.aged", ""),

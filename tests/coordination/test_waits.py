@@ -83,7 +83,7 @@ def test_errors_of_the_machine_stop_no_node(logged_texts: list[str]) -> None:
         cluster.advance(2)
         with pytest.raises(errors.CommandError, match="bad-command"):
             cluster.run(client.wait("nonsense"), 0.1)
-    assert any("made no tick: TypeError" in text for text in logged_texts)
+    assert any("failed to create a tick: TypeError" in text for text in logged_texts)
 
 
 def test_waiting_queries_are_bounded_and_do_not_stop_the_reading() -> None:

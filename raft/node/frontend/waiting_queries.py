@@ -40,7 +40,7 @@ Topics = Collection[str | None]
 
 
 @define(eq=False)
-class ParkedQueries:
+class WaitingQueries:
     """The waiting queries of one node; each is a batch of one."""
 
     context: NodeContext
@@ -60,8 +60,8 @@ class ParkedQueries:
     _check_call: Any = None
 
     @classmethod
-    def of(cls, turn: Turn) -> ParkedQueries | None:
-        """Return the `ParkedQueries` for a node, or None if its state machine has none."""
+    def of(cls, turn: Turn) -> WaitingQueries | None:
+        """Return the `WaitingQueries` for a node, or None if its state machine has none."""
         machine = turn.context.replica.machine
         if not IWaitingStateMachine.providedBy(machine):
             return None
