@@ -1,12 +1,13 @@
-"""Raft for Twisted: a part of your state that survives the loss of a machine.
+"""Raft for Twisted: replicated state that survives the loss of a host.
 
-The public names; nothing else is promised. Three doors, each complete on its own:
+This module exports the public names. Other names are private unless the manual documents them.
+There are three ways to use txraft:
 
-- run it: `twistd raft --config node.toml` (`raft.tap`);
-- embed it: `make_node`, `RaftService`, or the nine functions by node name;
-- call it: `RaftClient`, or any AMP client with `raft.transport.commands`.
+- Run a node as a service: `twistd raft --config node.toml` (see `raft.tap`).
+- Embed a node in your program: `make_node`, `RaftService`, or the functions of `raft.api`.
+- Connect to a cluster: `RaftClient`, or any AMP client with `raft.transport.commands`.
 
-Names are imported when they are first used, so that the command line starts at once.
+Each name is imported on first use, so that the command line starts quickly.
 """
 
 from __future__ import annotations
@@ -139,7 +140,7 @@ _MODULES = {
     "raft.node.service": ("RaftService",),
     "raft.tap": ("make_node",),
 }
-_MODULE_OF = {name: room for room, names in _MODULES.items() for name in names}
+_MODULE_OF = {name: module for module, names in _MODULES.items() for name in names}
 
 
 def _load(name: str) -> object:
@@ -151,7 +152,7 @@ def _load(name: str) -> object:
     return found
 
 
-# A type checker that saw this would accept every misspelt name.
+# `__getattr__` is hidden from type checkers, which would otherwise accept any misspelt name.
 if not TYPE_CHECKING:
     __getattr__ = _load
 

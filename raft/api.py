@@ -1,21 +1,21 @@
-"""The nine functions: nodes of this process by name, and nodes elsewhere by address.
+"""Functions that reach local nodes by name and remote nodes by address.
 
-A *peer* is the name of a node that was started in this process, or a pair
-`(name, endpoint)` of a node elsewhere, where the endpoint is its client address:
+A *peer* is either the name of a node that was started in this process, or a pair `(name, endpoint)`
+for a remote node, where the endpoint is its client address:
 
     yield start_node("a", config)
     yield set_configuration("a", [{"id": "a", "peer_address": "tcp:10.0.0.1:7000"}, ...])
     yield write("a", ["set", "k", 1])
 
-Beside the nine stand three for sessions, within which a command takes effect once, however often
-it is written:
+Three of the functions manage sessions. Within a session, a command is applied exactly once, however
+often it is written:
 
     opened = yield open_session("a")
     numbering = Numbering(opened)
     yield write("a", ["set", "k", 1], session=numbering.next())
 
-Every function that waits returns a Deferred. `leader` and `status` look at a node of this
-process and answer at once.
+Every function that waits returns a Deferred. `leader` and `status` inspect a node of this process
+and return immediately.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ from raft.transport.ports import address_of
 from raft.transport.tls.client_side import ClientTls, client_tls
 
 Peer = str | tuple[str, str]
-"""The name of a node in this process, or (name, client endpoint) of one elsewhere."""
+"""The name of a node in this process, or the pair (name, client endpoint) of a remote node."""
 
 TIMEOUT_SECONDS = 3.0
 LONGEST_SECONDS = 86_400
@@ -66,14 +66,14 @@ LONGEST_SECONDS = 86_400
 _nodes: dict[str, RaftService] = {}
 """The nodes of this process that `start_node` started."""
 _tls: ClientTls | None = None
-"""What `use` was given. There is no other state in this module."""
+"""The TLS settings for remote nodes, as set by `use`."""
 
 
 def use(credentials: Credentials | None, token: str = "") -> None:
-    """Reach nodes elsewhere with TLS from now on, in the whole process; None ends that.
+    """Use TLS for all of this module's later calls to remote nodes; None turns TLS off.
 
     Raises:
-        BadConfiguration: one of the files is wrong.
+        BadConfiguration: one of the TLS files is missing or invalid.
     """
     global _tls
     _tls = client_tls(credentials, token)
@@ -85,16 +85,18 @@ def start_node(
     """Start a node in this process under `name`; fires with it once it listens.
 
     Args:
-        name: for the other functions; the `config.id` if settings are given.
+        name: the name by which the other functions refer to the node. With settings, use
+            `config.id`.
         config: the node's settings, or a `RaftService` that is not started yet.
-        machine: the state machine, for settings; the key-value store by default.
+        machine: the state machine, if `config` holds settings. The default is the key-value store.
 
     Raises:
-        BadConfiguration: the name is taken, the settings are wrong, or `machine` comes with a node.
+        BadConfiguration: the name is taken, the settings are invalid, or `machine` is given
+            together with a `RaftService`.
         RaftError: the data directory cannot be used.
     """
     if name in _nodes:
-        return fail(BadConfiguration(f"a node named {name!r} runs in this process already"))
+        return fail(BadConfiguration(f"a node named {name!r} already runs in this process"))
 
     def start() -> RaftService:
         node: object = config
@@ -105,7 +107,7 @@ def start_node(
             raise BadConfiguration(f"config is {kind}; give NodeSettings or a RaftService")
         if node is config and machine is not None:
             raise BadConfiguration(
-                "config is a node, which has its machine already; pass the machine to "
+                "config is a node, which already has a state machine; pass the machine to "
                 "make_node(..., machine=...), and leave it out here"
             )
         node.startService()
@@ -140,10 +142,10 @@ def write(
 ) -> Deferred[Any]:
     """Replicate and apply `command`; fires with its result once it is committed and applied.
 
-    `timeout` is in seconds. With `session` the command has that number, and may be written
-    again with the same one, to any peer. Fails as `RaftService.write` does: a node that does not
-    lead answers `NotLeader` with the leader's id and address. Cancelling undoes nothing once the
-    command is on its way.
+    `timeout` is in seconds. With `session`, the command carries that sequence number and can safely
+    be written again with the same number, to any peer. The errors are those of `RaftService.write`:
+    a node that is not the leader fails with `NotLeader`, which has the leader's id and address.
+    Cancelling has no effect on a command that is already in flight.
     """
     if isinstance(peer, str):
         return _with_node(peer, lambda node: node.write(command, timeout, session=session))
@@ -164,9 +166,9 @@ def write(
 
 
 def open_session(peer: Peer, timeout: float = TIMEOUT_SECONDS) -> Deferred[OpenedSession]:
-    """Open a session; fires with its id, its lifetime and the results that the servers keep.
+    """Open a session; fires with its id, its timeout and the limits of its result cache.
 
-    Fails as `RaftService.open_session` does; to ask again is safe.
+    The errors are those of `RaftService.open_session`. It is safe to retry.
     """
     if isinstance(peer, str):
         return _with_node(peer, lambda node: node.open_session(timeout))
@@ -179,9 +181,9 @@ def open_session(peer: Peer, timeout: float = TIMEOUT_SECONDS) -> Deferred[Opene
 def keep_sessions(
     peer: Peer, sessions: Sequence[bytes], timeout: float = TIMEOUT_SECONDS
 ) -> Deferred[list[bool]]:
-    """Keep unused sessions alive; fires with whether each is there.
+    """Keep idle sessions alive; fires with a boolean for each that says whether it exists.
 
-    `sessions` are ids, at most 1,000. Fails as `RaftService.keep_sessions` does.
+    `sessions` holds at most 1,000 session ids. The errors are those of `RaftService.keep_sessions`.
     """
     if isinstance(peer, str):
         return _with_node(peer, lambda node: node.keep_sessions(sessions, timeout))
@@ -191,9 +193,10 @@ def keep_sessions(
 def close_sessions(
     peer: Peer, sessions: Sequence[bytes], timeout: float = TIMEOUT_SECONDS
 ) -> Deferred[list[bool]]:
-    """End sessions; fires with whether each was there.
+    """Close sessions; fires with a boolean for each that says whether it existed.
 
-    `sessions` are ids, at most 1,000. Fails as `RaftService.close_sessions` does.
+    `sessions` holds at most 1,000 session ids. The errors are those of
+    `RaftService.close_sessions`.
     """
     if isinstance(peer, str):
         return _with_node(peer, lambda node: node.close_sessions(sessions, timeout))
@@ -224,7 +227,7 @@ def read(
     min_index: int = 0,
     max_age: float | None = None,
 ) -> Deferred[Any]:
-    """Answer `query` from a state as current as `consistency` says; see `RaftService.read`."""
+    """Run `query` with the given `consistency`; see `RaftService.read`."""
     try:
         terms = ReadTerms(consistency, min_index, max_age)
     except BadCommand as error:
@@ -245,10 +248,10 @@ def read(
 
 
 def leader(name: str) -> Peer | None:
-    """Return the leader that the node `name` of this process knows, or None.
+    """Return the leader as known to the local node `name`, or None if it knows no leader.
 
-    A peer that the other functions take: (id, client endpoint), or the id alone if it
-    listens for no clients.
+    The result is a peer that the other functions accept: (id, client endpoint), or only the id if
+    the leader has no client address.
 
     Raises:
         NoSuchNode: no node of that name runs in this process.
@@ -262,7 +265,7 @@ def leader(name: str) -> Peer | None:
 
 
 def status(name: str) -> dict[str, object]:
-    """Return what the node `name` of this process knows of itself and its cluster.
+    """Return the status of the local node `name`: its view of itself and of its cluster.
 
     Raises:
         NoSuchNode: no node of that name runs in this process.
@@ -279,11 +282,13 @@ def set_configuration(
     expected_index: int | None = None,
     force: bool = False,
 ) -> Deferred[None]:
-    """Add or update members, or with `replace` make them the cluster; found one if there is none.
+    """Add or update members, or with `replace` set the whole member list.
 
-    A member is a `Member`, or a mapping with `id`, `peer_address` and `client_address`.
-    Arguments and failures are those of `RaftService.set_configuration`; a change that lets a
-    server join may take longer than the default `timeout` of 3 seconds, and goes on then.
+    If the node belongs to no cluster yet, this bootstraps one.
+
+    A member is a `Member`, or a mapping with `id`, `peer_address` and `client_address`. The
+    arguments and errors are those of `RaftService.set_configuration`. A change that adds a node may
+    take longer than the default `timeout` of 3 seconds; it continues after the call has timed out.
     """
     options: dict[str, Any] = {"replace": replace, "expected_index": expected_index, "force": force}
     try:
@@ -311,7 +316,7 @@ def get_entry(peer: Peer, index: int) -> Deferred[dict[str, Any]]:
     """Fire with the committed log entry at `index` as a dict: index, term, time, kind, command.
 
     Raises:
-        NotFound: it is not committed yet, or compacted away.
+        NotFound: the entry is not committed yet, or has been compacted away.
     """
     if isinstance(peer, str):
         return _with_node(peer, lambda node: node.get_entry(index))
@@ -321,18 +326,18 @@ def get_entry(peer: Peer, index: int) -> Deferred[dict[str, Any]]:
 
 
 def test_cluster(
-    machine: Callable[[], object] = KeyValueStore,  # noqa: PT028 -- No test, whatever its name.
+    machine: Callable[[], object] = KeyValueStore,  # noqa: PT028 -- Despite its name, not a test.
     size: int = 3,  # noqa: PT028
 ) -> Deferred[tuple[str, ...]]:
     """Start three nodes in this process, over real sockets, with data in a temporary directory.
 
-    Fires with their names once they have a leader. Stop each with `stop_node`; the data
-    goes with the last one, or with the program.
+    Fires with their names once they have a leader. Stop each with `stop_node`. The directory is
+    removed when the last node stops or the program exits.
     """
     return Deferred.fromCoroutine(_start_cluster(machine, size))
 
 
-# pytest collects functions by their name; this is none of its.
+# pytest collects functions whose names begin with "test_", but this one is not a test.
 test_cluster.__test__ = False  # type: ignore[attr-defined]
 
 
@@ -374,7 +379,7 @@ async def _start_cluster(machine: Callable[[], object], size: int) -> tuple[str,
 
 
 def _is_settled(node: RaftService) -> bool:
-    """Tell whether the entries that a first leader appends by itself are applied.
+    """Return whether the node has applied the first leader's own version and quota entries.
 
     A test expects its own write to be the last entry.
     """
@@ -400,19 +405,19 @@ def _member(member: Member | Mapping[str, Any]) -> Member:
 def _node(name: str) -> RaftService:
     node = _nodes.get(name)
     if node is None:
-        raise NoSuchNode(f"{name!r}; running are {sorted(_nodes) or 'none'}")
+        raise NoSuchNode(f"{name!r}; running nodes: {sorted(_nodes) or 'none'}")
     return node
 
 
 def _with_node(name: str, call: Callable[[RaftService], Any]) -> Deferred[Any]:
     node = _nodes.get(name)
     if node is None:
-        return fail(NoSuchNode(f"{name!r}; running are {sorted(_nodes) or 'none'}"))
+        return fail(NoSuchNode(f"{name!r}; running nodes: {sorted(_nodes) or 'none'}"))
     return maybeDeferred(call, node)
 
 
 Left = int
-"""The milliseconds that are left of a call's time, once the connection is made."""
+"""The milliseconds that remain of a call's timeout once the connection is established."""
 
 
 async def _elsewhere(
@@ -420,7 +425,7 @@ async def _elsewhere(
     timeout: float,
     ask: Callable[[ClientConnection, Left], Deferred[Any]],
 ) -> Any:
-    """Ask one node elsewhere, over a connection of this call's own; follow nothing."""
+    """Send one request to a remote node over a new connection, without following redirects."""
     from twisted.internet import reactor
 
     _, address = peer

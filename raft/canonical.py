@@ -1,8 +1,9 @@
-"""One form of bytes for equal values: servers compare their results by it.
+"""Canonical encoding: equal values get equal bytes, so that nodes can compare their results.
 
-A dict and a set have no order in which two servers would have to agree: the one may have built it
-entry by entry, the other from a snapshot. The bits of a NaN depend on the processor. So pairs and
-members are put in ascending order of their own bytes, and every NaN has the same bits.
+Two nodes may hold an equal dict or set in different orders, because one built it entry by entry and
+the other restored it from a snapshot. The bits of a NaN depend on the processor. The encoder
+therefore sorts dict items and set members by their encoded bytes, and gives every NaN the same
+bits.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ Encoder = Callable[[object], bytes]
 
 _NAN_BYTES: Final = bytes.fromhex("cb7ff8000000000000")
 _NEGATIVE_NAN_BYTES: Final = bytes.fromhex("cbfff8000000000000")
-"""What x86 processors make of infinity less infinity; ARM's make the other one."""
+"""The NaN that x86 processors produce for infinity minus infinity. ARM produces `_NAN_BYTES`."""
 NAN: Final[float] = msgspec.msgpack.decode(_NAN_BYTES)
-"""The one that stands for all."""
+"""The canonical NaN."""
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _LISTS: Final = (list, tuple)
@@ -28,11 +29,11 @@ _SETS: Final = (set, frozenset)
 
 
 def canonical_encoder(hook: Callable[[Any], Any] | None) -> Encoder:
-    """Return an encoder by which equal values have equal bytes.
+    """Return an encoder that produces equal bytes for equal values.
 
     For plain values the bytes are MessagePack. `hook` is msgspec's `enc_hook`.
     """
-    # It sorts sets, and dicts whose keys are all text; it refuses other dicts with a TypeError.
+    # This encoder sorts sets, and dicts with only string keys. Other dicts raise TypeError.
     quick = msgspec.msgpack.Encoder(enc_hook=hook, order="deterministic").encode
 
     def encode(value: object) -> bytes:
@@ -47,7 +48,7 @@ def canonical_encoder(hook: Callable[[Any], Any] | None) -> Encoder:
             return quick(value)
         if isinstance(value, dict):
             pairs = [ordered(key) + ordered(value[key]) for key in value]
-            # No encoded key is the beginning of another, so this orders by keys, then by values.
+            # No encoded key is a prefix of another, so this sorts by key, then by value.
             pairs.sort()
             return header(len(pairs), True) + b"".join(pairs)
         if isinstance(value, _LISTS):

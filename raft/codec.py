@@ -1,22 +1,21 @@
-"""Plain values to bytes and back: MessagePack, behind this one module.
+"""Encoding and decoding of commands, queries and results as MessagePack.
 
-Commands, queries and results are plain values (None, bool, int within 64 bits, float,
-str, bytes, list, dict with any of these). A tuple is accepted and arrives as a list, as
-a list inside a dict's key arrives as a tuple. MessagePack's own timestamp is the one
-extension that is read, as a `datetime`; all others are refused. Decoding makes values
-only: no byte can name a class or run code.
+Commands, queries and results are *plain values*: None, bool, int within 64 bits, float, str, bytes,
+and lists and dicts of these. A tuple is decoded as a list, except inside a dict key, where a list
+is decoded as a tuple. The only supported extension type is MessagePack's timestamp, which is
+decoded as a `datetime`. Decoding only creates values: the input cannot name a class or run code.
 
-An application that wants its own types registers them once, in its own `Codec`; no other part of
-the library looks inside.
+An application that wants its own types registers them once, in its own `Codec`. The rest of the
+library treats payloads as opaque bytes.
 
-Limits are checked where bytes enter the system (`Codec.check`, `decode`, `encode`),
-before anything is decoded. Bytes in the log have passed this check, and are decoded without
-another one. Otherwise deep nesting could exhaust the stack on one server and not
-on another; one check before the log protects all of them.
+Size and depth limits are checked where bytes enter the system (`Codec.check`, `decode`, `encode`),
+before anything is decoded. Bytes in the log have passed this check and are decoded without another.
+Checking before the append protects all nodes; otherwise deep nesting could exhaust the stack on one
+node and not on another.
 
-A payload of a few megabytes can hold millions of lists. One call of msgspec would hold the GIL for
-a second with it, so that no keepalive could leave. Such a payload is *wide*, and is decoded a run
-of values at a time.
+A payload of a few megabytes can hold millions of lists. Decoding it in one msgspec call would hold
+the GIL for a second, during which no keepalive could be sent. Such a payload is called *wide*, and
+is decoded in *runs*, a limited number of consecutive values at a time.
 """
 
 from __future__ import annotations
@@ -36,18 +35,18 @@ from raft.interfaces import Value
 from raft.scanning import CONTAINERS, Cursor, header
 
 COMMAND_LIMIT_BYTES: Final = 4 * 1024 * 1024
-"""The longest encoded command or query, unless configured otherwise."""
+"""The default size limit of an encoded command or query."""
 
 LARGEST_COMMAND_BYTES: Final = 64 << 20
-"""The highest limit that can be configured."""
+"""The highest size limit that can be configured."""
 
 DEPTH_LIMIT: Final = 32
-"""The deepest nesting of lists and dicts, unless configured otherwise."""
+"""The default limit on the nesting depth of lists and dicts."""
 
 RESULT_DEPTH_LIMIT: Final = 200
-"""The deepest nesting of a result, on every server.
+"""The limit on the nesting depth of a result, which is the same on every node.
 
-Python's own limit differs between its versions, and depends on the depth of the call.
+Python's own recursion limit cannot serve, because it varies with the version and the call depth.
 """
 
 ENCODE_ERRORS: Final = (
@@ -57,17 +56,17 @@ ENCODE_ERRORS: Final = (
     RecursionError,
     NotImplementedError,
 )
-"""The errors of encoding a value that cannot be encoded."""
+"""The exceptions that msgspec raises for a value that it cannot encode."""
 
 DECODE_ERRORS: Final = (msgspec.MsgspecError, TypeError, ValueError, NotImplementedError)
-"""The errors of decoding bytes that are no plain value, except RecursionError."""
+"""The exceptions of msgspec for bytes that are not a plain value, except RecursionError."""
 
 UNREADABLE: Final = (*DECODE_ERRORS, OverflowError, RecursionError)
-"""All errors of msgspec for bytes of another type.
+"""All exceptions that msgspec can raise for bytes that do not match the expected type.
 
-Besides its own errors it lets these through: text that is not UTF-8 (ValueError), keys that cannot
-be keys (TypeError), timestamps out of range, and too much nesting, also in a part of a later
-release that it only passes over.
+Besides its own errors, msgspec lets these propagate: ValueError for invalid UTF-8, TypeError for
+unhashable keys, OverflowError for timestamps out of range, and RecursionError for deep nesting,
+even in a field from a later release that it only skips.
 """
 
 EncodeHook = Callable[[Any], Any]
@@ -75,10 +74,10 @@ DecodeHook = Callable[[type, Any], Any]
 
 LONG_BYTES: Final = 16 << 10
 FEW_VALUES: Final = 16
-"""In a longer command, this number of values is walked over before its bytes are counted."""
+"""The number of values that are scanned in Python before a bulk method is used instead."""
 
 WIDE_BYTES: Final = 32 << 10
-"""A longer payload is wide if it has more than `FEW_VALUES`."""
+"""A payload above this size is wide if it has more than `FEW_VALUES` values."""
 
 OUTLINED_BYTES: Final = 256
 """`outline` leaves a list or dict encoded if it has more bytes than this."""
@@ -87,24 +86,28 @@ _FIRST_BUFFER_BYTES: Final = 2 << 10
 
 
 class Codec:
-    """Translates commands, queries and results; one for a whole cluster and its clients.
+    """Encodes and decodes commands, queries and results.
 
-    Without arguments it carries plain values. `command_type` and `result_type` are types
-    that msgspec understands (a Struct, a tagged union of them, a dataclass, ...): commands
-    and queries, or results, are then checked against them and arrive as them.
-    `encode_hook(value)` turns a value that MessagePack does not know into one that it
-    does, `decode_hook(type, value)` back into `type`, as msgspec's `enc_hook` and
-    `dec_hook` do; both raise NotImplementedError for values that they do not know. All servers
-    must use the same types: bytes in the log outlive releases, so only ever add
-    optional fields.
+    All nodes of a cluster and its clients must use the same codec.
+
+    Without arguments, a codec carries plain values. `command_type` and `result_type` are types that
+    msgspec supports, such as a Struct, a tagged union of Structs or a dataclass. Commands and
+    queries are validated against `command_type` and decoded as it, and results likewise with
+    `result_type`.
+
+    `encode_hook(value)` converts a value that MessagePack does not support into one that it does,
+    and `decode_hook(type, value)` converts it back into `type`, like msgspec's `enc_hook` and
+    `dec_hook`. Both raise NotImplementedError for values that they do not handle. Log entries
+    outlive releases, so change the types only by adding optional fields.
 
     Attributes:
-        limit_bytes: the longest encoded command or query.
-        depth_limit: the deepest nesting of lists and dicts in a command or query.
+        limit_bytes: the maximum size of an encoded command or query.
+        depth_limit: the maximum nesting depth of lists and dicts in a command or query.
         decode_trusted: `decode` without checks, for bytes from the log; raises one of
             `DECODE_ERRORS`.
-        encode_result: encodes a result without a limit; raises one of `ENCODE_ERRORS`.
-        encode_canonical: the same bytes for equal results, in any order of a dict or set.
+        encode_result: encodes a result without checking limits; raises one of `ENCODE_ERRORS`.
+        encode_canonical: encodes equal results as equal bytes, whatever the order of their dicts
+            and sets.
     """
 
     __slots__ = (
@@ -122,7 +125,7 @@ class Codec:
         limit_bytes: int = COMMAND_LIMIT_BYTES,
         depth_limit: int = DEPTH_LIMIT,
     ) -> None:
-        """Take the application's types and hooks, if any, and the limits."""
+        """Create a codec with the application's types and hooks, if any, and the limits."""
         self.limit_bytes = limit_bytes
         self.depth_limit = depth_limit
         self.has_result_type = result_type is not None
@@ -140,15 +143,15 @@ class Codec:
     def encode(self, value: object) -> bytes:
         """Return the bytes of a command or query.
 
-        A plain value that is far too large is not encoded to its end, and the error then has a
-        lower bound of its size.
+        Encoding stops early for a plain value that is far too large. The error then reports a lower
+        bound of its size.
 
         Raises:
-            BadCommand: it is no plain value, or too deeply nested.
-            CommandTooLarge: its bytes exceed `limit_bytes`.
+            BadCommand: the value cannot be encoded, or is nested too deeply.
+            CommandTooLarge: the encoded value exceeds `limit_bytes`.
         """
         size, encode, may_nest = 0, self.encode_result, self.depth_limit < 1
-        # By hand for nearly every command: a list of a few texts and numbers.
+        # Estimate the size first. Nearly every command is a list of a few strings and numbers.
         for each in value if type(value) is list and len(value) <= FEW_VALUES else (value,):
             kind = type(each)
             if kind is str or kind is bytes:
@@ -168,13 +171,16 @@ class Codec:
         return payload
 
     def _encode_bounded(self, value: object) -> bytes:
-        """Encode into twice the limit at most: a value may hold one large thing many times."""
+        """Encode `value` into a buffer of at most twice the size limit.
+
+        The bound is needed because a small value can refer to one large object many times.
+        """
         size, most = _FIRST_BUFFER_BYTES, 2 * self.limit_bytes
         while (payload := self._encode_within(value, size)) is None:
             if size < most:
                 size = min(8 * size, most)
             elif self._encode_within(None, _FIRST_BUFFER_BYTES) is None:
-                # This release of msgspec cannot write into a buffer of a fixed size at all.
+                # This version of msgspec cannot write into a fixed-size buffer at all.
                 return self.encode_result(value)
             else:
                 raise CommandTooLarge(size, self.limit_bytes)
@@ -193,14 +199,14 @@ class Codec:
     def check(self, payload: bytes) -> None:
         """Refuse a command or query that is too large or too deeply nested to be decoded.
 
-        The gateway for bytes from outside, before they are appended. Does not decode.
+        Bytes from outside must pass this check before they are appended. It does not decode them.
 
         Raises:
             BadCommand: lists and dicts nest deeper than `depth_limit`.
-            CommandTooLarge: there are more than `limit_bytes`.
+            CommandTooLarge: the payload is larger than `limit_bytes`.
         """
         size = len(payload)
-        # A value nests no deeper than it has bytes.
+        # Each level of nesting takes at least one byte.
         if size <= self.depth_limit:
             return
         if size > self.limit_bytes:
@@ -209,13 +215,13 @@ class Codec:
             raise BadCommand(f"lists and dicts nest deeper than {self.depth_limit}")
 
     def decode(self, payload: bytes, *, may_outline: bool = False) -> Value:
-        """Return the command or query in `payload`, all limits checked first.
+        """Check the limits, then decode the command or query in `payload`.
 
-        With `may_outline`, a wide plain one comes as its `outline`.
+        With `may_outline`, a wide plain value is returned as its `outline`.
 
         Raises:
-            BadCommand: the bytes are no whole value of the right type.
-            CommandTooLarge: there are more than `limit_bytes`.
+            BadCommand: the bytes are not a complete value of the expected type.
+            CommandTooLarge: the payload is larger than `limit_bytes`.
         """
         self.check(payload)
         try:
@@ -228,13 +234,13 @@ class Codec:
             raise BadCommand(_reason("cannot be decoded", error)) from error
 
     def decode_long(self, payload: bytes | memoryview) -> Value:
-        """Do as `decode_trusted` does; other threads can run while plain values are decoded."""
+        """Decode like `decode_trusted`, but let other threads run during a wide plain value."""
         if self.keeps_nothing and is_wide(payload):
             return _decoded_in_runs(payload, self.decode_trusted)
         return self.decode_trusted(payload)
 
     def decode_result(self, payload: bytes) -> Value:
-        """Return the result in `payload`; raise `BadCommand` if there is none."""
+        """Decode the result in `payload`; raise `BadCommand` if it is malformed."""
         try:
             if len(payload) > WIDE_BYTES and not self.has_result_type and is_wide(payload):
                 return _decoded_in_runs(payload, self._decode_result)
@@ -248,7 +254,7 @@ _HOLDERS: Final = frozenset({list, tuple, dict, bytearray})
 
 
 def is_wide(payload: bytes | memoryview) -> bool:
-    """Tell whether `payload` may have too many values to decode them in one call."""
+    """Return whether `payload` may have too many values to be decoded in one call."""
     return (
         len(payload) > WIDE_BYTES
         and is_deeper(payload, FEW_VALUES, FEW_VALUES) is None
@@ -257,9 +263,10 @@ def is_wide(payload: bytes | memoryview) -> bool:
 
 
 def outline(content: Any) -> Any:
-    """Return a list of words in which long lists and dicts stay encoded, as `msgspec.Raw`.
+    """Decode the first items of a list, leaving large lists and dicts as `msgspec.Raw`.
 
-    It ends after `FEW_VALUES` words. A value that is no list is returned as such a word would be.
+    At most `FEW_VALUES` items are returned. A value that is not a list is treated like a single
+    item: it is returned decoded, or as `msgspec.Raw` if it is a large dict.
     """
     cursor = Cursor(content)
     count, is_dict = cursor.enter() or (0, True)
@@ -279,10 +286,11 @@ _decoded_runs: Final[ContextVar[list[Any] | None]] = ContextVar("raft decoded ru
 
 @contextmanager
 def collector_paused() -> Iterator[None]:
-    """Collect no garbage while a wide value lives, and then free it a run at a time.
+    """Disable garbage collection while a wide value is in use, then free it run by run.
 
-    Its lists would start one full collection after the other, and each holds the GIL. They have no
-    cycles, so reference counts free them. That holds the GIL too, unless the runs go one by one.
+    The value's many lists would trigger one full collection after another, each holding the GIL.
+    They contain no cycles, so reference counting frees them. Freeing them all at once would also
+    hold the GIL for too long, so the runs are released one by one.
     """
     was_enabled, runs = gc.isenabled(), list[Any]()
     token = _decoded_runs.set(runs)
@@ -332,7 +340,7 @@ def _decoder(kind: object, hook: DecodeHook | None) -> Callable[[bytes | memoryv
 
 
 def refuse_extension(code: int, _: object) -> object:
-    """Raise for an extension of MessagePack; the `ext_hook` of every decoder of plain values."""
+    """Reject a MessagePack extension type. Every decoder of plain values has this `ext_hook`."""
     raise msgspec.ValidationError(f"extension type {code} is not a plain value")
 
 
@@ -342,14 +350,14 @@ def _reason(what: str, error: BaseException) -> str:
     return f"{what}: {error}"
 
 
-# The number of bytes after the first byte of a value that is neither a list nor a dict, if
-# the first byte alone tells it: short strings, floats, integers, extensions of fixed size.
+# Maps the first byte of a scalar to the number of bytes that follow, for the types whose first byte
+# determines it: short strings, floats, integers and fixed-size extensions.
 _FOLLOWING = [0] * 256
 _FOLLOWING[0xA0:0xC0] = range(32)
 _FOLLOWING[0xCA:0xD9] = [4, 8, 1, 2, 4, 8, 1, 2, 4, 8, 2, 3, 5, 9, 17]
 
-# First byte -> (bytes of the length, bytes between the length and what it counts), for
-# bytes, extensions and strings.
+# For bytes, extensions and strings: first byte -> (size of the length field, bytes between the
+# length field and the data).
 _LENGTHS = {
     0xC4: (1, 0),
     0xC5: (2, 0),
@@ -362,20 +370,20 @@ _LENGTHS = {
     0xDB: (4, 0),
 }
 
-# First byte -> (bytes of the count, values for each).
+# For long lists and dicts: first byte -> (size of the count field, values per item).
 _COUNTED = {0xDC: (2, 1), 0xDD: (4, 1), 0xDE: (2, 2), 0xDF: (4, 2)}
 
 
 def nests_deeper(payload: bytes, limit: int) -> bool:
-    """Tell whether lists and dicts in `payload` nest deeper than `limit`, by the shortest way."""
+    """Return whether `payload` nests deeper than `limit`, using the cheapest test that decides."""
     size = len(payload)
-    # Lists and dicts begin with bytes that are no ASCII, and one of them takes a byte at least.
+    # Every list or dict takes at least one byte, and begins with a byte that is not ASCII.
     if size <= limit or (size <= LONG_BYTES and payload[limit:].isascii()):
         return False
-    # Nearly all of a long command is one text, which can be passed over unread.
+    # A long command usually consists mostly of one string, which can be skipped unread.
     deeper = is_deeper(payload, limit, FEW_VALUES) if size > LONG_BYTES else None
     if deeper is None:
-        # A value nests no deeper than it has bytes that can begin a list or a dict.
+        # The depth cannot exceed the number of bytes that could begin a list or a dict.
         if size <= LONG_BYTES and size - len(payload.translate(None, CONTAINERS)) <= limit:
             return False
         deeper = (scanning.overflows if scanning.is_compiled() else is_deeper)(payload, limit)
@@ -383,14 +391,14 @@ def nests_deeper(payload: bytes, limit: int) -> bool:
 
 
 def is_deeper(payload: bytes | memoryview, limit: int, most_values: int = -1) -> bool | None:
-    """Tell whether lists and dicts in `payload` nest deeper than `limit`.
+    """Return whether lists and dicts in `payload` nest deeper than `limit`.
 
-    Walks over first bytes only, without recursion, and never past the end: bytes that are
-    truncated or malformed are for the decoder to refuse. Returns None if `most_values` were
-    not enough to tell; by default all are walked over.
+    Only the header of each value is read, without recursion and never past the end. Truncated or
+    malformed bytes are left for the decoder to reject. Returns None if the answer is still open
+    after `most_values` values; by default all values are scanned.
     """
     position, size = 0, len(payload)
-    # For each open list or dict, the number of values that it still lacks.
+    # For each open list or dict, the number of its values that are still to come.
     missing: list[int] = []
     while position < size:
         if not most_values:
@@ -430,11 +438,14 @@ PLAIN: Final = Codec()
 """The codec of plain values with the default limits."""
 
 ANY_SIZE: Final = Codec(limit_bytes=LARGEST_COMMAND_BYTES)
-"""The codec of clients without one of their own: each node tells its limit."""
+"""The default codec of clients. It has the highest size limit, since each node enforces its own."""
 
 
 def codec_of(machine: object, given: Codec | None = None) -> Codec:
-    """Return `given`, unless it is None or `PLAIN` and a machine or its class has a `codec`."""
+    """Return the codec for `machine`: `given`, else its `codec` attribute, else `PLAIN`.
+
+    A `given` of `PLAIN` counts as not given.
+    """
     if given is not None and given is not PLAIN:
         return given
     declared = getattr(machine, "codec", None)

@@ -1,21 +1,20 @@
-"""Every way in which a request or a node can fail, divided by the caller's next step.
+"""The errors of requests and nodes, grouped by what the caller should do next.
 
-This is the one table of outcomes: the Deferred API, the wire and the documentation
-use it. Four branches hang from `RaftError`, and the branch alone says what a caller
-may do:
+The Deferred API, the wire protocol and the manual all use this one hierarchy. `RaftError` has four
+main branches, and the branch alone determines what a caller may do:
 
-- `NotApplied`: the command is definitely not applied. Try elsewhere, or later.
-- `OutcomeUnknown`: it may or may not be applied. Only a session makes a repeat safe.
-- `Refused`: refused for good. The same request will be refused again.
+- `NotApplied`: the command was definitely not applied. Try another node, or try later.
+- `OutcomeUnknown`: the command may or may not be applied. Only a session makes a retry safe.
+- `Refused`: the refusal is permanent. The same request will be refused again.
 - `NodeFailed`: this node has failed and stopped serving. Another one may be healthy.
 
-Each class has one code, a short ASCII word that stands for it on the wire
-(`code`), and carries its facts as attributes, in `FACTS` order. Text is for people
-and never compared. `to_wire` and `from_wire` are the only translation.
+Each class has a `code`, a short ASCII word that identifies it on the wire, and lists its structured
+attributes in `facts`. The message is meant for people, and programs should not compare it.
+`to_wire` and `from_wire` convert errors to and from their wire form.
 
-A message states its cause once. An error is given its text as a clause, without a capital or a
-period, and `str` makes a sentence of it. To pass the cause on in another error, use `cause_of`,
-never `str`.
+A message states its cause once. Construct an error with a clause that has no capital and no period,
+and `str` turns it into a sentence. To include the cause in another error, use `cause_of`, never
+`str`.
 """
 
 from __future__ import annotations
@@ -33,20 +32,20 @@ class RaftError(Exception):
     code: ClassVar[str] = "ERROR"
     facts: ClassVar[tuple[str, ...]] = ()
     _template: ClassVar[str] = "{}"
-    """Makes the cause of the given text. A class that has none puts its docstring before it."""
+    """Formats the given text as the cause. Without one, the first docstring line is the prefix."""
 
     def __str__(self) -> str:
         """Return the cause as a sentence."""
         return _as_sentence(cause_of(self))
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickle and copy without the constructor, whose parameters are not `args`."""
+        """Support pickling and copying without the constructor, whose parameters are not `args`."""
         state = object.__getstate__(self)
         attributes, slots = state if isinstance(state, tuple) else (state, {})
         return _rebuilt, (type(self), _ARGS.__get__(self), {**(attributes or {}), **slots})
 
     def to_wire(self) -> dict[str, Fact]:
-        """Return the facts by name, with the text under `message`; plain values only."""
+        """Return the attributes named in `facts` as plain values, and the text as `message`."""
         named: dict[str, Fact] = {name: getattr(self, name) for name in self.facts}
         if self.args:
             named["message"] = ": ".join(str(arg) for arg in self.args)
@@ -54,7 +53,7 @@ class RaftError(Exception):
 
 
 _ARGS = vars(BaseException)["args"]
-"""The arguments of an exception, also where a subclass has a field of that name."""
+"""The descriptor of `BaseException.args`, which works even if a subclass has a field `args`."""
 
 
 def _given(error: RaftError) -> str:
@@ -70,7 +69,7 @@ def _given(error: RaftError) -> str:
 def _documented(kind: type[RaftError]) -> tuple[str, str]:
     """Return the first line of the nearest docstring, and the template of that class, if any.
 
-    Under `python -OO`, the class's name stands for the line.
+    Under `python -OO`, which strips docstrings, the class name is used instead of the line.
     """
     for each in kind.__mro__:
         text, template = str(each.__doc__ or "").strip(), vars(each).get("_template", "")
@@ -130,20 +129,21 @@ class NotLeader(NotApplied):
     _template = "not the leader: {}"
 
     def __init__(self, leader: str | None = None, address: str | None = None) -> None:
-        """Name the leader (a server id) and its client address (an endpoint), if known.
+        """Record the leader's node id and its client address, if they are known.
 
-        An address without a leader belongs to a node that may know it: this one was removed.
+        An address without a leader means that this node was removed from the cluster. The address
+        is then that of a member that may know the leader.
         """
         self.leader = leader
         self.address = address
         text = f"the leader is {leader} at {address}" if leader else ""
         if leader and not address:
             text = (
-                f"the leader is {leader}, and no address for clients is known for it; to write "
+                f"the leader is {leader}, but its client address is not known; to write "
                 "through other nodes, give each member a client endpoint and address"
             )
         if address and not leader:
-            text = f"this node was removed from the cluster; ask the one at {address}"
+            text = f"this node was removed from the cluster; ask the node at {address}"
         super().__init__(*([text] if text else []))
 
 
@@ -162,7 +162,7 @@ class Overloaded(NotApplied):
 
 
 class StorageFull(NotApplied):
-    """The disk has no space for new entries; reads go on."""
+    """The disk has no space for new entries; reads still work."""
 
     code = "STORAGE_FULL"
     _template = "out of storage: {}"
@@ -176,14 +176,14 @@ class ConfigurationInProgress(NotApplied):
 
 
 class ConfigurationAbandoned(NotApplied):
-    """The change of the configuration was taken back; the members are those before it."""
+    """The membership change was rolled back; the members are the same as before it."""
 
     code = "CONFIGURATION_ABANDONED"
     facts = ("server", "reason")
     _template = "the membership change was abandoned {}"
 
     def __init__(self, server: str, reason: str) -> None:
-        """Name the server that caused it, and the reason: remove that, then try again."""
+        """Record the node that caused the rollback, and the problem to fix before a retry."""
         self.server = server
         self.reason = reason
         super().__init__(f"because of {server}: {reason}")
@@ -229,17 +229,17 @@ class OutcomeUnknown(RaftError):
     _template = "{}"
 
     def __str__(self) -> str:
-        """Return the cause, then the outcome. A subclass knows more, and says that instead."""
+        """Return the cause, followed by the outcome unless a subclass states its own."""
         if type(self) is not OutcomeUnknown or not self.args:
             return super().__str__()
         return _as_sentence(f"{cause_of(self)}; the request may or may not have been applied")
 
 
 class StaleSequence(OutcomeUnknown):
-    """The client said that it has the answer to this number; the command was not applied again.
+    """The client has already acknowledged this sequence number; the command was not applied again.
 
-    A caller that waits for a number keeps the low mark at or below it. So only copies without a
-    caller get this answer, or a command that was cancelled.
+    A caller that still waits for a sequence number keeps the session's low mark at or below it. So
+    this error only reaches duplicates that nobody waits for, and commands that were cancelled.
     """
 
     code = "STALE_SEQUENCE"
@@ -248,8 +248,9 @@ class StaleSequence(OutcomeUnknown):
 class ResultDropped(OutcomeUnknown):
     """The command was applied, but its result is no longer kept, or cannot be sent or decoded.
 
-    A session keeps a number of results, and of bytes. The command was applied exactly once, if the
-    session's commands reached the log in the order of their numbers, as a leader appends them.
+    A session's result cache is limited in count and in bytes. The command was applied exactly once,
+    provided that the session's commands reached the log in sequence order, which is how a leader
+    appends them.
     """
 
     code = "RESULT_DROPPED"
@@ -262,10 +263,10 @@ class BulkWriteStopped(OutcomeUnknown):
     Its `__cause__` is the first error that stopped it. Positions count from 0.
 
     Attributes:
-        taken: the number of commands that were taken from the iterable; no later one was sent.
-        unknown: the positions of those that may or may not be applied.
-        not_applied: the positions of those that may be written again. All others were applied or
-            refused.
+        taken: the number of commands that were taken from the iterable. No later command was sent.
+        unknown: the positions of the commands that may or may not have been applied.
+        not_applied: the positions of the commands that can safely be written again. Commands in
+            neither list were applied or refused.
         outcomes: if the call was awaited as a whole, the outcome of each command that was taken.
     """
 
@@ -290,12 +291,12 @@ class Timeout(RaftError):
     code = "TIMEOUT"
     facts = ("appended",)
 
-    # These two are for the message alone, and do not travel on the wire.
+    # These two attributes only appear in the message, and are not sent over the wire.
     _operation = ""
     _seconds: float | None = None
 
     def __init__(self, appended: bool = False, message: str = "") -> None:
-        """Say whether the command had (or may have) reached the log: then it is unknown."""
+        """Record whether the command may have reached the log, making its outcome unknown."""
         self.appended = appended
         super().__init__(message or _NO_CAUSE[bool(appended)])
 
@@ -307,7 +308,7 @@ class Timeout(RaftError):
         return error
 
     def after(self, seconds: float | None, operation: str = "") -> Self:
-        """Name the caller's timeout in the message, and what it tried to apply, such as "write"."""
+        """Add the timeout and the name of the operation, such as "write", to the message."""
         self._seconds, self._operation = seconds, operation or self._operation
         return self
 
@@ -334,7 +335,7 @@ def _timeout_cause(error: Timeout) -> str:
 
 
 class Refused(RaftError):
-    """The request was refused for good."""
+    """The request was refused permanently."""
 
     code = "REFUSED"
     _template = "{}"
@@ -348,10 +349,10 @@ class CommandError(Refused):
     _template = "the state machine refused the command: {}"
 
     def __init__(self, reason: str, detail: str = "") -> None:
-        """Carry the machine's own short `reason` code and a sentence of `detail`.
+        """Record the state machine's short `reason` code and a sentence of `detail`.
 
-        Both are part of the replicated result: they must be the same on every server. A
-        subclass without a `reason`, such as an attrs class, has its class's name as the reason and
+        Both are part of the replicated result, so they must be the same on every node. If a
+        subclass has no `reason`, such as an attrs class, its class name is used as the reason and
         its fields as the detail.
         """
         self.reason = reason
@@ -376,7 +377,7 @@ class CommandFailed(Refused):
     _template = "the state machine raised an unexpected exception: {}"
 
     def __init__(self, exception: str) -> None:
-        """Carry the exception's class name; its text may differ between servers."""
+        """Record only the exception's class name, because its text may differ between nodes."""
         self.exception = exception
         super().__init__(exception)
 
@@ -389,7 +390,7 @@ class CommandTooLarge(Refused):
     _template = "the command is too large: {}"
 
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
-        """Carry both sizes in bytes, encoded."""
+        """Record the size of the encoded command and the limit, in bytes."""
         self.size_bytes = size_bytes
         self.limit_bytes = limit_bytes
         super().__init__(f"{size_bytes} bytes, the limit is {limit_bytes}")
@@ -410,7 +411,7 @@ class NoSuchNode(Refused):
 
 
 class NotFound(Refused):
-    """What was asked for is not there."""
+    """The requested item does not exist."""
 
     code = "NOT_FOUND"
     _template = "not found: {}"
@@ -423,7 +424,7 @@ class BadConfiguration(Refused):
     _template = "{}"
 
     def __str__(self) -> str:
-        """Return the given text as it is: it begins with a file or a key, or ends in a command."""
+        """Return the given text unchanged, as it may begin with a path or end in a command."""
         return _given(self) or super().__str__()
 
 
@@ -483,7 +484,7 @@ class LimitReached(Refused):
     _template = "the coordination machine is at a limit: {}; free something, or raise the limit"
 
     def __init__(self, limit: str) -> None:
-        """Name the limit."""
+        """Record which limit was reached."""
         self.limit = limit
         super().__init__(limit)
 
@@ -496,7 +497,7 @@ class HistoryGone(Refused):
     _template = "the watch has missed changes: {}; read the keys again"
 
     def __init__(self, oldest: int) -> None:
-        """Carry the oldest revision after which a watch can begin."""
+        """Record the oldest revision after which a watch can begin."""
         self.oldest = oldest
         super().__init__(f"the history begins after revision {oldest}")
 
@@ -523,19 +524,19 @@ class StorageDamaged(StorageFailed):
     _template = "stored data is damaged: {}"
 
     def __init__(self, path: str, offset: int, message: str) -> None:
-        """Name the file, the byte offset and what to do."""
+        """Record the file, the byte offset and a message with the remedy."""
         self.path = path
         self.offset = offset
         super().__init__(f"{path}, offset {offset}", message)
 
 
 class LogLost(NodeFailed):
-    """The machine has applied what this server's log does not hold; the log was lost or replaced.
+    """The state machine has applied entries that are not in this node's log.
 
-    Entries that this server acknowledged are gone with it, so it must not vote under its old name:
-    remove it from the cluster, and let it join again with empty directories, the machine's too.
-    Or bring the data directory back that belongs to the machine's state, if the server was not
-    started since.
+    The log was lost or replaced, and with it entries that this node had acknowledged, so the node
+    must not vote under its old identity. Remove it from the cluster, empty its data directory and
+    the state machine's directory, and let it join again. Alternatively, restore the data directory
+    that belongs to the state machine's state, if the node has not been started since.
     """
 
     code = "LOG_LOST"
@@ -543,32 +544,34 @@ class LogLost(NodeFailed):
     _template = "the log was lost or replaced: {}"
 
     def __init__(self, last_applied: int, last_index: int) -> None:
-        """Carry how far the machine is, and the last entry of the log."""
+        """Record the state machine's last applied index and the last index of the log."""
         self.last_applied = last_applied
         self.last_index = last_index
-        what = f"the machine has applied entry {last_applied}, "
+        what = f"the state machine has applied entry {last_applied}, "
         if last_applied > last_index:
-            what += f"the log ends with entry {last_index}"
+            what += f"but the log ends with entry {last_index}"
         else:
-            what += "the log holds another one in its place"
+            what += "but the log holds a different entry at that index"
         super().__init__(
-            f"{what}: remove this server from the cluster and let it join again with empty "
-            "directories, the machine's too; or bring back the data directory that belongs to them"
+            f"{what}: remove this node from the cluster and let it join again with empty "
+            "directories, including the state machine's; or restore the data directory that "
+            "belongs to the state machine's state"
         )
 
 
 class InvariantViolated(NodeFailed):
-    """A promise of the protocol was found broken; the server stopped rather than be wrong."""
+    """An invariant of the protocol was violated; the node stopped to avoid giving wrong answers."""
 
     code = "INVARIANT_VIOLATED"
     _template = "an invariant is violated: {}"
 
 
 class Diverged(NodeFailed):
-    """This server's state is not the cluster's; it keeps its data, and serves and votes no more.
+    """This node's state differs from the cluster's; it keeps its data but stops serving and voting.
 
-    Its machine has answered a command otherwise than the machines of a majority. `index` is the
-    entry: the first one with another digest if `is_exact`, else the first one at which it was seen.
+    Its state machine produced a different result for a command than those of a majority. If
+    `is_exact` is true, `index` is the first entry whose digest differs. Otherwise it is the entry
+    at which the difference was first detected.
     """
 
     code = "DIVERGED"
@@ -576,15 +579,15 @@ class Diverged(NodeFailed):
     _template = "this node has stopped serving: {}"
 
     def __init__(self, index: int, is_exact: bool = True, message: str = "") -> None:
-        """Name the entry; `message` takes the place of all else in the text."""
+        """Record the entry's index. A `message` replaces the whole default text."""
         self.index = index
         self.is_exact = is_exact
         at = f"from entry {index} on" if is_exact else f"at entry {index} or before"
         super().__init__(
             message
-            or f"its machine has diverged {at}: keep its data directory to find out why, then "
-            "remove this server from the cluster and let it join again with empty directories, the "
-            "machine's too"
+            or f"its state machine has diverged {at}: keep its data directory to find out why, "
+            "then remove this node from the cluster and let it join again with empty directories, "
+            "including the state machine's"
         )
 
 
@@ -603,11 +606,11 @@ class NodeStopped(NotApplied):
 
 
 class WrongThread(RuntimeError):
-    """A node or a `RaftClient` was called from another thread than its reactor's.
+    """A node or a `RaftClient` was called from a thread other than its reactor's.
 
-    A blocking call raises it where it would wait for its own thread, as in a signal handler.
-    It is a mistake in the program and no outcome of a request, so it is raised at once and is no
-    `RaftError`.
+    A blocking call also raises it where it would deadlock by waiting for its own thread, as in a
+    signal handler. It indicates a programming error and is not the outcome of a request, so it is
+    raised immediately and is not a `RaftError`.
     """
 
 
@@ -616,14 +619,15 @@ def _tree(root: type[RaftError]) -> list[type[RaftError]]:
 
 
 BY_CODE: dict[str, type[RaftError]] = {error.code: error for error in _tree(RaftError)}
-"""The table, by code."""
+"""All error classes, by their wire code."""
 
 
 def from_wire(code: str, facts: Mapping[str, object]) -> RaftError:
-    """Return the error of a `code` and the `facts` of `to_wire`.
+    """Rebuild an error from its `code` and the `facts` that `to_wire` returned.
 
-    An unknown code (a newer peer's) becomes `OutcomeUnknown`: the only answer that
-    promises nothing. Facts of the wrong type are dropped to their text.
+    An unknown code, as a newer peer may send, becomes `OutcomeUnknown`, the only error that
+    guarantees nothing. So does an error with a numeric fact of the wrong type. Other facts are
+    converted to the expected type.
     """
     kind = BY_CODE.get(code)
     if kind is None:
@@ -635,7 +639,7 @@ def from_wire(code: str, facts: Mapping[str, object]) -> RaftError:
     try:
         return _with_facts(kind, named, str(message or ""))
     except (TypeError, ValueError):
-        return OutcomeUnknown(f"the node answered {code} with unreadable facts")
+        return OutcomeUnknown(f"the node answered {code} with malformed details")
 
 
 def _with_facts(kind: type[RaftError], named: dict[str, object], message: str) -> RaftError:
@@ -662,7 +666,7 @@ def _with_facts(kind: type[RaftError], named: dict[str, object], message: str) -
         return HistoryGone(_number(named["oldest"]))
     if kind is LogLost:
         return LogLost(_number(named["last_applied"]), _number(named["last_index"]))
-    raise InvariantViolated(f"{kind.__name__} has facts but no way back from the wire")
+    raise InvariantViolated(f"{kind.__name__} has facts that from_wire cannot decode")
 
 
 def _text(value: object) -> str | None:

@@ -1,7 +1,6 @@
-"""The contracts that an application, or a part of the library, may provide.
+"""The public interfaces: state machines, storage, and the services behind the client port.
 
-Everything here is called in the reactor's thread unless it says otherwise. The module is long
-because all contracts stand in one place.
+All methods are called in the reactor's thread unless their documentation says otherwise.
 """
 
 from __future__ import annotations
@@ -27,19 +26,20 @@ if TYPE_CHECKING:
     from raft.core.outputs import HardState
 
 Value = None | bool | int | float | str | bytes | list[Any] | tuple[Any, ...] | dict[Any, Any]
-"""A plain value, as MessagePack carries it. Tuples are accepted and arrive as lists.
+"""A plain value that MessagePack can carry. Tuples are accepted and are decoded as lists.
 
-Its containers hold `Any`, because a `list[str]` would be no `list[Value]` to a type checker. What a
-call returns is `Any`, as with `json.loads`: only the state machine and the codec know its type.
+The containers hold `Any`, because a type checker would not accept a `list[str]` as a `list[Value]`.
+Calls return `Any`, like `json.loads`, because only the state machine and the codec know the type of
+a result.
 """
 
 
 class Context(Protocol):
-    """What `IStateMachine.apply` may know besides the command; valid during the call only.
+    """The deterministic inputs of `IStateMachine.apply`; valid only during that call.
 
-    All of it is the same on every server. `time` is the cluster's time in seconds: it
-    never runs backwards and no wall clock moves it. Use it, `date`, `random` and `uuid` in
-    place of the `time`, `datetime`, `random` and `uuid` modules.
+    All values are the same on every node. `time` is the cluster time in seconds: it never runs
+    backwards and is not affected by any wall clock. Use `time`, `date`, `random` and `uuid` instead
+    of the `time`, `datetime`, `random` and `uuid` modules.
     """
 
     @property
@@ -48,266 +48,285 @@ class Context(Protocol):
 
     @property
     def term(self) -> int:
-        """The term of the leader that appended it."""
+        """The term of the leader that appended the command."""
 
     @property
     def time(self) -> float:
-        """The cluster's time, in seconds; it stands still without a leader."""
+        """The cluster time in seconds. It does not advance while there is no leader."""
 
     @property
     def date(self) -> datetime:
         """The date in UTC at which the leader appended the command, by the leader's wall clock.
 
-        It goes back if that clock is set back, or the next leader's is behind: measure durations
-        with `time`. It is 1970-01-01 00:00 if the leader's release wrote no dates.
+        It can go backwards if that clock is set back or the next leader's clock is behind, so
+        measure durations with `time`. It is 1970-01-01 00:00 if the leader ran a release that
+        recorded no dates.
         """
 
     @property
     def random(self) -> random.Random:
-        """A generator seeded from the log: the same numbers on every server."""
+        """A random number generator that is seeded from the log, identically on every node."""
 
     def uuid(self) -> uuid.UUID:
-        """Return the next UUID drawn from the log."""
+        """Return the next of a sequence of UUIDs that is the same on every node."""
 
 
 class IStateMachine(Interface):
-    """The application's state: replicated by applying the same commands everywhere.
+    """The application's state, replicated by applying the same commands on every node.
 
-    Called in the reactor's thread, one call at a time, never concurrently. Wherever a machine is
-    wanted, an object that can be adapted to this interface will do, such as a `Replicated` one.
+    The methods are called in the reactor's thread, never concurrently. Wherever a state machine is
+    expected, any object that can be adapted to this interface is accepted, such as an instance of a
+    `Replicated` class.
     """
 
     def apply(command: Value, context: Context) -> Value:
         """Apply a committed command and return its result.
 
-        Called once for each command, in log order, the same on every server: it must
-        be deterministic. Other requests wait for it; raise `raft.errors.CommandError` to refuse a
-        command (a result like any other). Any other exception is recorded as
-        `CommandFailed`, and the state must then be unchanged. MemoryError,
-        RecursionError, OSError and everything that is no `Exception` stop this node.
+        It is called once for each command, in log order, on every node, so it must be
+        deterministic. Other requests wait while it runs. Raise `raft.errors.CommandError` to refuse
+        a command; the refusal is a result like any other. Any other exception is recorded as
+        `CommandFailed`, and must leave the state unchanged. MemoryError, RecursionError, OSError
+        and anything that is not an `Exception` stop this node.
 
-        It may keep the command. The result is encoded before the next call; if that fails, the
-        command stays applied, and the caller gets `ResultDropped`.
+        The state machine may keep a reference to the command. The result is encoded before the next
+        call. If encoding fails, the command stays applied and the caller gets `ResultDropped`.
         """
 
     def query(query: Value) -> Value:
-        """Answer from the current state; change nothing. May raise `CommandError`."""
+        """Answer a query from the current state without changing it. May raise `CommandError`."""
 
     def snapshot() -> Iterable[bytes]:
-        """Return the state of this moment, as chunks of bytes of at most 1 MiB.
+        """Return the current state as chunks of bytes of at most 1 MiB each.
 
-        Must be cheap to call; chunks are taken later, a few at a time, while `apply`
-        goes on, and must not show later commands. If the returned object has a
-        method `close`, it is called in the end, also if no chunk was taken. If it has
-        `give_up`, that is called first when the snapshot is given up, and then the rest is taken
-        as before: these chunks are thrown away, and each may do a part of the tidying.
+        The call must be cheap. The chunks are consumed later, a few at a time, while `apply`
+        continues to be called, and they must not reflect later commands.
+
+        If the returned object has a `close` method, it is called at the end, even if no chunk was
+        consumed. If it has a `give_up` method, that is called when the snapshot is abandoned. The
+        remaining chunks are then still consumed but discarded, so that each can do a part of the
+        cleanup.
         """
 
     def restore(chunks: Iterator[bytes]) -> None:
-        """Replace the state by the one whose `snapshot` gave these chunks.
+        """Replace the state with the one from which `snapshot` produced these chunks.
 
-        Chunk borders may differ from those given. Raise to refuse; the node stops.
+        The bytes are the same, but the chunk boundaries may differ. Raise an exception to refuse
+        the snapshot, which stops the node.
         """
 
 
 class IGradualStateMachine(IStateMachine):
-    """A machine that can take a snapshot in step by step, so that a large one stops nothing else.
+    """A state machine that restores a snapshot in steps, so that a large one does not block.
 
-    A node takes in snapshots and backups in this way while it serves; a start calls `restore`.
+    A running node uses `restoring` for snapshots and backups. At startup it calls `restore`.
     """
 
     def restoring(chunks: Iterator[bytes]) -> Iterator[object]:
-        """Return an iterator that does what `restore` does, a few milliseconds in each step.
+        """Return an iterator that does the work of `restore`, a few milliseconds per step.
 
-        The values that it yields mean nothing. The state is the snapshot's when it ends. Until then
-        nothing else of the machine is called, unless another snapshot takes this one's place: then
-        the iterator is dropped, and a new one begins with whatever state there is.
+        The yielded values are ignored. When the iterator ends, the state must be the snapshot's.
+        Until then no other method of the state machine is called, unless another snapshot
+        supersedes this one. In that case the iterator is dropped, and a new one starts from the
+        partly restored state.
         """
 
 
 class IPreparingStateMachine(IStateMachine):
-    """A machine with queries that need work which is too long for one turn of the reactor."""
+    """A state machine whose queries need preparation that is too long for one reactor turn."""
 
     def prepare(query: Value, may_work: bool) -> bool:
-        """Tell whether `query` can be answered at once; if not, do a millisecond of the work.
+        """Return whether `query` can be answered now; if not, prepare for about a millisecond.
 
-        Asked before each query. If it says no, it is asked again in a later turn, between
-        other calls, and so on until the query's time is over. It must not change the answers of
-        queries. Without `may_work` it only tells: this turn had enough to do.
+        It is called before each query. If it returns False, it is called again in a later reactor
+        turn, between other calls, until the query times out. It must not change the answer to any
+        query. If `may_work` is false, this turn has no time left, so it must only check and do no
+        work.
         """
 
 
 class IEncodedStateMachine(IStateMachine):
-    """A machine that keeps values as MessagePack, and so can do without decoding large ones.
+    """A state machine that stores values as MessagePack, and so need not decode large ones.
 
-    Outside of `apply`, a very large query or command comes as `raft.codec.outline` gives it: its
-    long lists and dicts are a `msgspec.Raw`.
+    Outside `apply`, a very large query or command is passed in the form that `raft.codec.outline`
+    returns, in which long lists and dicts are `msgspec.Raw` objects.
     """
 
     def decoding(payload: memoryview) -> Generator[None, None, Value]:
-        """Return, from steps of a few milliseconds, what `apply` gets for a very large command.
+        """Decode a very large command for `apply`, in steps of a few milliseconds each.
 
-        It changes no state. `apply` must come to the same outcome as with the decoded command, and
-        bytes that cannot be decoded must raise ValueError. No command comes between the steps and
-        that `apply`, but queries do. A codec with a `command_type` does not ask for this.
+        The generator returns the value that `apply` will get, and must not change any state.
+        `apply` must have the same outcome as with the fully decoded command, and bytes that cannot
+        be decoded must raise ValueError. Queries may run between the steps and that `apply`, but
+        other commands do not. It is not called if the codec has a `command_type`.
         """
 
     def encoded_answer(query: Value) -> bytes:
-        """Return the answer of `query` as MessagePack. A node calls this in its place."""
+        """Return the answer to `query` as MessagePack. The node calls this instead of `query`."""
 
 
 class IBatchStateMachine(IStateMachine):
-    """A machine with a fast path for runs of its commonest command.
+    """A state machine with a fast path for consecutive commands of its most common kind.
 
-    A codec with a `command_type` does not use it.
+    The fast path is not used if the codec has a `command_type`.
     """
 
     def apply_leading(payloads: Sequence[bytes | memoryview]) -> int:
-        """Apply the first of these encoded commands in a few milliseconds; return their number.
+        """Apply a prefix of these encoded commands within a few milliseconds; return its length.
 
-        It may stop at any command. It must stop before one for which decoding or `apply` would
-        raise, return something else than None, or use the context. The state must be what `apply`
-        would leave. An exception stops the node.
+        It may stop at any command. It must stop before a command for which decoding or `apply`
+        would raise, return anything but None, or use the context. The resulting state must be the
+        same as with `apply`. An exception stops the node.
         """
 
 
 class IQuotaStateMachine(IStateMachine):
-    """A machine in memory that refuses to grow past a quota, which is the same on every node.
+    """An in-memory state machine that refuses to grow beyond a cluster-wide quota.
 
     The leader appends the smallest `limits.quota_bytes` of all members to the log. The attributes
-    are replicated state, and so belong into snapshots.
+    are replicated state, so snapshots must include them.
     """
 
-    used_bytes: int = Attribute("About the memory that the state takes.")
-    quota_bytes: int = Attribute("The quota in force, or 0. The node sets it between two commands.")
+    used_bytes: int = Attribute("The approximate size of the state in memory.")
+    quota_bytes: int = Attribute("The active quota, or 0. The node sets it between two commands.")
     inherited_bytes: int | None = Attribute(
-        "`used_bytes` at the switch to the first version with a quota; an automatic quota stays "
-        "above it. None before that, and then no quota is set."
+        "`used_bytes` at the switch to the first version that has a quota. An automatic quota "
+        "stays above it. Before that switch it is None, and no quota is set."
     )
 
 
 class LongQuery(Exception):
-    """Raised by `ILongQueryStateMachine.quick_query`: a read view must answer this query."""
+    """Raised by `ILongQueryStateMachine.quick_query` if the query must run on a read view."""
 
 
 class IReadView(Interface):
-    """The state of one moment, which stays as it is while commands and restores go on."""
+    """A view of the state at one moment, unaffected by later commands and restores."""
 
     def query(query: Value, timeout_seconds: float) -> Value:
         """Answer as `IStateMachine.query` does, or raise once the timeout has passed.
 
-        Called in another thread, one call at a time for each view.
+        It is called in a worker thread, one call at a time for each view.
         """
 
     def interrupt() -> None:
-        """Let the call of `query` that is running, and any later one, raise soon."""
+        """Make the running call of `query`, and any later call, raise an exception soon."""
 
     def close() -> None:
-        """Release the view: once, when no `query` runs. The machine may be closed by then."""
+        """Release the view.
+
+        It is called once, while no `query` is running. The state machine may already be closed.
+        """
 
 
 class ILongQueryStateMachine(IStateMachine):
-    """A machine whose long queries run in other threads, while it goes on applying commands."""
+    """A state machine whose long queries run in other threads while commands are applied."""
 
     def quick_query(query: Value) -> Value:
         """Answer as `query` does, or raise `LongQuery` after about a millisecond at most.
 
-        A node calls it in the place of `query`, but for queries that wait for a change.
+        The node calls it instead of `query`, except for queries that wait for a change.
         """
 
     def read_view() -> IReadView | None:
-        """Return a view of the present state, at once.
+        """Return a view of the current state, without blocking.
 
-        While other views are open it may return None, and is asked again when they are closed.
+        It may return None while other views are open, and is then called again once they are
+        closed.
         """
 
 
 class IProgressingStateMachine(IStateMachine):
-    """A machine that shows that a slow call advances, so that its node does not count as stuck.
+    """A state machine that reports progress in a slow call, so that its node is not deemed stuck.
 
-    `timings.busy_timeout` then counts from the last progress, and not from the start of the call.
-    Report only work that is certain to end: a leader keeps its office for as long as it reports.
+    `timings.busy_timeout` then counts from the last progress instead of from the start of the call.
+    Report only work that is certain to end, because a node remains the leader for as long as it
+    reports progress.
     """
 
     progress = Attribute("An int that changes as a call advances. Another thread reads it.")
 
 
 class ITimedStateMachine(IStateMachine):
-    """A machine in which things fall due: the leader appends commands for it, called ticks.
+    """A state machine with deadlines, for which the leader appends commands called ticks.
 
-    Both methods are called on the leader alone, and must change no replicated state. One tick is
-    under way at a time. After an election, a stall or a slow call, the leader first serves clients
-    for a second in all. If stalls leave hardly a break, one tick is appended every 30 seconds.
+    Both methods are called only on the leader, and must not change replicated state. At most one
+    tick is in flight at a time. After an election, a stall or a slow call, the leader first serves
+    clients for a total of one second. If it stalls almost continuously, it still appends one tick
+    every 30 seconds.
     """
 
     def wants_tick(time: float, date: float) -> bool:
-        """Tell whether a tick is needed; asked after each apply and heartbeat, so be quick.
+        """Return whether a tick is due. It must be quick: it runs after each apply and heartbeat.
 
-        `time` is the cluster's, as `Context.time`. `date` is the leader's `time.time()`.
+        `time` is the cluster time, as in `Context.time`. `date` is the leader's `time.time()`.
         """
 
     def tick(date: float) -> Value:
-        """Return the command to append. `apply` gets it like any other, perhaps twice."""
+        """Return the tick command to append. `apply` gets it like any command, possibly twice."""
 
 
 LONGEST_WAIT_SECONDS = 60.0
-"""A node holds a waiting query for no longer."""
+"""The longest time for which a node holds a waiting query."""
 
 
 class IWaitingStateMachine(IStateMachine):
-    """A machine whose queries can wait for a change, with `wait` of a client or node.
+    """A state machine whose queries can wait for a change, through a client's or node's `wait`.
 
-    A topic is any text that names a part of the state. Both methods must change no replicated
-    state. After a snapshot or backup has replaced the state, all queries are looked at again.
+    A topic is any string that names a part of the state. Neither method may change replicated
+    state. After a snapshot or backup has replaced the state, all waiting queries are evaluated
+    again.
     """
 
     def awaits(query: Value) -> Collection[str]:
-        """Return the topics of which one must change before `query` has an answer; none if it has.
+        """Return the topics that `query` waits for, or none if it can be answered now.
 
-        When its time is over, the query is answered all the same.
+        The query is evaluated again when one of these topics changes. When it times out, it is
+        answered from the current state anyway.
         """
 
     def changed() -> Collection[str] | None:
-        """Return the topics that changed since the last call; None for all.
+        """Return the topics that changed since the last call, or None to mean all topics.
 
         Called after commands were applied. An exception stops this node.
         """
 
 
 class IQueueingStateMachine(IWaitingStateMachine):
-    """A machine with commands that only join a queue, such as a request for a contended lock.
+    """A state machine with commands that only join a queue, such as a request for a held lock.
 
-    While queries wait, the leader holds such a command back for up to 10 ms, so that it shares the
-    commit of the next one. The order of commands stays as it is.
+    While queries are waiting, the leader delays such a command for up to 10 ms, so that it is
+    committed together with the next one. The order of commands is preserved.
     """
 
     def only_queues(command: Value) -> bool:
-        """Tell whether `command` can have no effect before another one; change nothing."""
+        """Return whether `command` would only queue until a later command; change nothing."""
 
 
 class IRevivedStateMachine(IStateMachine):
-    """A machine that must know when history was lost, for example because indexes repeat then."""
+    """A state machine that must know when history was lost, since log indexes can then repeat."""
 
     def revived(context: Context) -> None:
-        """Go on after a backup was restored, or a survivor went on alone.
+        """Adjust the state after a backup was restored or the cluster was recovered from one node.
 
-        Called at the same entry on every server; it must be as deterministic as `apply`. Any
+        It is called at the same entry on every node, and must be deterministic like `apply`. Any
         exception stops this node.
         """
 
 
 class IOnDiskStateMachine(IStateMachine):
-    """A machine that keeps its own durable state, with the replica's notes beside it [RULES S5].
+    """A state machine that stores its own state durably, with txraft's metadata [RULES S5].
 
-    Called in the reactor's thread, one call at a time: `open` first, then batches of `begin`,
-    any number of `apply` (or one `restore`), `commit`; queries and `snapshot` between batches.
-    A batch becomes durable as a whole or not at all: a process may end at any moment, and
-    uncommitted commands are applied again. After a failed batch only `close` is called.
-    Exceptions of these methods stop this node.
+    The metadata consists of opaque key-value pairs, called *notes*. The methods are called in the
+    reactor's thread, one at a time. `open` comes first. Each batch then consists of `begin`, any
+    number of `apply` calls (or one `restore`), and `commit`. Queries and `snapshot` come between
+    batches.
+
+    A batch must become durable atomically, because the process may end at any moment and
+    uncommitted commands are then applied again. After a failed batch, only `close` is called. An
+    exception in one of these methods stops this node.
     """
 
     def open() -> Iterable[tuple[bytes, bytes]]:
-        """Open the durable state, or make it if there is none; return all notes. May block."""
+        """Open the durable state, creating it if necessary, and return all notes. May block."""
 
     def begin() -> None:
         """Begin a batch."""
@@ -315,89 +334,90 @@ class IOnDiskStateMachine(IStateMachine):
     def commit(last_applied: int, notes: Mapping[bytes, bytes | None]) -> None:
         """End the batch and make it visible to queries, with `notes` in the same transaction.
 
-        `last_applied` is the index of the last applied entry, for the machine's own use. Notes are
-        opaque: each replaces the one under the same key, None removes it.
-        The batch may be lost with the computer's power, as long as no earlier one is lost
-        without the later ones: the log has it still.
+        `last_applied` is the index of the last applied entry, for the state machine's own use. Each
+        note replaces the one with the same key, and a value of None removes it. A power failure may
+        lose the most recent batches, since the log still has their commands, but it must never lose
+        a batch and keep a later one.
         """
 
     def restore(chunks: Iterator[bytes]) -> None:
-        """Replace the state, as in `IStateMachine`; the notes of before are all forgotten.
+        """Replace the state, as in `IStateMachine`, and delete all earlier notes.
 
-        Called within a batch: until `commit`, the earlier state must stay durable. If the machine
-        is also an `IGradualStateMachine`, the batch stays open for all steps of `restoring`, and
-        of a further `restoring` that takes its place.
+        It is called within a batch, so the earlier state must stay durable until `commit`. If the
+        state machine also provides `IGradualStateMachine`, the batch stays open for all steps of
+        `restoring`, and of any further `restoring` that supersedes it.
         """
 
     def close() -> None:
-        """Close everything. Only `open` is called after that."""
+        """Release all resources. Only `open` may be called afterwards."""
 
 
 class IVersionedStateMachine(IStateMachine):
-    """A machine that can also behave like earlier releases: for upgrades without a stop.
+    """A state machine that can behave like its earlier versions, to allow rolling upgrades.
 
-    While servers are upgraded one by one, old code and new must come to the same state. So new
-    code behaves as `active_version` says, and an entry of the log raises that on every server
-    at the same place, once every member of the cluster supports it. Each log begins with version 1,
-    which is also the version of a machine without versions.
+    While nodes are upgraded one by one, old and new code must reach the same state. New code
+    therefore behaves as `active_version` says. Once every member supports a newer version, a log
+    entry raises `active_version` on all nodes at the same index. Every log begins with version 1,
+    which is also the version of an unversioned state machine.
 
-    A class may drop behaviour that no log and no snapshot needs: `oldest_version` is then
-    the first version that it supports; 1 without such an attribute.
+    A class may drop old behaviour that no log or snapshot still needs. It then sets the optional
+    attribute `oldest_version` to the oldest version that it supports. The default is 1.
     """
 
     version: int = Attribute(
-        "The newest version that it can, from 1 on; the same in each instance."
+        "The newest version that this code supports, at least 1; the same in each instance."
     )
     active_version: int = Attribute(
-        "The version to behave as, 1 in a new instance. The node sets it: before the first call "
-        "but for `open`; before `restore`, to that of the snapshot; and when `switch` has "
-        "returned. `apply`, `query`, `snapshot` and `restore` go by it: what `snapshot` gives "
-        "must be readable by the releases that can this version."
+        "The version to behave as, 1 in a new instance. The node sets it before the first call "
+        "other than `open`, before `restore` (to the snapshot's version), and after `switch` has "
+        "returned. `apply`, `query`, `snapshot` and `restore` must follow it, so a snapshot must "
+        "be readable by every release that supports this version."
     )
 
     def switch(version: int) -> None:
-        """Change the state for `version`, which the cluster uses from the next command on.
+        """Migrate the state to `version`, which the cluster uses from the next command on.
 
-        Called once for each switch, between two commands, at its place in the log;
-        `active_version` is still the one before, and steps between may be skipped. It must be as
-        deterministic as `apply`; a snapshot that is being read must show none of it. Any
+        It is called once for each switch, between two commands, at the switch's index in the log.
+        `active_version` still has the old value, and intermediate versions may be skipped. It must
+        be deterministic like `apply`, and must not affect a snapshot that is being read. Any
         exception stops this node.
         """
 
 
 class ISchemaStateMachine(IStateMachine):
-    """A machine whose schema travels in the log, so that the data refuses code that does not fit.
+    """A state machine whose schema is stored in the log, so that incompatible code is refused.
 
     A schema is any description of the commands and the state, as bytes. The leader appends its own
-    before the first command, and again once all members run code with the same other one. Until
-    then new code behaves as `active_schema` says. `raft.objects` is built on this.
+    schema before the first command, and appends a new one once all members run code with that same
+    new schema. Until then, new code behaves as `active_schema` says. `raft.objects` is built on
+    this interface.
     """
 
     schema: bytes = Attribute("The schema of this code; not empty, and the same in each instance.")
     active_schema: bytes = Attribute(
-        "The schema in force, empty in a new instance. It is part of the machine's snapshots."
+        "The schema that the cluster uses, empty in a new instance. Snapshots must include it."
     )
 
     def check_schema(schema: bytes) -> None:
         """Raise `BadConfiguration` unless this code can behave as `schema` says.
 
-        Its text should give the difference and the remedy. A node calls it at its start for each
-        schema in its log, and before each switch.
+        The message should state the difference and the remedy. A node calls this at startup for
+        each schema in its log, and before each switch.
         """
 
     def switch_schema(schema: bytes) -> None:
-        """Let `schema` be `active_schema` from the next command on.
+        """Make `schema` the `active_schema` from the next command on.
 
-        It must be as deterministic as `apply`. Any exception stops this node.
+        It must be deterministic like `apply`. Any exception stops this node.
         """
 
 
 @frozen
 class SnapshotMeta:
-    """The description of a snapshot, besides the machine's bytes [RULES N1].
+    """The metadata of a snapshot, stored with the state machine's bytes [RULES N1].
 
-    `machine_version` is the version in force if the machine has versions; otherwise the machine's
-    own `machine_version`.
+    `machine_version` is the active version of a versioned state machine. For any other, it is the
+    state machine's own `machine_version` attribute.
     """
 
     index: int
@@ -410,7 +430,8 @@ class SnapshotMeta:
 
 
 def _first_hard_state() -> HardState:
-    # Clients import this module too, and the core's outputs would slow their start by a tenth.
+    # Clients import this module too, and importing the core's outputs would slow their start by a
+    # tenth.
     from raft.core.outputs import HardState
 
     return HardState()
@@ -418,14 +439,14 @@ def _first_hard_state() -> HardState:
 
 @frozen
 class Recovered:
-    """The state that storage found: a server goes on from it after a restart.
+    """The state that storage read from disk, from which a node resumes after a restart.
 
-    `snapshot` is the newest good one, or None. The log holds entries from `first_index`
-    on: `first_index` is at most one above the snapshot's index. `prev_term` is the term of
-    the entry before the first (0 for none). `configurations` are those in the log, by index.
-    `skips` are the entries of the log that skip others: from their index to the one that they name.
-    `snapshot_bytes` is the approximate size of the snapshot's machine bytes. `lost` is (term,
-    index) of the last entry that the log held before it was damaged, while it is being repaired.
+    `snapshot` is the newest intact snapshot, or None. The log holds entries from `first_index` on,
+    which is at most one above the snapshot's index. `prev_term` is the term of the entry before the
+    first, or 0. `configurations` are the configuration entries in the log, with their indexes.
+    `skips` maps the index of each skip entry to the index that it skips. `snapshot_bytes` is the
+    approximate size of the state machine's bytes in the snapshot. While a damaged log is being
+    repaired, `lost` is the (term, index) of the last entry that it held before the damage.
     """
 
     hard_state: HardState = field(factory=_first_hard_state)
@@ -444,28 +465,28 @@ class ISnapshotWriter(Interface):
     """A snapshot file that is being written. May be used from any one thread."""
 
     def write(chunk: bytes) -> None:
-        """Add machine bytes."""
+        """Append a chunk of the state machine's bytes."""
 
     def commit() -> None:
-        """Make it durable under its name: sync, rename, sync the directory. Blocks."""
+        """Make the file durable under its name: fsync, rename, fsync the directory. Blocks."""
 
     def abort() -> None:
         """Remove what was written."""
 
 
 class IStorage(Interface):
-    """Stable storage of one server: the log with hard state, and snapshots.
+    """The stable storage of one node: the log, the hard state (term and vote) and snapshots.
 
-    `recover` first, once; then `start`; then saves. Saves are carried out in order, off
-    the reactor's thread. The first failed write or sync poisons the store: `failed` is
-    called once and nothing is ever acknowledged after that [RULES D3].
+    Call `recover` once, then `start`, and then `save` as needed. Saves are carried out in order,
+    outside the reactor's thread. The first failed write or fsync poisons the store: `failed` is
+    called once, and nothing is acknowledged afterwards [RULES D3].
     """
 
-    full: bool = Attribute("Whether the disk has no room for new entries [RULES D4].")
-    sync_count: int = Attribute("How many syncs were done, for metrics.")
+    full: bool = Attribute("Whether the disk has no space for new entries [RULES D4].")
+    sync_count: int = Attribute("The number of fsyncs so far, for metrics.")
 
     def recover() -> Recovered:
-        """Read what is there. Blocks. Raises `StorageDamaged` or `StorageFailed`."""
+        """Read the stored state. Blocks. Raises `StorageDamaged` or `StorageFailed`."""
 
     def start(
         call_from_thread: Callable[..., object],
@@ -485,30 +506,32 @@ class IStorage(Interface):
     ) -> bool:
         """Queue one save: hard state, then truncation, then `records` [start, end).
 
-        Tickets grow. `records` are whole records, end to end; start == end and b"" where there
-        are none. Never blocks, unless it `waits`: then for a few milliseconds at most. Returns
-        whether the save is durable already; then `saved` is not called for it.
+        Each ticket must be higher than the last. `records` are complete records, concatenated; if
+        there are none, `start` equals `end` and `records` is empty. The call blocks only if `waits`
+        is true, and then for a few milliseconds at most. It returns whether the save is already
+        durable, in which case `saved` is not called for it.
         """
 
     def read(start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
-        """Return (end, records) of saved entries from `start`: at least one, whole records.
+        """Return (end, records) for one or more complete saved entries, beginning at `start`.
 
-        At most up to `end` (exclusive) and at most `limit_bytes` unless a single record is
-        larger. Raises KeyError if `start` is not (or no longer, or not yet) there.
-        May block for a disk read; entries that are queued but not yet written are not there.
+        Reading stops before `end`, and at `limit_bytes` unless the first record alone is larger.
+        Raises KeyError if `start` is not in the log; entries that are queued but not yet written do
+        not count. May block for a disk read.
         """
 
     def create_snapshot(meta: SnapshotMeta) -> ISnapshotWriter:
         """Begin a snapshot file. May be called in any thread."""
 
     def open_snapshot(index: int) -> tuple[SnapshotMeta, Iterator[bytes]]:
-        """Open the snapshot up to `index`, verifying as it is read. Raises KeyError."""
+        """Open the snapshot that ends at `index`, verifying it as it is read. Raises KeyError."""
 
     def mark_snapshot(ticket: int, index: int, term: int, keep_log: bool, keep_from: int) -> None:
-        """Queue the mark of the committed snapshot up to `index`, answered like a save.
+        """Queue a log record for the committed snapshot at `index`, acknowledged like a save.
 
-        `keep_log` False discards the whole log after `index` too. Then entries below `keep_from`
-        may go (except those that the previous snapshot needs [RULES N7]), and older snapshots.
+        If `keep_log` is false, the log after `index` is discarded too. Afterwards, older snapshots
+        and the entries below `keep_from` may be deleted, except for the entries that the previous
+        snapshot needs [RULES N7].
         """
 
     def stop() -> Deferred[None]:
@@ -516,26 +539,28 @@ class IStorage(Interface):
 
 
 CONSISTENCIES = ("linearizable", "lease", "local", "bounded")
-"""The consistencies of reads; see `ReadTerms`."""
+"""The consistency levels of reads; see `ReadTerms`."""
 
 HIGHEST_INDEX = (1 << 63) - 1
 
 
 @frozen
 class ReadTerms:
-    """The demands of a read on the state that it is answered from [RULES R8-R10].
+    """The requirements of a read on the state from which it is answered [RULES R8-R10].
 
     Attributes:
-        consistency: `linearizable`, confirmed by a quorum, from any node; `lease`,
-            the same by the leader's lease if it has one; `local`, the node's present
-            state; `bounded`, the same if it is no older than `max_age_seconds`. Empty is
-            `linearizable` if the node leads or passes requests on, and a redirect elsewhere.
-        min_index: the state must have applied this index: the caller's last write, or read.
-        max_age_seconds: the longest time for which the node may not have known its state to be
-            current; for `bounded`, and only for it.
+        consistency: `linearizable` is confirmed by a quorum, and works on any node. `lease` gives
+            the same guarantee, using the leader lease if there is one. `local` reads the node's
+            current state, and `bounded` does so only if that state is no older than
+            `max_age_seconds`. The empty string means `linearizable` on a node that leads or
+            forwards requests, and gets a redirect from any other node.
+        min_index: an index that the state must have applied, usually that of the caller's last
+            write or read.
+        max_age_seconds: the maximum time since the node last knew its state to be current. It is
+            required for `bounded`, and not allowed otherwise.
 
     Raises:
-        BadCommand: a value is none of these; the text names the right ones.
+        BadCommand: a value is invalid; the message names the valid ones.
     """
 
     consistency: str = ""
@@ -543,7 +568,7 @@ class ReadTerms:
     max_age_seconds: float | None = None
 
     def __attrs_post_init__(self) -> None:
-        """Refuse values that make no sense."""
+        """Validate the fields."""
         word, index, age = self.consistency, self.min_index, self.max_age_seconds
         if word not in ("", *CONSISTENCIES):
             raise BadCommand(f"consistency is {word!r}; use one of {', '.join(CONSISTENCIES)}")
@@ -556,12 +581,12 @@ class ReadTerms:
 
     @property
     def is_local(self) -> bool:
-        """Whether the node asks no other node."""
+        """Whether the node can answer without contacting another node."""
         return self.consistency in ("local", "bounded")
 
     @property
     def on_any_node(self) -> bool:
-        """Whether a follower answers too, even if it passes nothing on."""
+        """Whether a follower answers the read even if it does not forward requests."""
         return self.consistency not in ("", "lease")
 
 
@@ -578,14 +603,15 @@ PLAIN_TERMS = ReadTerms()
 
 @frozen
 class Indexed:
-    """A result, and the state of the machine that it belongs to.
+    """A result, with the log index of the state that it belongs to.
 
     Attributes:
-        value: the machine's result or answer.
-        index: of a write, its entry; of a read, the last entry that its state has applied. A
-            later read with `min_index=index`, on any server, sees all of it.
-        age_seconds: of a read, since when the node has not known that state to be current; 0
-            if a quorum or a lease confirmed it, infinity if the node never knew.
+        value: the state machine's result or answer.
+        index: for a write, the index of its entry; for a read, the last index that the state had
+            applied. A later read with `min_index=index` sees at least this state, on any node.
+        age_seconds: for a read, the time since the node last knew its state to be current. It is 0
+            if a quorum or the leader lease confirmed the state, and infinity if the node has never
+            known.
     """
 
     value: Any
@@ -594,14 +620,14 @@ class Indexed:
 
 
 Answer = Callable[[bytes | RaftError], None]
-"""Takes the packed results of a batch, or the error of the whole of it; once."""
+"""A callback that is called once, with the packed results of a batch or an error for all of it."""
 
 
 @frozen
 class Stated:
-    """Packed results of a batch, and the state that they belong to; see `Indexed`.
+    """The packed results of a batch, with the index and age of their state; see `Indexed`.
 
-    `index` is of the last command written, or of the last entry that was applied.
+    `index` is that of the last command written, or for reads the last applied index.
     """
 
     results: bytes
@@ -610,60 +636,61 @@ class Stated:
 
 
 StatedAnswer = Callable[[bytes | Stated | RaftError], None]
-"""As `Answer`; it also takes `Stated` results, if the caller asked for the index."""
+"""Like `Answer`, but it also accepts `Stated` results if the caller asked for the index."""
 
 
 class IRescueService(Interface):
-    """A node's answers to clients that save its state, bring it back, or skip an entry.
+    """The node's handlers for snapshots, backups, restores and skipping an entry.
 
-    A provider of `IClientService` may provide this too; if it does not, such questions are
-    refused. Calls, answers and errors are as there.
+    A provider of `IClientService` may also provide this interface; otherwise such requests are
+    refused. The conventions for calls, answers and errors are those of `IClientService`.
     """
 
     def take_snapshot() -> object:
         """Take a snapshot; return a Deferred of its last index."""
 
     def begin_backup(timeout_seconds: float) -> object:
-        """Begin a backup; return a Deferred of its name and of the bytes of its meta."""
+        """Begin a backup; return a Deferred of its name and its encoded metadata."""
 
     def backup_piece(name: str, number: int) -> object:
-        """Return a Deferred of piece `number`, empty after the last one; in order, from 0 on."""
+        """Return a Deferred of chunk `number`, empty after the last. Ask in order, from 0."""
 
     def end_backup(name: str) -> None:
-        """Forget a backup: it is complete, or given up."""
+        """Release a backup that is complete or was abandoned."""
 
     def begin_restore(id: bytes, meta: bytes, replace: bool) -> None:
-        """Take the pieces of a backup after this; only the leader does."""
+        """Prepare to receive the chunks of a backup. Only the leader accepts this."""
 
     def restore_piece(id: bytes, offset: int, piece: bytes, timeout_seconds: float) -> object:
-        """Append a piece; return a Deferred that fires once it is applied."""
+        """Append a chunk of the backup; return a Deferred that fires once it is applied."""
 
     def end_restore(id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float) -> object:
-        """Let the backup replace the state; return a Deferred of the entry's index."""
+        """Replace the state with the uploaded backup; return a Deferred of the entry's index."""
 
     def skip(index: int, timeout_seconds: float) -> object:
-        """Let no server execute the entry; return a Deferred of the index that says so."""
+        """Make all nodes skip entry `index`; return a Deferred of the skip entry's own index."""
 
 
 class IWaitService(Interface):
-    """A node's answers to queries that wait; a provider of `IClientService` may provide it."""
+    """The node's handler for waiting queries, which an `IClientService` may also provide."""
 
     def wait_for(
         query: bytes, timeout_seconds: float, min_index: int, answer: StatedAnswer
     ) -> None:
-        """Answer an encoded query when the machine has an answer, or when its time is over."""
+        """Answer an encoded query once the state machine has an answer, or when it times out."""
 
 
 class IClientService(Interface):
-    """A node's answers to clients; the transport calls it, once for each box.
+    """The node's handlers for client requests. The transport makes one call for each AMP box.
 
-    Called in the reactor's thread. Batches are answered by one call of their `answer`, at
-    any later time or before the method returns; calls after the first, and answers to
-    clients that have gone, do nothing. `raft.transport.arguments` packs results:
-    `pack_results` from outcomes, or `pack_array` from items that are encoded already.
-    The other methods return their answer or a Deferred of it. All may raise (or fail with)
-    a `RaftError`, which becomes the question's answer; anything else is logged and
-    answered with `ERROR`, without its text.
+    The methods are called in the reactor's thread. A batch is answered by calling its `answer`
+    once, before the method returns or at any later time. Further calls, and answers to clients that
+    have disconnected, do nothing. `raft.transport.arguments` packs results: `pack_results` from
+    outcomes, or `pack_array` from items that are already encoded.
+
+    The other methods return their answer or a Deferred of it. Any method may raise or fail with a
+    `RaftError`, which is sent as the response. Any other exception is logged and answered with the
+    code `ERROR`, without its text.
     """
 
     def write_batch(
@@ -675,26 +702,28 @@ class IClientService(Interface):
     ) -> None:
         """Append and apply encoded `commands`, in their order, after all earlier ones.
 
-        Commands that are not appended within `timeout_seconds` are dropped, as `Timeout`. The
-        answer is `Stated` if `with_index` asks for it and any of them was appended. With `session`
-        they are that session's commands, from its number on.
+        Commands that are not appended within `timeout_seconds` are dropped and answered with
+        `Timeout`. The answer is `Stated` if `with_index` is true and at least one command was
+        appended. With `session`, the commands belong to that session and are numbered consecutively
+        from its `sequence`.
         """
 
     def open_session(nonce: bytes, timeout_seconds: float) -> object:
-        """Return a Deferred of the `OpenedSession`; `nonce` is the client's own, 8 bytes."""
+        """Return a Deferred of the `OpenedSession`; `nonce` is 8 bytes that the client chose."""
 
     def keep_sessions(sessions: list[bytes], timeout_seconds: float) -> object:
-        """Return a Deferred of booleans: for each of `sessions`, whether it is there."""
+        """Keep `sessions` alive; return a Deferred of booleans that say whether each exists."""
 
     def close_sessions(sessions: list[bytes], timeout_seconds: float) -> object:
-        """End `sessions`; return a Deferred of booleans, whether each was there."""
+        """Close `sessions`; return a Deferred of booleans that say whether each existed."""
 
     def read_batch(
         queries: list[bytes], timeout_seconds: float, terms: ReadTerms, answer: StatedAnswer
     ) -> None:
-        """Answer encoded `queries` from a state as `terms` say; the answer may be `Stated`.
+        """Answer encoded `queries` from a state that meets `terms`; the answer may be `Stated`.
 
-        `answer` may have the attribute `connection`: nobody waits unless that `is_open`.
+        `answer` may have a `connection` attribute. If that connection's `is_open` is false, nobody
+        is waiting for the answer any more.
         """
 
     def status() -> object:
@@ -723,4 +752,4 @@ class IClientService(Interface):
         """Return the committed entry as a plain dict, or a Deferred of it."""
 
     def transfer_leadership(target: str | None, timeout_seconds: float) -> object:
-        """Hand the leadership on; return a Deferred of the new leader's id."""
+        """Transfer the leadership; return a Deferred of the new leader's id."""

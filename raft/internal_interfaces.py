@@ -22,7 +22,7 @@ class IClassMachine(ISchemaStateMachine):
     )
 
     def checking(chunks: Iterator[bytes]) -> Iterator[None]:
-        """Do as `check_start` for a backup, in steps, and change nothing."""
+        """Check a backup as `check_start` checks the state, in steps and without changing it."""
 
     def check_start(schema: bytes) -> None:
         """Raise `BadConfiguration` if this code would lose or change stored values.
@@ -31,20 +31,20 @@ class IClassMachine(ISchemaStateMachine):
         """
 
     def ignores_schema(schema: bytes) -> bool:
-        """Tell whether an entry that switches to `schema` has no effect on any node."""
+        """Return whether an entry that switches to `schema` has no effect on any node."""
 
     def switch_to(schema: bytes, context: Context | None) -> None:
-        """Do as `switch_schema`, and run the migrations with the context of its entry.
+        """Switch like `switch_schema`, and run the migrations with the context of the entry.
 
         Raises:
-            MigrationFailed: a migration has raised, and nothing is changed.
+            MigrationFailed: a migration raised an exception, and the state is unchanged.
         """
 
     def schema_in(chunks: Iterator[bytes]) -> bytes:
         """Return the schema in a snapshot's first chunks; raise ValueError if there is none."""
 
     def is_covered(schema: bytes) -> bool:
-        """Tell whether all code that can run `active_schema` can read a state of `schema`."""
+        """Return whether all code that can run `active_schema` can read a state of `schema`."""
 
 
 class ITimerMachine(IClassMachine):
@@ -54,22 +54,25 @@ class ITimerMachine(IClassMachine):
         """Return up to `most` commands for the leader to append, and when it should ask again."""
 
     def timer_counts() -> tuple[int, int]:
-        """Return the number of all timers, and of those that are failing or paused."""
+        """Return the total number of timers, and the number that are failing or paused."""
 
     def skipped(command: Value, context: Context) -> bool:
-        """Pause the timer of a command that the log skips; return whether it is a timer's."""
+        """Pause the timer whose command is being skipped; return whether it was a timer command."""
 
 
 class MigrationFailed(Exception):
-    """A migration has raised; the text names it, the exception and the line, and has no data."""
+    """A migration failed. The message names it, the exception and the line, but no user data."""
 
 
 class IUpgradeService(Interface):
-    """A node's answer to `FinalizeUpgrade`; a provider of `IClientService` may provide it."""
+    """The node's handler for `FinalizeUpgrade`, which an `IClientService` may also provide."""
 
     def finalize_upgrade(timeout_seconds: float) -> object:
-        """Switch to the new version or schema; return a Deferred of whether one was waiting."""
+        """Switch to the new version or schema; return a Deferred of whether one was pending."""
 
 
 class NewerState(BadConfiguration):
-    """This code cannot read a state, and that of other members may: it must not be a result."""
+    """A state that this node's code cannot read, although the code of other members may.
+
+    The error depends on the node, so it must never become a replicated result.
+    """

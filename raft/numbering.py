@@ -1,15 +1,14 @@
-"""Numbers for the commands of a session: they make it safe to send a command again.
+"""Sequence numbers for the commands of a session, which make it safe to retry a command.
 
-A client of a session gives each command a number of its own, and the same one when
-it sends it again; with each command it tells the lowest number without an answer. This module has
-the values for that, and a `Numbering` that keeps the account of one session. Nothing
-here waits, and nothing knows of a network: `RaftClient` uses it, and so may an application
-that embeds a node.
+A client gives each command of a session its own sequence number, and reuses that number when it
+retries the command. With each command it also sends its *low mark*, the lowest number that has no
+answer yet. This module has the value types for this, and `Numbering`, which tracks the numbers of
+one session. It does no I/O: `RaftClient` uses it, and so may an application that embeds a node.
 
     opened = await node.open_session()
     numbering = Numbering(opened)
     call = numbering.next()
-    result = await node.write(command, session=call)     # again with the same call, if need be
+    result = await node.write(command, session=call)     # retry with the same call, if needed
     numbering.answered(call.sequence)
 """
 
@@ -32,28 +31,28 @@ SEQUENCE_END: Final = 1 << 63
 
 
 def checked_session(session: object) -> bytes:
-    """Return a session's id; raise `BadCommand` if it is none."""
+    """Return `session` if it is a valid session id; otherwise raise `BadCommand`."""
     if not isinstance(session, bytes) or len(session) != SESSION_BYTES:
         raise BadCommand(
-            f"session is {session!r}; give the {SESSION_BYTES} bytes that opening it gave"
+            f"session is {session!r}; give the {SESSION_BYTES}-byte id from open_session"
         )
     return session
 
 
 @frozen
 class SessionCall:
-    """The place of commands: a session, the number of the first one, and the low mark.
+    """The position of commands in a session: its id, their first number, and the low mark.
 
     Commands that are written together have consecutive numbers.
 
     Attributes:
-        id: the session's, 16 bytes.
-        sequence: the number of the (first) command.
+        id: the session id, 16 bytes.
+        sequence: the sequence number of the command, or of the first of several.
         low_mark: the lowest number for which the caller has no answer yet. A cancelled command
             counts as answered.
 
     Raises:
-        BadCommand: one of them has a wrong type or value.
+        BadCommand: a field has the wrong type or value.
     """
 
     id: bytes
@@ -61,24 +60,24 @@ class SessionCall:
     low_mark: int
 
     def __attrs_post_init__(self) -> None:
-        """Refuse values that make no sense."""
+        """Validate the fields."""
         checked_session(self.id)
         for name, number in (("sequence", self.sequence), ("low_mark", self.low_mark)):
-            # A bool would be a number too.
+            # `isinstance` would also accept a bool.
             if type(number) is not int or not 0 <= number < SEQUENCE_END:
-                raise BadCommand(f"{name} is {number!r}; give a whole number, 0 or more")
+                raise BadCommand(f"{name} is {number!r}; give an integer, 0 or more")
 
 
 @frozen
 class OpenedSession:
-    """A session as it was opened.
+    """The id and the limits of a newly opened session.
 
     Attributes:
-        id: 16 bytes that name it, to any node of the cluster.
+        id: 16 bytes that identify the session on every node of the cluster.
         timeout_seconds: the session ends after this time without a command or a keep-alive.
-        results: the number of results that the servers keep for it: with more commands without
-            answers, the result of a repeated one may be lost.
-        results_bytes: the number of bytes of these results.
+        results: the number of results that the cluster caches for the session. If more commands
+            than this are unanswered, the result of a retried one may be lost.
+        results_bytes: the maximum total size of the cached results.
     """
 
     id: bytes
@@ -89,26 +88,27 @@ class OpenedSession:
 
 @frozen
 class SavedSession:
-    """What an application saves to go on with a session after its own restart.
+    """The state that an application saves in order to resume a session after its own restart.
 
-    Save it before a write, and after the restart repeat all commands since then, in their order,
-    before anything else is written. Once all are answered, further commands count as new ones.
+    Save it before a write. After the restart, repeat all commands issued since then, in the same
+    order, before writing anything else. Once they are all answered, further commands count as new.
 
-    The numbers fit only if each write got one. If a write was not applied, or was cancelled before
-    it was sent, wait until the others have ended, and save again. A repeated command keeps its
-    number even if its call times out or is cancelled; written once more with the same client, it
-    is a new command. To repeat it again, make a new client with the saved session.
+    The repeated commands get their old sequence numbers only if every write consumed one. If a
+    write was not applied, or was cancelled before it was sent, wait until the other writes have
+    finished and save the session again. A repeated command consumes its number even if its call
+    times out or is cancelled, so writing it once more with the same client makes it a new command.
+    To repeat it again, create a new client from the saved session.
 
-    `close(keep_session=True)` leaves the session for a program that stops before it is done.
+    A program that stops before it is done keeps the session open with `close(keep_session=True)`.
 
     Attributes:
-        id: 16 bytes.
+        id: the session id, 16 bytes.
         next_sequence: the number that the next command will have.
         results: the number of results that the cluster keeps for the session.
-        timeout_seconds: the lifetime of the session without a command.
+        timeout_seconds: the idle time after which the session expires.
 
     Raises:
-        BadConfiguration: one of them has a wrong type or value.
+        BadConfiguration: a field has the wrong type or value.
     """
 
     id: bytes
@@ -117,92 +117,95 @@ class SavedSession:
     timeout_seconds: float = 3600.0
 
     def __attrs_post_init__(self) -> None:
-        """Refuse values that no client saved."""
+        """Validate the fields."""
         if not isinstance(self.id, bytes) or len(self.id) != SESSION_BYTES:
-            raise BadConfiguration(f"session: id is {self.id!r}; give the {SESSION_BYTES} bytes")
+            raise BadConfiguration(f"session: id is {self.id!r}; give {SESSION_BYTES} bytes")
         for name, least in (("next_sequence", FIRST_SEQUENCE), ("results", 1)):
             number = getattr(self, name)
             if type(number) is not int or number < least:
                 raise BadConfiguration(f"session: {name} is {number!r}; give {least} or more")
         if not self.timeout_seconds > 0:
-            raise BadConfiguration(f"session: timeout_seconds is {self.timeout_seconds!r}")
+            raise BadConfiguration(
+                f"session: timeout_seconds is {self.timeout_seconds!r}; give a positive number"
+            )
 
 
 @define(eq=False)
 class Numbering:
-    """The account of one session: the numbers that were given out, and those that are answered.
+    """Allocates the sequence numbers of one session, and tracks which of them are answered.
 
     Rules for an application that writes with it:
 
-    - Keep one account for a session. Two would give two commands one number, and the second
-      command would get the result of the first.
-    - Tell it each answer, of any kind, and each command that is given up. Otherwise `next`
-      raises `Overloaded` after `results` commands.
+    - Use one `Numbering` per session. Two would give the same number to two commands, and the
+      second command would get the result of the first.
+    - Call `answered` for every answer, including errors, and for every command that you abandon.
+      Otherwise `next` raises `Overloaded` after `results` commands.
     - A cancelled write counts as answered. It was not applied if it was cancelled in the reactor
       turn in which it was written; later its outcome is unknown.
-    - Commands are appended in the order of their numbers. One that comes early waits for the
-      others for half a second and is then refused as `NotAppended`, as are later ones: write
-      them again, the lowest number first.
-    - A silent session ends after `timeout_seconds`. Any command keeps it, and so does
-      `keep_sessions` every third of that time. Close it with `close_sessions`.
-    - After a restart, begin with the saved session and `next_sequence`, and the same command.
+    - Commands are appended in sequence order. A command that arrives early waits half a second for
+      its predecessors. It is then refused with `NotAppended`, as are later ones; write them again,
+      the lowest number first.
+    - An idle session expires after `timeout_seconds`. Any command keeps it alive, and so does a
+      call of `keep_sessions` every third of that time. Close it with `close_sessions`.
+    - After a restart, resume with the saved session and `next_sequence`, and repeat the same
+      command.
     - After `SessionExpired`, open another session. The command was not applied if no copy of it
       was sent before; otherwise its outcome is unknown.
-    - An error describes one copy. `NotApplied` after an `OutcomeUnknown` leaves the command
-      unknown.
+    - An error describes only one attempt. If `NotApplied` follows an `OutcomeUnknown`, the
+      command's outcome is still unknown.
 
     Invariant: every number below `low_mark` is answered, and `low_mark` itself is not;
     `low_mark` <= `next_sequence`.
 
     Attributes:
         opened: the session.
-        next_sequence: the number that the next command gets. An application that goes on
-            with a session after its own restart gives the one it saved.
+        next_sequence: the number that the next command gets. An application that resumes a session
+            after its own restart passes the number that it saved.
     """
 
     opened: OpenedSession
     next_sequence: int = FIRST_SEQUENCE
     low_mark: int = field(init=False)
     _answered: dict[int, int] = field(factory=dict, init=False)
-    """Runs of answered numbers above the low mark: the first of each, and its end."""
+    """The ranges of answered numbers above the low mark, as {first: exclusive end}."""
 
     def __attrs_post_init__(self) -> None:
-        """Begin with every number below the next one answered."""
+        """Treat every number below `next_sequence` as answered."""
         self.low_mark = self.next_sequence
 
     @property
     def room(self) -> int:
-        """The number of commands that may get numbers before earlier ones are answered.
+        """How many more sequence numbers can be allocated before earlier ones must be answered.
 
-        It never exceeds the results that the servers keep: so no result is dropped of a
-        command that may still be sent again.
+        It never exceeds the number of results that the cluster caches, so that the cache does not
+        evict the result of a command that may still be retried.
         """
         return max(0, self.low_mark + self.opened.results - self.next_sequence)
 
     def next(self, count: int = 1) -> SessionCall:
-        """Give out the next `count` numbers.
+        """Allocate the next `count` sequence numbers.
 
         Raises:
-            Overloaded: too many commands have no answer: the result of one could be dropped
-                before it is answered; see `room`.
+            Overloaded: so many commands are unanswered that the cluster could evict a result before
+                the caller has received it; see `room`.
         """
         if count > self.room:
             raise Overloaded(
                 f"{self.next_sequence - self.low_mark} commands of the session have no answer; "
-                f"it keeps {self.opened.results} results"
+                f"the cluster caches only {self.opened.results} results, so wait for answers first"
             )
         call = SessionCall(self.opened.id, self.next_sequence, self.low_mark)
         self.next_sequence += count
         return call
 
     def again(self, call: SessionCall) -> SessionCall:
-        """Return `call` with the present low mark, to send its commands once more."""
+        """Return `call` with the current low mark, for a retry of its commands."""
         return SessionCall(call.id, call.sequence, max(call.low_mark, self.low_mark))
 
     def answered(self, sequence: int, count: int = 1) -> None:
-        """Count `count` numbers from `sequence` on as answered, or as given up for good.
+        """Mark `count` numbers from `sequence` on as answered or permanently abandoned.
 
-        A number that is told twice, or was never given out, is ignored.
+        A number that is already marked, or was never allocated, is ignored.
         """
         end = min(sequence + count, self.next_sequence)
         if end <= self.low_mark:
@@ -212,8 +215,8 @@ class Numbering:
         if sequence > self.low_mark:
             return
         self.low_mark = end
-        # Runs are nearly always answered as they were given out, so that one begins where
-        # another ends; only other answers need a search.
+        # Ranges are nearly always answered just as they were allocated, so that one begins where
+        # another ends. Only overlapping ranges need a search.
         while runs:
             end = runs.pop(self.low_mark, 0)
             if end > self.low_mark:
@@ -222,7 +225,7 @@ class Numbering:
                 return
 
     def _pass_overlapping(self) -> bool:
-        """Drop runs that begin below the low mark; raise it, and return True, if one reaches on."""
+        """Merge ranges that begin below the low mark into it; return whether it advanced."""
         runs, low_mark = self._answered, self.low_mark
         begun = [first for first in runs if first < low_mark]
         self.low_mark = max([low_mark, *(runs.pop(first) for first in begun)])

@@ -1,4 +1,4 @@
-"""The number of this release; reading the distribution's metadata would take 50 ms."""
+"""The release number, as a constant because reading the distribution's metadata takes 50 ms."""
 
 from typing import Final
 

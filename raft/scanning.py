@@ -1,7 +1,8 @@
-"""Passing over MessagePack without decoding it, in C.
+"""Fast scanning of MessagePack without decoding it.
 
-msgspec can neither count the depth of a value nor tell where one ends. The package msgpack does
-both at about 4 ns for each value, where a loop in Python takes 400. Nothing is decoded with it.
+msgspec can neither measure the depth of a value nor find where one ends. The C parser of the
+msgpack package does both at about 4 ns per value, where a Python loop takes 400 ns. msgpack is
+never used for decoding.
 """
 
 from __future__ import annotations
@@ -14,20 +15,20 @@ from msgpack import StackError, Unpacker, UnpackException
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
-"""Work that can be interrupted every few milliseconds, and its result."""
+"""A generator that yields every few milliseconds of work, and finally returns its result."""
 
 RUN_BYTES: Final = 16 << 10
-"""The most bytes of a run. Decoding takes a few milliseconds, whatever they hold."""
+"""The maximum size of a run of values. Decoding this much takes a few milliseconds at most."""
 
 CONTAINERS: Final = bytes([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
 """Every byte that can begin a list or a dict."""
 
 _STACK_LEVELS: Final = 1024
-"""The compiled parser of msgpack refuses deeper values, on every host and at any call depth."""
+"""The depth limit of msgpack's compiled parser, which is the same on every host and call depth."""
 
 
 def finish(steps: Steps[T]) -> T:
-    """Take all steps, and return the result."""
+    """Run the generator `steps` to its end, and return its result."""
     try:
         while True:
             next(steps)
@@ -54,17 +55,17 @@ def _fed(prefix: bytes, content: bytes | memoryview) -> Any:
 
 @cache
 def is_compiled() -> bool:
-    """Tell whether msgpack has its compiled parser, with the stack that `overflows` counts on."""
+    """Return whether msgpack has its compiled parser, with the depth limit `overflows` needs."""
     return overflows(b"\x91\x80", 1) and not overflows(b"\x91\x80", 2)
 
 
 def overflows(content: bytes, levels: int) -> bool:
-    """Tell whether lists and dicts nest deeper than `levels`, which count as 1,024 at most.
+    """Return whether lists and dicts nest deeper than `levels`, which is capped at 1,024.
 
-    Bytes that are truncated or malformed are for the decoder to refuse.
+    Truncated or malformed bytes are left for the decoder to reject.
     """
     try:
-        # Lists around the value leave just `levels` of the parser's stack.
+        # Wrap the value in enough lists to leave exactly `levels` of the parser's stack free.
         _fed(b"\x91" * (_STACK_LEVELS - levels), content).skip()
     except UnpackException as error:
         return isinstance(error, StackError)
@@ -72,7 +73,7 @@ def overflows(content: bytes, levels: int) -> bool:
 
 
 def _size(prefix: bytes, content: memoryview) -> int:
-    """Return the bytes of `content` that complete the value after `prefix`; 0 if none do."""
+    """Return how many bytes of `content` complete the value that `prefix` begins, or else 0."""
     unpacker = _fed(prefix, content)
     try:
         unpacker.skip()
@@ -82,7 +83,7 @@ def _size(prefix: bytes, content: memoryview) -> int:
 
 
 class Cursor:
-    """Reads encoded values from front to back. It hands malformed bytes on to the decoder.
+    """Reads encoded values sequentially. Malformed bytes are passed on for the decoder to reject.
 
     Attributes:
         rest: the bytes that are not read yet.
@@ -97,7 +98,7 @@ class Cursor:
     def enter(self) -> tuple[int, bool] | None:
         """Read the header of a list or dict, and return its length and whether it is a dict.
 
-        Returns None, and reads nothing, if something else follows.
+        If the next value is neither, it returns None and consumes nothing.
         """
         if not self.rest or (first := self.rest[0]) not in CONTAINERS:
             return None
@@ -110,9 +111,9 @@ class Cursor:
         return int.from_bytes(self._take(size)[1:], "big"), first >= 0xDE
 
     def run(self, most: int, is_dict: bool) -> tuple[int, bytes]:
-        """Read up to `most` values or pairs; return their number, and a list or dict of them.
+        """Read up to `most` values or pairs; return their count and an encoded list or dict.
 
-        The number is 0 if the next one has more than `RUN_BYTES`, or is malformed.
+        The count is 0 if the next value or pair is larger than `RUN_BYTES`, or is malformed.
         """
         count = min(most, self._guess)
         while count:
@@ -125,18 +126,18 @@ class Cursor:
         return 0, b""
 
     def value(self) -> memoryview:
-        """Read one value of any size; all the rest if it is malformed."""
+        """Read one value of any size. If it is malformed, return all remaining bytes."""
         window = RUN_BYTES
         while not (size := _size(b"", self.rest[:window])) and window < len(self.rest):
             window *= 16
         return self._take(size or len(self.rest))
 
     def key(self) -> bytes:
-        """Read a key of any size, and return a dict that has None under it."""
+        """Read a key of any size, and return the encoded dict `{key: None}`."""
         return b"\x81" + self.value() + b"\xc0"
 
     def check_end(self) -> None:
-        """Raise ValueError unless all is read."""
+        """Raise ValueError if any bytes remain unread."""
         if self.rest:
             raise ValueError("MessagePack data is malformed: trailing characters")
 

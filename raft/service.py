@@ -1,4 +1,4 @@
-"""`RaftService` by the path that programs know; it lives in `raft.node.service`."""
+"""The documented import path of `RaftService`, which is defined in `raft.node.service`."""
 
 from __future__ import annotations
 

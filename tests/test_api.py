@@ -220,7 +220,9 @@ async def test_nodes_by_hand_become_a_cluster_from_elsewhere(tmp_path: Path) -> 
 async def test_a_node_that_fails_gives_its_name_back(tmp_path: Path) -> None:
     made = Nodes(tmp_path)
     node = RaftService(made.settings("a", peer_endpoint=LOOPBACK), Echo())
-    assert "has its machine" in str(await outcome(raft.start_node("failing", node, Echo())))
+    assert "already has a state machine" in str(
+        await outcome(raft.start_node("failing", node, Echo()))
+    )
     assert await raft.start_node("failing", node) is node
     node.turn.fail(errors.StorageFailed("the disk died"))
     await node.ended

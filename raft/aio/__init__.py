@@ -1,4 +1,4 @@
-"""The client and the recipes for asyncio programs, on any event loop.
+"""The client and the coordination recipes for asyncio programs, on any event loop.
 
 For example::
 
@@ -6,9 +6,10 @@ For example::
         async with coordination.lock("report") as hold:
             ...
 
-They have the calls of `raft.RaftClient` and `raft.coordination`. A method that returns a Deferred
-there is a coroutine here, and cancelling a task cancels its request. Connections live in one
-background thread, which renews leases also while the loop is blocked.
+The classes have the same methods as `raft.RaftClient` and `raft.coordination`. A method that
+returns a Deferred there is a coroutine here, and cancelling a task cancels its request. The
+connections live in one background thread, which keeps renewing leases even while the loop is
+blocked.
 
 `AsyncNode` runs a node of the cluster on the program's own loop.
 """

@@ -16,7 +16,7 @@ from raft.runtime.clock import elapsed_seconds
 def write_many(
     remote: RemoteClient, commands: Iterable[object], timeout: float | None
 ) -> BulkWrite:
-    """Return the call. The iterable and the application's codec run in the caller's thread."""
+    """Return the bulk write. The iterable and the codec run in the caller's thread."""
     require_session(remote.has_sessions)
     seconds = remote.timeout_seconds if timeout is None else checked_timeout(timeout)
 

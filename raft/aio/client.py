@@ -31,13 +31,13 @@ class AsyncClient:
     """A `raft.RaftClient` for asyncio, with the same arguments, results and errors.
 
     `async with` closes it. Tasks of several loops may share it. It connects at its first call, and
-    after a fork the child makes connections and a session of its own.
+    after a fork the child opens its own connections and session.
 
     Cancelling a write raises `asyncio.CancelledError`, and leaves its outcome unknown.
     """
 
     def __init__(self, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
-        """Connect to nothing yet; raise `BadConfiguration` if an argument is wrong."""
+        """Create the client without connecting; raise `BadConfiguration` for a bad argument."""
         self._remote = RemoteClient(endpoints, options)
 
     async def __aenter__(self) -> Self:
@@ -55,13 +55,15 @@ class AsyncClient:
     # -- Commands and queries ------------------------------------------------------------
 
     async def write(self, command: object, timeout: float | None = None) -> Any:
-        """Replicate and apply `command` exactly once; return the machine's result.
+        """Replicate and apply `command` exactly once; return the state machine's result.
 
         Raises:
-            Timeout: `appended` says whether the command may be applied, or is definitely not.
-            OutcomeUnknown: it may be applied, or not.
-            Overloaded: too many requests have no answer.
-            Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
+            Timeout: if its `appended` is true, the command may be applied; otherwise it definitely
+                was not.
+            OutcomeUnknown: the command may or may not be applied.
+            Overloaded: too many requests are unanswered.
+            Refused: the state machine or the node refused the request. See the subclasses, such as
+                `CommandError`.
         """
         remote = self._remote
         plain = remote.plain(command)
@@ -69,7 +71,7 @@ class AsyncClient:
         return remote.codec.written(result) if remote.codec.is_typed else result
 
     async def write_indexed(self, command: object, timeout: float | None = None) -> Indexed:
-        """Do as `write` does; return the result with an index at or after that of its entry."""
+        """Write like `write`; return the result with a log index at or after its entry's."""
         remote = self._remote
         plain = remote.plain(command)
         result = await remote.call(lambda client: client.write_indexed(plain, timeout)).wait_async()
@@ -91,7 +93,7 @@ class AsyncClient:
         min_index: int = 0,
         max_age: float | None = None,
     ) -> Any:
-        """Answer `query`; by default from a state with every write that had ended before."""
+        """Answer `query`, by default from a state that includes every write completed before."""
         remote = self._remote
         plain = remote.plain(query)
         result = await remote.call(
@@ -110,7 +112,7 @@ class AsyncClient:
         min_index: int = 0,
         max_age: float | None = None,
     ) -> Indexed:
-        """Do as `read` does; return the answer with the index and age of its state."""
+        """Read like `read`; return the answer with the index and age of its state."""
         remote = self._remote
         plain = remote.plain(query)
         result = await remote.call(
@@ -144,7 +146,7 @@ class AsyncClient:
         return await self._remote.call(lambda client: client.status(server, timeout)).wait_async()
 
     async def leader_status(self, timeout: float | None = None) -> dict[str, object]:
-        """Return the leader's status of itself and its cluster."""
+        """Return the leader's status: its view of itself and of its cluster."""
         return await self._remote.call(lambda client: client.leader_status(timeout)).wait_async()
 
     async def get_entry(self, index: int, timeout: float | None = None) -> dict[str, object]:
@@ -152,7 +154,7 @@ class AsyncClient:
         return await self._remote.call(lambda client: client.get_entry(index, timeout)).wait_async()
 
     async def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> int:
-        """Let `server`, a member's id or an address, take a snapshot; return its last index."""
+        """Take a snapshot on `server`, a member's id or an address; return its last index."""
         call = self._remote.call(lambda client: client.take_snapshot(server, timeout))
         return await call.wait_async()
 
@@ -172,7 +174,7 @@ class AsyncClient:
         expected_index: int | None = None,
         force: bool = False,
     ) -> None:
-        """Add or update `members`, or make them the cluster; see `RaftClient.set_configuration`."""
+        """Add, update or replace members; see `RaftClient.set_configuration`."""
         listed = list(members)
         await self._remote.call(
             lambda client: client.set_configuration(
@@ -181,15 +183,15 @@ class AsyncClient:
         ).wait_async()
 
     async def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
-        """Add a voter: a learner at first, promoted once it has caught up."""
+        """Add a voter. It joins as a learner, and is promoted once it has caught up."""
         await self._remote.call(lambda client: client.add(member, timeout)).wait_async()
 
     async def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
-        """Add a server that gets the log and never votes, until it is promoted."""
+        """Add a learner, which receives the log but does not vote until it is promoted."""
         await self._remote.call(lambda client: client.add_learner(member, timeout)).wait_async()
 
     async def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
-        """Let the learner `id` vote, once it has caught up."""
+        """Make the learner `id` a voter, once it has caught up."""
         await self._remote.call(lambda client: client.promote(id, timeout)).wait_async()
 
     async def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
@@ -197,7 +199,7 @@ class AsyncClient:
         await self._remote.call(lambda client: client.remove(id, timeout)).wait_async()
 
     async def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
-        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        """Add `new`, and remove `old` in the same step in which `new` becomes a voter."""
         await self._remote.call(lambda client: client.replace(old, new, timeout)).wait_async()
 
     # -- Disaster recovery ---------------------------------------------------------------
@@ -225,7 +227,7 @@ class AsyncClient:
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> int:
-        """Replace the cluster's state by the backup `path`; see `RaftClient.restore`."""
+        """Replace the cluster's state with the backup `path`; see `RaftClient.restore`."""
         report = _on_this_loop(progress)
         return await self._remote.call(
             lambda client: client.restore(
@@ -234,7 +236,7 @@ class AsyncClient:
         ).wait_async()
 
     async def skip(self, index: int, timeout: float = SKIP_SECONDS) -> int:
-        """Let no server execute the command of entry `index`; see `RaftClient.skip`."""
+        """Make all nodes skip the command at `index`; see `RaftClient.skip`."""
         return await self._remote.call(lambda client: client.skip(index, timeout)).wait_async()
 
     async def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> bool:
@@ -245,12 +247,12 @@ class AsyncClient:
 
     @property
     def session(self) -> SavedSession | None:
-        """The session to save before a write, to repeat that after a restart; or None."""
+        """The session state to save for repeating a write after a restart, or None."""
         return self._remote.fetch(lambda client: client.session)
 
     @property
     def has_sessions(self) -> bool:
-        """Whether it writes within sessions."""
+        """Whether the client writes within sessions."""
         return self._remote.has_sessions
 
     @property
@@ -259,11 +261,11 @@ class AsyncClient:
         return self._remote.is_closed
 
     async def open_session(self, timeout: float | None = None) -> SavedSession:
-        """Open the session, unless there is one; return the value of `session`."""
+        """Open a session unless one is open already; return the value of `session`."""
         return await self._remote.call(lambda client: client.open_session(timeout)).wait_async()
 
     async def close(self, keep_session: bool = False) -> None:
-        """Close the connections, and end the session unless the application will go on with it."""
+        """Close the connections, and also the session unless `keep_session` is true."""
         if (closing := self._remote.close(lambda client: client.close(keep_session))) is not None:
             await closing.wait_async()
 

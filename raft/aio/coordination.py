@@ -1,4 +1,4 @@
-"""The recipes for asyncio. `raft.coordination` documents what each call guarantees."""
+"""The coordination recipes for asyncio. `raft.coordination` documents their guarantees."""
 
 from __future__ import annotations
 
@@ -39,16 +39,18 @@ P = ParamSpec("P")
 class AsyncCoordination:
     """Locks, keys, watches, queues and timers of one cluster. `async with` closes it.
 
-    Its locks and items share one lease, unless they are given another. After a fork the child gets
-    a lease of its own, and holds nothing of its parent.
+    Its locks and queue items share one lease, unless they are given another. After a fork the child
+    gets its own lease, and holds none of its parent's locks or items.
     """
 
     def __init__(self, client: AsyncClient, *, lease_seconds: float = 10.0) -> None:
-        """Connect to nothing yet.
+        """Create the object. It connects when the first request is made.
 
         Args:
-            client: of a cluster that serves coordination. It stays yours to close.
-            lease_seconds: for how long the locks of a dead process stay.
+            client: the client of a cluster that serves coordination. The caller remains responsible
+                for closing it.
+            lease_seconds: the lease's time to live, which is how long a dead process keeps its
+                locks.
 
         Raises:
             BadConfiguration: the client has no sessions, or `lease_seconds` is out of range.
@@ -65,11 +67,11 @@ class AsyncCoordination:
         await _finish(closing, kind)
 
     async def close(self) -> None:
-        """End all leases, and fail what waits."""
+        """End all leases, and fail all calls that are waiting."""
         await _finish(self._remote.close(lambda c: c.close()), None)
 
     def lease(self, seconds: float | None = None) -> AsyncLease:
-        """Return a lease of its own, for things that shall end together."""
+        """Return a separate lease, for locks, keys and items that should end together."""
         return AsyncLease(self._remote.bind(lambda c: c.lease(seconds)))
 
     def lock(self, name: str, *, lease: AsyncLease | None = None) -> AsyncLock:
@@ -77,7 +79,7 @@ class AsyncCoordination:
         return AsyncLock(self._remote.lock(name, _of(lease)))
 
     def read_lock(self, name: str, *, lease: AsyncLease | None = None) -> AsyncLock:
-        """Return a lock that readers share while no writer holds or waits before them."""
+        """Return a shared lock, granted while no writer holds the lock or is queued ahead."""
         return AsyncLock(self._remote.read_lock(name, _of(lease)))
 
     def write_lock(self, name: str, *, lease: AsyncLease | None = None) -> AsyncLock:
@@ -89,19 +91,19 @@ class AsyncCoordination:
         return AsyncLock(self._remote.semaphore(name, size, _of(lease)))
 
     def barrier(self, name: str, parties: int, *, lease: AsyncLease | None = None) -> AsyncLock:
-        """Return a lock that `parties` get together; the next round opens when all have left."""
+        """Return a barrier: a lock that `parties` acquire together, one round after another."""
         return AsyncLock(self._remote.barrier(name, parties, _of(lease)))
 
     def election(self, name: str, *, lease: AsyncLease | None = None) -> AsyncElection:
-        """Return an election, to lead or to follow."""
+        """Return an election, in which to stand as a candidate or to observe the leader."""
         return AsyncElection(self._remote, name, _of(lease))
 
     def queue(self, name: str, *, lease: AsyncLease | None = None) -> AsyncQueue:
-        """Return a queue, to put items or to get them."""
+        """Return a work queue, for putting or getting items."""
         return AsyncQueue(self._remote, name, _of(lease))
 
     def counter(self, key: str) -> AsyncCounter:
-        """Return the counter under a key."""
+        """Return the counter that is stored under `key`."""
         return AsyncCounter(self._remote, key)
 
     async def get(self, key: str) -> KeyEntry | None:
@@ -111,31 +113,31 @@ class AsyncCoordination:
     async def set(
         self, key: str, value: object, *, lease: AsyncLease | None = None, ttl: float | None = None
     ) -> int:
-        """Store a value that ends with `lease`, or after `ttl` seconds; return the revision."""
+        """Store a value, optionally tied to `lease` or for `ttl` seconds; return the revision."""
         plain, owner = self._remote.client.plain(value), inner(_of(lease))
         return await self._remote.call(
             lambda c: c.set(key, plain, lease=owner, ttl=ttl)
         ).wait_async()
 
     async def delete(self, key: str) -> bool:
-        """Remove a key; return whether it was there."""
+        """Remove a key; return whether it existed."""
         return await self._remote.call(lambda c: c.delete(key)).wait_async()
 
     async def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
     ) -> list[list[Any]]:
-        """Return a page of `[key, value, revision]`; go on `after` its last key until empty."""
+        """Return a page of `[key, value, revision]`. Pass its last key as `after` for the next."""
         return await self._remote.call(lambda c: c.scan(prefix, limit, after)).wait_async()
 
     async def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
     ) -> tuple[bool, list[Any]]:
-        """Do `then` if all conditions are true, else `otherwise`; return which, and results."""
+        """Run `then` if all conditions hold, else `otherwise`; return (they held, results)."""
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return await self._remote.call(lambda c: c.commit(*clauses)).wait_async()
 
     def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> AsyncWatch:
-        """Return the changes of a key, or of a directory; see `Coordination.watch`."""
+        """Return an iterator of the changes of a key or directory; see `Coordination.watch`."""
         return AsyncWatch(self._remote.bind(lambda c: c.watch(key, after=after, reload=reload)))
 
     async def schedule(
@@ -148,14 +150,14 @@ class AsyncCoordination:
         zone: str | ZoneInfo | None = None,
         operation: Sequence[object],
     ) -> int:
-        """Let the cluster do an operation at certain dates; see `Coordination.schedule`."""
+        """Have the cluster run `operation` on a schedule; see `Coordination.schedule`."""
         plain = self._remote.client.plain(operation)
         return await self._remote.call(
             lambda c: c.schedule(name, at=at, every=every, cron=cron, zone=zone, operation=plain)
         ).wait_async()
 
     async def unschedule(self, name: str) -> bool:
-        """Remove a timer; return whether it was there."""
+        """Remove a timer; return whether it existed."""
         return await self._remote.call(lambda c: c.unschedule(name)).wait_async()
 
 
@@ -163,7 +165,7 @@ class AsyncLease:
     """A lease that is renewed in the background. `async with` opens it and ends it."""
 
     def __init__(self, lease: Bound[Lease]) -> None:
-        """Only `AsyncCoordination` makes leases."""
+        """For internal use. Call `AsyncCoordination.lease` instead."""
         self._lease = lease
 
     def __repr__(self) -> str:
@@ -178,40 +180,40 @@ class AsyncLease:
 
     @property
     def id(self) -> int:
-        """Its number in the cluster; 0 until it is open."""
+        """The lease's id in the cluster, or 0 until it is open."""
         return self._lease.value.id
 
     @property
     def seconds(self) -> float:
-        """Its time to live."""
+        """The lease's time to live, in seconds."""
         return self._lease.value.seconds
 
     @property
     def seconds_left(self) -> float:
-        """For how long the last renewal still counts; 0 or less if the lease is in doubt."""
+        """The seconds for which the lease is still certain; 0 or less if it is in doubt."""
         return 0.0 if self._lease.is_inherited else self._lease.value.seconds_left
 
     @property
     def is_lost(self) -> bool:
-        """Whether the cluster or its owner has ended it. It never comes back."""
+        """Whether the cluster or the owner has ended the lease. This is permanent."""
         return self._lease.is_inherited or self._lease.value.is_lost
 
     @property
     def lost(self) -> asyncio.Future[None]:
-        """A new future that is done when the lease is lost; not at a doubt."""
+        """A new future that completes when the lease is lost, not when it is just in doubt."""
         return _done() if self.is_lost else as_future(self._lease, lambda lease: lease.lost)
 
     @property
     def renewed(self) -> asyncio.Future[None]:
-        """A new future that is done at the next renewal, or fails with `LeaseLost`."""
+        """A new future that completes at the next renewal, or fails with `LeaseLost`."""
         return as_future(self._lease, lambda lease: lease.renewed)
 
     async def open(self) -> None:
-        """Wait until the lease is open. Fails as a write does, and the lease is lost then."""
+        """Wait until the lease is open. It can fail like a write, and the lease is then lost."""
         await self._lease.call(Lease.open).wait_async()
 
     def check(self) -> None:
-        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless the lease is certain."""
+        """Raise `LeaseLost` or `LeaseInDoubt` unless the lease is certainly valid right now."""
         recipes.check(self._lease)
 
     async def when_uncertain(self, margin: float = 0.0) -> None:
@@ -219,11 +221,11 @@ class AsyncLease:
         await self._lease.call(lambda lease: lease.when_uncertain(margin)).wait_async()
 
     async def end(self) -> bool:
-        """Release all that the lease owns; return whether the cluster confirmed that."""
+        """End the lease and release all it owns; return whether the cluster confirmed that."""
         return not self._lease.is_inherited and await self._lease.release(Lease.end).wait_async()
 
     def abandon(self) -> None:
-        """Count the lease as lost and renew it no more; the cluster ends it after its ttl."""
+        """Stop renewing the lease and treat it as lost. The cluster ends it when it expires."""
         if not self._lease.is_inherited:
             self._lease.release(Lease.abandon).wait()
 
@@ -233,17 +235,17 @@ class AsyncLease:
 
 
 class AsyncLock:
-    """A lock, a semaphore or a barrier; first come, first served.
+    """A lock, a semaphore or a barrier, granted in the order of the requests.
 
-    `async with` gives an `AsyncHold`, and every way out of the block releases it. Tasks may share
-    the object. It is not re-entrant: a task that would wait for itself gets `AlreadyHeld`.
+    `async with` returns an `AsyncHold`, which is released however the block is left. Tasks may
+    share the object. It is not re-entrant: a task that would wait for itself gets `AlreadyHeld`.
 
     Attributes:
-        name: of the lock.
+        name: the name of the lock.
     """
 
     def __init__(self, lock: RemoteLock) -> None:
-        """Only `AsyncCoordination` makes locks."""
+        """For internal use. Call a method of `AsyncCoordination`, such as `lock`, instead."""
         self.name = lock.users.claim.name
         self._lock = lock
 
@@ -264,7 +266,7 @@ class AsyncLock:
         return awaitable(_finish(None if hold is None else hold._exit_call(kind), kind))
 
     async def acquire(self, timeout: float | None = None) -> AsyncHold:
-        """Wait for the lock. A request that fails or is cancelled leaves the line.
+        """Wait for the lock. A request that fails or is cancelled leaves the lock's queue.
 
         Raises:
             Timeout: `timeout` seconds have passed, or no lease could be opened.
@@ -277,7 +279,7 @@ class AsyncLock:
         return hold
 
     async def try_acquire(self) -> AsyncHold | None:
-        """Do as `acquire` does if the lock is free; else return None."""
+        """Acquire the lock if it is free, and otherwise return None without waiting."""
         owner = current_owner()
         granted = await self._lock.try_acquire(owner).wait_async()
         hold = None if granted is None else self._hold(granted)
@@ -299,7 +301,7 @@ class AsyncLock:
         with `LeaseInDoubt` or `LeaseLost`.
         """
         async with self as hold:
-            # The grant may have waited for a blocked loop.
+            # The lease may have lapsed while the grant waited for a blocked loop.
             hold.check()
             result = function(*args, **named)
             if not inspect.isawaitable(result):
@@ -318,16 +320,16 @@ class AsyncLock:
 
 
 class AsyncHold:
-    """A lock that was granted. `async with` releases it.
+    """A lock that is held. `async with` releases it.
 
     Attributes:
-        name: of the lock.
-        token: the fencing token, greater than that of each earlier grant.
-        lease: with which it ends.
+        name: the name of the lock.
+        token: the fencing token, which is greater than that of every earlier grant.
+        lease: the lease that owns the lock, and whose end releases it.
     """
 
     def __init__(self, coordination: RemoteCoordination, hold: Hold, claim: Claim) -> None:
-        """Only `AsyncLock` makes holds."""
+        """For internal use. Acquire an `AsyncLock` instead."""
         self._hold = coordination.bound(hold)
         self._plain, self._claim = coordination.client.plain, claim
         self._is_leaving = False
@@ -351,53 +353,53 @@ class AsyncHold:
 
     @property
     def is_released(self) -> bool:
-        """Whether its release has begun."""
+        """Whether the release of the lock has begun."""
         return self._is_leaving or self._hold.is_inherited or self._hold.value.is_released
 
     @property
     def proof(self) -> list[Value]:
-        """The condition for `commit` that is true exactly while this holds."""
+        """A condition for `commit` that is true exactly while this lock is held."""
         return self._hold.value.proof
 
     @property
     def lost(self) -> asyncio.Future[None]:
-        """A new future that is done if the lease is lost before the release; not at a doubt."""
+        """A new future that completes if the lease is lost (not just in doubt) before release."""
         if self._hold.is_inherited or (self.lease.is_lost and not self.is_released):
             return _done()
         return as_future(self._hold, lambda hold: hold.lost)
 
     def check(self) -> None:
-        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless this holds for certain."""
+        """Raise `LeaseLost` or `LeaseInDoubt` unless the lock is certainly held right now."""
         recipes.check(self._hold, self._is_leaving)
 
     async def tell(self, value: object) -> None:
-        """Replace the value that followers of an election see; fails with `LeaseLost` if late."""
+        """Change the value that an election's observers see; fails with `LeaseLost` if not held."""
         plain = self._plain(value)
         await self._hold.call(lambda hold: hold.tell(plain)).wait_async()
 
     async def release(self) -> bool:
-        """Let the next in line hold; return whether this one held until now.
+        """Release the lock to the next waiter; return whether it was still held.
 
-        The release goes on in the background if the task is cancelled.
+        The release continues in the background if the task is cancelled.
         """
         self._is_leaving = True
         return not self._hold.is_inherited and await self._hold.release(Hold.release).wait_async()
 
 
 class AsyncElection:
-    """Candidates lead one after the other, in the order in which they came.
+    """A leader election, in which candidates lead one after another in order of arrival.
 
     Attributes:
-        name: of the election.
+        name: the name of the election.
     """
 
     def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
-        """Only `AsyncCoordination` makes elections."""
+        """For internal use. Call `AsyncCoordination.election` instead."""
         self.name = name
         self._remote, self._lease = coordination, lease
 
     def lead(self, value: object = None) -> AsyncLock:
-        """Return the lock whose holder leads, and shows `value`."""
+        """Return the lock whose holder is the leader, and publishes `value` to observers."""
         return AsyncLock(self._remote.lead(self.name, value, self._lease))
 
     async def leader(self) -> Elected | None:
@@ -405,15 +407,15 @@ class AsyncElection:
         return await self._remote.call(lambda c: c.election(self.name).leader()).wait_async()
 
     def follow(self) -> AsyncSuccession:
-        """Yield the leader or None, now and after each change. It may miss a short term."""
+        """Yield the leader or None, now and after each change. A brief leader may be missed."""
         return AsyncSuccession(self._remote.bind(lambda c: c.election(self.name).follow()))
 
 
 class AsyncSuccession:
-    """An async iterator of the leaders of an election, never an earlier one after a later one."""
+    """An async iterator of an election's leaders, which never goes back to an earlier one."""
 
     def __init__(self, succession: Bound[Succession]) -> None:
-        """Only `AsyncElection` makes it."""
+        """For internal use. Call `AsyncElection.follow` instead."""
         self._succession = succession
 
     def __aiter__(self) -> Self:
@@ -423,40 +425,40 @@ class AsyncSuccession:
         return await recipes.next_leader(self._succession).wait_async()
 
     def repeat(self) -> None:
-        """Let the next step give the present leader, even if that is the same."""
+        """Make the next iteration return the current leader, even if it has not changed."""
         self._succession.release_later(Succession.repeat)
 
 
 class AsyncCounter:
-    """An int of 64 bits under a key; 0 while the key is absent.
+    """A 64-bit integer that is stored under a key. It is 0 while the key is absent.
 
     Attributes:
-        key: where it is stored.
+        key: the key under which the counter is stored.
     """
 
     def __init__(self, coordination: RemoteCoordination, key: str) -> None:
-        """Only `AsyncCoordination` makes counters."""
+        """For internal use. Call `AsyncCoordination.counter` instead."""
         self.key = key
         self._remote = coordination
 
     async def add(self, amount: int = 1) -> int:
-        """Add exactly once; return the new number."""
+        """Add `amount` exactly once; return the new value."""
         return await self._remote.call(lambda c: c.counter(self.key).add(amount)).wait_async()
 
     async def get(self) -> int:
-        """Return the number."""
+        """Return the current value."""
         return await self._remote.call(lambda c: c.counter(self.key).get()).wait_async()
 
 
 class AsyncQueue:
-    """A durable queue, oldest item first. `async for` takes item after item.
+    """A durable queue that delivers its oldest item first. `async for` gets item after item.
 
     Attributes:
-        name: of the queue.
+        name: the name of the queue.
     """
 
     def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
-        """Only `AsyncCoordination` makes queues."""
+        """For internal use. Call `AsyncCoordination.queue` instead."""
         self.name = name
         self._remote, self._lease = coordination, lease
 
@@ -467,14 +469,14 @@ class AsyncQueue:
         return await self.get()
 
     async def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
-        """Add an item that is offered after `delay` seconds; return its id."""
+        """Add an item that becomes available after `delay` seconds; return its id."""
         plain = self._remote.client.plain(value)
         return await self._ask(lambda queue: queue.put(plain, delay=delay, attempts=attempts))
 
     async def get(self, *, seconds: float = 300, timeout: float | None = None) -> AsyncItem:
-        """Wait for an item, and keep it for `seconds` or until the lease ends.
+        """Wait for an item, and reserve it for `seconds` or until the lease ends.
 
-        Cancelling costs no item an attempt. It fails as `AsyncLock.acquire` does.
+        Cancelling does not use up an item's attempt. The errors are those of `AsyncLock.acquire`.
         """
         item = await self._ask(
             lambda queue: queue.get(seconds=seconds, timeout=timeout), Item.leave
@@ -486,15 +488,15 @@ class AsyncQueue:
         return await self._ask(WorkQueue.counts)
 
     async def failed(self, limit: int = 1000, after: int = 0) -> list[list[Any]]:
-        """Return `[id, value]` of the items that have no attempt left, after an id."""
+        """Return `[id, value]` of the items without attempts left, with ids above `after`."""
         return await self._ask(lambda queue: queue.failed(limit, after))
 
     async def retry(self, id: int) -> bool:
-        """Offer a failed item again; return whether it had failed."""
+        """Make a failed item available again; return whether `id` was a failed item."""
         return await self._ask(lambda queue: queue.retry(id))
 
     async def drop(self, id: int) -> bool:
-        """Remove a failed item; return whether it had failed."""
+        """Remove a failed item; return whether `id` was a failed item."""
         return await self._ask(lambda queue: queue.drop(id))
 
     def _ask(
@@ -509,19 +511,19 @@ class AsyncQueue:
 
 
 class AsyncItem:
-    """One delivery of an item. The end of `async with` says `done`, or `back` after an exception.
+    """One delivery of an item. `async with` ends with `done`, or `back` after an exception.
 
     Attributes:
         queue: the name of its queue.
-        id: the same in each delivery.
-        value: what was put.
-        token: greater in each delivery.
-        attempt: 1 in the first delivery.
-        due: the date for which a timer put it, or None.
+        id: the item's id, which is the same in each delivery.
+        value: the value that was put into the queue.
+        token: the fencing token, which is greater in each delivery.
+        attempt: the number of this attempt, starting at 1.
+        due: the scheduled date if a timer added the item, or else None.
     """
 
     def __init__(self, item: Bound[Item]) -> None:
-        """Only `AsyncQueue` makes items."""
+        """For internal use. Call `AsyncQueue.get` instead."""
         self._item, given = item, item.value
         self.queue, self.id, self.value = given.queue, given.id, given.value
         self.token, self.attempt, self.due = given.token, given.attempt, given.due
@@ -533,55 +535,55 @@ class AsyncItem:
         return self
 
     async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
-        """Settle the item; raise `LeaseLost` if it was taken back before it was done."""
+        """Call `done` or `back`; raise `LeaseLost` if the delivery had ended before `done`."""
         await _finish(recipes.exit_call(self._item, kind), kind)
 
     @property
     def is_settled(self) -> bool:
-        """Whether this worker has heard the answer to `done` or `back`."""
+        """Whether this worker has received the answer to `done` or `back`."""
         return self._item.value.is_settled
 
     @property
     def proof(self) -> list[Value]:
-        """The condition for `commit` that is true while this delivery lasts."""
+        """A condition for `commit` that is true while this delivery lasts."""
         return self._item.value.proof
 
     @property
     def finish(self) -> list[Value]:
-        """The operation for `commit` that says `done`, together with a result."""
+        """An operation for `commit` that marks the item done, atomically with storing a result."""
         return self._item.value.finish
 
     def _settle(self) -> None:
         self._item.value._settle()
 
     async def done(self) -> bool:
-        """Remove the item; return False if this delivery has ended before."""
+        """Remove the item from the queue; return False if this delivery had already ended."""
         return await self._item.release(Item.done).wait_async()
 
     async def back(self, delay: float = 0) -> bool:
-        """Count a failed attempt, and offer the item again after `delay` seconds."""
+        """Count a failed attempt, and make the item available again after `delay` seconds."""
         return await self._item.release(lambda item: item.back(delay)).wait_async()
 
     async def leave(self) -> None:
-        """Give the item back untouched: it loses no attempt."""
+        """Return the item to the queue without using up an attempt."""
         await self._item.release(Item.leave).wait_async()
 
     async def extend(self, seconds: float) -> bool:
-        """Keep the item for `seconds` from now."""
+        """Keep the item reserved for `seconds` from now."""
         return await self._item.call(lambda item: item.extend(seconds)).wait_async()
 
 
 class AsyncWatch:
-    """An async iterator of `KeyChange`: each revision once, in order and whole.
+    """An async iterator of `KeyChange`, which has each revision once, in order and complete.
 
-    It goes on through outages. It begins with `async with`, or else with its first step.
+    It continues through outages. It starts with `async with`, or else with its first iteration.
 
     Attributes:
-        key: what it watches.
+        key: the key or directory that is watched.
     """
 
     def __init__(self, watch: Bound[Watch]) -> None:
-        """Only `AsyncCoordination` makes watches."""
+        """For internal use. Call `AsyncCoordination.watch` instead."""
         self.key = watch.value.key
         self._watch = watch
 
@@ -596,21 +598,21 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> KeyChange:
-        """Return the next change. A step that is cancelled loses none."""
+        """Return the next change. No change is lost if the call is cancelled."""
         return await self._watch.call(Watch.__anext__, self._watch.value.put_back).wait_async()
 
     def close(self) -> None:
-        """End the iteration, also a step that waits."""
+        """End the iteration, including a call that is waiting for a change."""
         self._watch.release_later(Watch.close)
 
     def put_back(self, change: KeyChange) -> None:
-        """Let the next step give `change` again."""
+        """Make the next iteration return `change` again."""
         self._watch.release_later(lambda watch: watch.put_back(change))
 
 
 def _of(lease: AsyncLease | None) -> LeaseOf:
     if lease is not None and not isinstance(lease, AsyncLease):
-        raise BadConfiguration(f"lease is {lease!r}; give one of AsyncCoordination.lease()")
+        raise BadConfiguration(f"lease is {lease!r}; pass a result of AsyncCoordination.lease()")
     return None if lease is None else lease._lease
 
 
@@ -621,7 +623,7 @@ def _done() -> asyncio.Future[None]:
 
 
 async def _finish(release: Call[None] | None, kind: ErrorType) -> None:
-    """Wait for the end of a block. A coroutine that is being closed may not wait."""
+    """Wait for the release that ends a block, unless the coroutine is being closed."""
     if release is None:
         return
     if kind is GeneratorExit:

@@ -31,7 +31,7 @@ class _LoopReactor(AsyncioSelectorReactor):
     seconds = staticmethod(elapsed_seconds)
 
     def installWaker(self) -> None:
-        """Do nothing: the loop has its own."""
+        """Do nothing, because the asyncio loop has its own waker."""
 
 
 @provider(ILogObserver)
@@ -55,14 +55,15 @@ def _raise(error: BaseException) -> None:
 
 
 class AsyncNode:
-    """A node that runs while an `async with` block does, with the calls of a client.
+    """A node that runs for the duration of an `async with` block, with a client's methods.
 
-    The state machine runs in the loop's thread, so the program may look at its state. A loop that
-    is blocked for longer than the election timeout loses its node the leadership. The node logs to
-    the `logging` module, below the name `raft`.
+    The state machine runs in the loop's thread, so the program may read its state directly. If the
+    loop is blocked for longer than the election timeout, the node loses its leadership. The node
+    logs to the `logging` module, under the logger `raft`.
 
     Attributes:
-        service: the `raft.RaftService`, inside the block. `run` awaits its other calls.
+        service: the `raft.RaftService`, available inside the block. Use `run` to await its other
+            methods.
     """
 
     service: RaftService
@@ -74,17 +75,19 @@ class AsyncNode:
         *,
         codec: Codec | None = None,
     ) -> None:
-        """Take the arguments of `raft.make_node`; nothing is read or opened yet."""
+        """Store the arguments for `raft.make_node`. Nothing is read or opened yet."""
         self._config, self._machine, self._codec = config, machine, codec
         self._reactor: Any = None
 
     async def __aenter__(self) -> Self:
         """Recover the data directory and listen; raise `RaftError` if the node cannot start."""
-        # Programs that are only clients do not pay for this import.
+        # Imported here so that programs that are only clients start faster.
         from raft.tap import make_node
 
         if self._reactor is not None:
-            raise NodeStopped("a node runs once; make a new AsyncNode and a new state machine")
+            raise NodeStopped(
+                "an AsyncNode cannot be restarted; make a new AsyncNode and a new state machine"
+            )
         globalLogPublisher.addObserver(_to_logging)
         self._reactor = MonotonicReactor(_LoopReactor(asyncio.get_running_loop()))
         self._reactor.startRunning(installSignalHandlers=False)
@@ -149,7 +152,7 @@ class AsyncNode:
         return await self.run(self._running().wait(query, timeout, min_index=min_index))
 
     def status(self) -> dict[str, object]:
-        """Return what this node knows of itself and its cluster."""
+        """Return this node's status: its view of itself and of its cluster."""
         return self._running().status()
 
     async def ended(self) -> BaseException | None:

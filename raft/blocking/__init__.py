@@ -3,7 +3,7 @@
     with BlockingClient(["127.0.0.1:8001", "127.0.0.1:8002"]) as client:
         client.write(["set", "a", 1])
 
-`BlockingClient` imports no Twisted. `BlockingCoordination` does, when it is first used.
+`BlockingClient` does not import Twisted. `BlockingCoordination` does, when it is first used.
 """
 
 from __future__ import annotations

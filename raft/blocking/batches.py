@@ -1,4 +1,4 @@
-"""Commands and queries of a `BlockingClient` on the wire: one batch at one node."""
+"""Sending a `BlockingClient`'s commands and queries: one batch at a time, to one node."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ from raft.transport.client.boxes import (
 T = TypeVar("T")
 
 BACKOFF_SECONDS: Final = 0.25
-"""The shortest backoff after a node has said that it has too much to do."""
+"""The minimum backoff after a node has answered `Overloaded` or `StorageFull`."""
 
 POLL_SECONDS: Final = 1.0
-"""How long a query waits in the client, if its node cannot hold it."""
+"""How long the client delays a query if its node does not support waiting queries."""
 
 GRACE_SECONDS: Final = 1.0
-"""The time for the response to a query that has waited to its end."""
+"""The extra time allowed for the response to a waiting query after its timeout."""
 
 _WRITE: Final = pair(b"_command", b"Write")
 _READ: Final = pair(b"_command", b"Read")
@@ -61,7 +61,7 @@ async def write_batch(
     indexed: bool,
     session: SessionCall | None,
 ) -> Results:
-    """Write commands once. Without a session they cannot go elsewhere, so no watchdog runs."""
+    """Send commands once. Without a session they cannot be retried, so no watchdog runs."""
     head = _WRITE + (_WITH_INDEX if indexed else b"") + _timeout_pair(seconds)
     if session is not None:
         head += session_pairs(session)
@@ -75,7 +75,7 @@ async def write_batch(
 async def write_without_session(
     channels: Channels, payload: bytes, indexed: bool, remaining: Remaining
 ) -> Indexed:
-    """Write one command, and again only while it is definitely not applied."""
+    """Write one command, retrying only while it is definitely not applied."""
 
     async def step(channel: Channel, seconds: float) -> Indexed:
         await require_serving(channels, channel, seconds)
@@ -89,11 +89,11 @@ async def write_without_session(
 async def read(
     channels: Channels, payload: bytes, terms: Callable[[], ReadTerms], remaining: Remaining
 ) -> Indexed:
-    """Answer one query; `terms` is called for each try."""
+    """Answer one query; `terms` is called again for each attempt."""
 
     async def step(channel: Channel, seconds: float) -> Indexed:
         if not terms().consistency:
-            # A follower with a full disk would never answer.
+            # Find the leader first, because a follower with a full disk would never answer.
             if not channel.leads:
                 await channels.search.leading(channel, seconds)
         elif not channel.serves:
@@ -119,7 +119,7 @@ async def _read_at(
 async def wait(
     channels: Channels, payload: bytes, min_index: int, anywhere: bool, remaining: Remaining
 ) -> Any:
-    """Let a node hold a query until it has an answer, or nothing remains."""
+    """Send a waiting query, which the node holds until it has an answer or no time remains."""
 
     async def step(channel: Channel, seconds: float) -> Any:
         if not anywhere and not channel.leads:
@@ -143,7 +143,7 @@ async def wait(
 
 
 async def require_serving(channels: Channels, channel: Channel, seconds: float) -> None:
-    """Learn the members from a new connection, and send nothing to a node without a leader."""
+    """Raise unless the node knows a leader. The first check also discovers the members."""
     if not channel.serves:
         try:
             await channels.search.leader_of(channel, seconds)
@@ -155,7 +155,7 @@ async def require_serving(channels: Channels, channel: Channel, seconds: float) 
 def with_backoff(
     channels: Channels, step: Callable[[Channel, float], Awaitable[T]]
 ) -> Callable[[Channel, float], Awaitable[T]]:
-    """Return a step that stays with an overloaded node, and keeps the one that answers."""
+    """Wrap `step` to back off and retry on an overloaded node, and keep a node that answers."""
 
     async def repeated(channel: Channel, seconds: float) -> T:
         deadline = channels.seconds() + seconds

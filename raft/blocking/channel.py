@@ -1,7 +1,8 @@
 """A connection to one node that threads share, without a thread of its own.
 
-The socket never blocks. One of the callers that wait for a response reads for all of them, and
-passes that role on when it leaves. The role only saves wake-ups: the mutex protects the socket.
+The socket is non-blocking. One of the callers that wait for a response reads for all of them, and
+passes that role on when it returns. The role only reduces wake-ups; the mutex is what protects the
+socket.
 """
 
 from __future__ import annotations
@@ -36,13 +37,13 @@ IDLE_SECONDS: Final = 0.01
 """After this time without a request, a connection is checked before it is used."""
 
 Watchdog = Callable[["Channel", float], Awaitable[bool]]
-"""Tells within some seconds whether a silent connection is to be left."""
+"""A function that decides, within a number of seconds, whether to abandon a silent connection."""
 
 _PROBE: Final = b"\0\4_ask\0\1p" + request_box("Leader", {})
 
 
 class _Pending:
-    """A request without a response; `wake` is released when its caller has something to do."""
+    """An unanswered request. `wake` is released when its caller has something to do."""
 
     __slots__ = ("box", "thread", "wake")
 
@@ -57,13 +58,14 @@ class Channel:
     """A `Link` whose requests block.
 
     Attributes:
-        command_bytes: the largest command that the node takes.
+        command_bytes: the size limit of the commands that the node accepts.
         serves: whether the node has named a leader on this connection.
-        is_retired: whether it takes no more requests. It closes when the last one has ended.
+        is_retired: whether the connection accepts no new requests. It closes when the last one has
+            ended.
     """
 
     def __init__(self, address: str, connected: socket.socket) -> None:
-        """Take over the socket."""
+        """Take ownership of the connected socket."""
         connected.setblocking(False)
         self.address = address
         self.server = ""
@@ -84,7 +86,7 @@ class Channel:
 
     @property
     def usable(self) -> bool:
-        """Whether it takes requests. A node may have closed it while it was idle."""
+        """Whether it accepts requests. This checks whether the node closed it while it was idle."""
         if not self._pending and self.silent_seconds > IDLE_SECONDS:
             with self._mutex:
                 if not self._pending:
@@ -93,23 +95,23 @@ class Channel:
 
     @property
     def silent_seconds(self) -> float:
-        """For how long the node has owed a response without sending anything."""
+        """How long the node has been silent while a request was unanswered."""
         return elapsed_seconds() - self._heard_at
 
     def close(self, reason: str = "the client closed it") -> None:
-        """Close the socket; the open requests fail."""
+        """Close the socket, which fails the pending requests."""
         with self._mutex:
             self._close(reason)
 
     def retire(self) -> None:
-        """Take no more requests, and close when the open ones have ended."""
+        """Accept no new requests, and close once the pending ones have ended."""
         with self._mutex:
             self.is_retired = True
             if not self._pending:
-                self._close("the client has gone on to another node")
+                self._close("the client has switched to another node")
 
     def close_copy(self) -> None:
-        """Close a forked child's descriptor. The parent's connection stays as it is."""
+        """Close a forked child's descriptor, without affecting the parent's connection."""
         self._socket.close()
 
     async def request(self, name: str, timeout: float, /, **arguments: Any) -> dict[str, Any]:
@@ -125,18 +127,19 @@ class Channel:
         seconds: float,
         watchdog: Watchdog | None = None,
     ) -> T:
-        """Send the box `body`, which has no tag; return what `read` makes of the response.
+        """Tag and send the AMP box `body`; return the response as parsed by `read`.
 
         Raises:
-            OutcomeUnknown: there is no response to a request that `changes` something.
-            NotAppended: the same for another request, or the request was not sent.
+            OutcomeUnknown: the connection was lost during a request that `changes` something.
+            NotAppended: the connection was lost during another request, or the request was not
+                sent.
             Timeout: there was no response within `seconds`.
-            RaftError: the node's response.
+            RaftError: the node answered with this error.
         """
         if self.is_retired:
             raise NotAppended("the connection is closed")
         tag, pending, sent_at = b"%x" % next(self._tags), _Pending(), elapsed_seconds()
-        # Not `finally`: a KeyboardInterrupt at its beginning would skip it.
+        # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
         try:
             self._send(tag, pending, body)
             await self._wait(pending, sent_at + seconds, watchdog)
@@ -159,7 +162,7 @@ class Channel:
             return read(box)
         except (KeyError, ValueError, TypeError) as error:
             pass_on(error)
-            raise unknown(f"the answer makes no sense: {error}") from error
+            raise unknown(f"the response is malformed: {error}") from error
 
     def _send(self, tag: bytes, pending: _Pending, body: bytes) -> None:
         with self._mutex:
@@ -179,7 +182,8 @@ class Channel:
             seconds = max(0.0, min(deadline - elapsed_seconds(), PROBE_SECONDS))
             if (reader := self._reader) is None:
                 reader = self._reader = pending
-            # A reader in the same thread cannot go on: this is a signal handler's call.
+            # If the reader is an outer call in this thread, this is a signal handler, and must read
+            # for itself.
             reads = reader.thread == pending.thread
             if not (reads or self._unsent):
                 pending.wake.acquire(timeout=seconds)
@@ -188,7 +192,7 @@ class Channel:
                     self._transfer(reads)
 
     async def _check(self, pending: _Pending, watchdog: Watchdog, seconds: float) -> None:
-        """Probe a silent node. If that has no response, let one caller at a time ask others."""
+        """Probe a silent node. If the probe gets no response, one caller runs the watchdog."""
         with self._mutex:
             now, was_probed, self._is_probed = elapsed_seconds(), self._is_probed, True
             if was_probed and now < self._checked_at + PROBE_SECONDS:
@@ -224,9 +228,9 @@ class Channel:
                         break
 
     def _transfer(self, reads: bool) -> None:
-        """Write and read what the socket allows at once; the caller holds the mutex."""
+        """Write and read as much as is possible without blocking. The caller holds the mutex."""
         if self._is_transferring:
-            # It is unknown which bytes were sent or parsed.
+            # An earlier transfer was interrupted, so it is unknown which bytes were sent or parsed.
             self._close("a caller was interrupted")
         if self._lost:
             return
@@ -257,7 +261,7 @@ class Channel:
                 unsent[0] = memoryview(unsent[0])[sent:]
 
     def _read(self) -> None:
-        # A TLS record is smaller than this, so no decrypted bytes stay behind.
+        # A TLS record is smaller than `READ_BYTES`, so no decrypted bytes are left buffered.
         try:
             octets = self._socket.recv(READ_BYTES)
         except OSError as error:
@@ -293,12 +297,12 @@ def _release(lock: threading.Lock) -> None:
 
 
 def _would_block(error: OSError) -> bool:
-    # By name, so that a client without TLS does not import `ssl`.
+    # Compare by name, so that a client without TLS does not import `ssl`.
     return isinstance(error, BlockingIOError) or type(error).__name__.startswith("SSLWant")
 
 
 def _is_ready(connected: socket.socket, reads: bool, writes: bool, seconds: float) -> bool:
-    """Wait for a socket. `select` fails for large descriptors, and `poll` is not everywhere."""
+    """Wait for a socket, with `poll` where it exists, since `select` fails for high descriptors."""
     try:
         if not hasattr(select, "poll"):
             return any(select.select([connected] * reads, [connected] * writes, [], seconds))
@@ -307,5 +311,5 @@ def _is_ready(connected: socket.socket, reads: bool, writes: bool, seconds: floa
         return bool(poller.poll(seconds * 1000))
     except (OSError, ValueError) as error:
         pass_on(error)
-        # Another thread has closed it.
+        # Another thread has closed the socket.
         return True

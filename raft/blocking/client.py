@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 @frozen
 class _ProcessState:
-    """What a forked child must not share: a number that two processes use is applied only once."""
+    """The per-process state. A forked child that shared it would reuse sequence numbers."""
 
     pid: int
     channels: Channels
@@ -53,7 +53,7 @@ class _ProcessState:
 
 
 class _Deadline:
-    """The time of one call. Its `with` block gets a `Remaining`, and a `Timeout` names the call."""
+    """The deadline of one call. `with` yields a `Remaining`, and adds context to a `Timeout`."""
 
     __slots__ = ("_at", "_client", "_operation", "_seconds")
 
@@ -76,14 +76,14 @@ class _Deadline:
 
 
 class BlockingClient:
-    """A cluster's client whose calls block. Results and errors are those of `raft.RaftClient`.
+    """A cluster client whose calls block. Results and errors are those of `raft.RaftClient`.
 
-    It finds the leader and follows it. It writes within a session, so it retries a write that has
-    no answer, and the write is applied exactly once. It starts no thread: if the session of an idle
-    client expires, the next write opens another one.
+    It finds the leader and follows it. It writes within a session, so it can retry an unanswered
+    write, which is still applied exactly once. It starts no thread and sends no keep-alives: if the
+    session of an idle client expires, the next write opens a new one.
 
     Threads and greenlets may share a client. Their calls overlap, and their writes share batches.
-    After a fork the child makes connections and a session of its own.
+    After a fork the child opens its own connections and session.
     """
 
     def __init__(
@@ -101,15 +101,17 @@ class BlockingClient:
         session: SavedSession | None = None,
         monotonic: bool = False,
     ) -> None:
-        """Connect to nothing yet. The arguments mean the same as for `raft.RaftClient`.
+        """Create the client without connecting. The arguments are those of `raft.RaftClient`.
 
         Raises:
-            BadConfiguration: an argument is wrong, or a file of `tls`.
+            BadConfiguration: an argument, or one of the files in `tls`, is invalid.
         """
         if session is not None and not sessions:
-            raise BadConfiguration("session: it goes with sessions=True")
+            raise BadConfiguration("session: resuming a session requires sessions=True")
         if token and tls is None:
-            raise BadConfiguration("token: it travels only with TLS; give the authorities too")
+            raise BadConfiguration(
+                "token: a token is sent only with TLS; pass tls with the CA certificates"
+            )
         sockets = Sockets(tls, allow_plaintext, bool(token))
         addresses = checked_addresses(endpoints, True)
         for address in addresses:
@@ -135,17 +137,19 @@ class BlockingClient:
     # -- Commands and queries ------------------------------------------------------------
 
     def write(self, command: object, timeout: float | None = None) -> Any:
-        """Replicate and apply `command`; return the machine's result.
+        """Replicate and apply `command`; return the state machine's result.
 
         Raises:
-            Timeout: `appended` says whether the command may be applied, or is definitely not.
-            OutcomeUnknown: it may be applied, or not.
-            Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
+            Timeout: if its `appended` is true, the command may be applied; otherwise it definitely
+                was not.
+            OutcomeUnknown: the command may or may not be applied.
+            Refused: the state machine or the node refused the request. See the subclasses, such as
+                `CommandError`.
         """
         return self._write(command, timeout, self._is_monotonic).value
 
     def write_indexed(self, command: object, timeout: float | None = None) -> Indexed:
-        """Do as `write` does; return the result with an index at or after that of its entry."""
+        """Write like `write`; return the result with a log index at or after its entry's."""
         return self._write(command, timeout, True)
 
     def _write(self, command: object, timeout: float | None, indexed: bool) -> Indexed:
@@ -193,13 +197,14 @@ class BlockingClient:
         min_index: int = 0,
         max_age: float | None = None,
     ) -> Any:
-        """Answer `query`; by default from a state with every write that had ended before.
+        """Answer `query`, by default from a state that includes every write completed before.
 
-        With a `consistency` other than `lease`, the first node that can answers.
+        With an explicit `consistency` other than `lease`, any node may answer.
 
         Raises:
             Timeout: there was no answer in time.
-            Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
+            Refused: the state machine or the node refused the request. See the subclasses, such as
+                `CommandError`.
         """
         return self.read_indexed(
             query, timeout, consistency=consistency, min_index=min_index, max_age=max_age
@@ -214,7 +219,7 @@ class BlockingClient:
         min_index: int = 0,
         max_age: float | None = None,
     ) -> Indexed:
-        """Do as `read` does; return the answer with the index and age of its state."""
+        """Read like `read`; return the answer with the index and age of its state."""
         payload, wanted = self._codec.encode(query), ReadTerms(consistency, min_index, max_age)
         channels = self._state.channels
 
@@ -249,13 +254,13 @@ class BlockingClient:
 
         Raises:
             NotFound: no member with a client address has that id.
-            NotAppended: the server cannot be reached.
+            NotAppended: the node cannot be reached.
         """
         with self._time(timeout) as remaining:
             return run(self._state.cluster.status(remaining, server))
 
     def leader_status(self, timeout: float | None = None) -> dict[str, object]:
-        """Return the leader's status of itself and its cluster."""
+        """Return the leader's status: its view of itself and of its cluster."""
         with self._time(timeout) as remaining:
             return run(self._state.cluster.leader_status(remaining))
 
@@ -265,7 +270,7 @@ class BlockingClient:
             return run(self._state.cluster.get_entry(remaining, index))
 
     def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> int:
-        """Let `server`, a member's id or an address, take a snapshot; return its last index."""
+        """Take a snapshot on `server`, a member's id or an address; return its last index."""
         with self._time(timeout) as remaining:
             return run(self._state.cluster.take_snapshot(remaining, server))
 
@@ -273,8 +278,8 @@ class BlockingClient:
         """Transfer the leadership to `target`, or to the most up-to-date voter; return its id.
 
         Raises:
-            OutcomeUnknown, Timeout: it may be in progress; ask `leader`.
-            Refused: and its leaves: `target` cannot lead.
+            OutcomeUnknown, Timeout: the transfer may be in progress; check with `leader`.
+            Refused: `target` cannot become the leader.
         """
         with self._time(timeout, "change") as remaining:
             return run(self._state.cluster.transfer_leadership(remaining, target))
@@ -290,21 +295,21 @@ class BlockingClient:
         expected_index: int | None = None,
         force: bool = False,
     ) -> None:
-        """Add or update `members`, or make them the cluster; see `RaftClient.set_configuration`."""
+        """Add, update or replace members; see `RaftClient.set_configuration`."""
         change = self._state.cluster.set_configuration
         with self._time(timeout, "change") as remaining:
             run(change(remaining, members, replace, expected_index, force))
 
     def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
-        """Add a voter: a learner at first, promoted once it has caught up."""
+        """Add a voter. It joins as a learner, and is promoted once it has caught up."""
         self._edit(member_changes.adding(member), timeout)
 
     def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
-        """Add a server that gets the log and never votes, until it is promoted."""
+        """Add a learner, which receives the log but does not vote until it is promoted."""
         self._edit(member_changes.adding_learner(member), timeout)
 
     def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
-        """Let the learner `id` vote, once it has caught up."""
+        """Make the learner `id` a voter, once it has caught up."""
         self._edit(member_changes.promoting(id), timeout)
 
     def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> None:
@@ -312,7 +317,7 @@ class BlockingClient:
         self._edit(member_changes.removing(id), timeout)
 
     def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> None:
-        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        """Add `new`, and remove `old` in the same step in which `new` becomes a voter."""
         self._edit(member_changes.replacing(old, new), timeout)
 
     def _edit(self, edit: Edit, timeout: float) -> None:
@@ -345,7 +350,7 @@ class BlockingClient:
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> int:
-        """Replace the cluster's state by the backup `path`; see `RaftClient.restore`."""
+        """Replace the cluster's state with the backup `path`; see `RaftClient.restore`."""
         from raft.client.backups import BackupTransfer
 
         transfer = BackupTransfer(self._state.channels.search, path, keys, progress)
@@ -353,7 +358,7 @@ class BlockingClient:
             return run(transfer.restore(remaining, replace))
 
     def skip(self, index: int, timeout: float = SKIP_SECONDS) -> int:
-        """Let no server execute the command of entry `index`; see `RaftClient.skip`."""
+        """Make all nodes skip the command at `index`; see `RaftClient.skip`."""
         with self._time(timeout, "change") as remaining:
             return run(self._state.cluster.skip(remaining, index))
 
@@ -366,12 +371,12 @@ class BlockingClient:
 
     @property
     def session(self) -> SavedSession | None:
-        """The session to save before a write, to repeat that after a restart; or None."""
+        """The session state to save for repeating a write after a restart, or None."""
         return self._state.writes.session
 
     @property
     def has_sessions(self) -> bool:
-        """Whether it writes within sessions."""
+        """Whether the client writes within sessions."""
         return self._has_sessions
 
     @property
@@ -380,17 +385,17 @@ class BlockingClient:
         return self._is_closed
 
     def open_session(self, timeout: float | None = None) -> SavedSession:
-        """Open the session, unless there is one; return the value of `session`."""
+        """Open a session unless one is open already; return the value of `session`."""
         if not self._has_sessions:
-            raise BadConfiguration("sessions: there are none with sessions=False")
+            raise BadConfiguration("sessions: open_session requires sessions=True")
         with self._time(timeout) as remaining:
             return self._state.writes.open(remaining)
 
     def close(self, keep_session: bool = False) -> None:
-        """Close the connections, and end the session unless the application will go on with it.
+        """Close the connections, and also the session unless `keep_session` is true.
 
-        The calls of other threads fail: a write that was sent with `OutcomeUnknown`, all others
-        with `NotAppended`.
+        Calls in other threads fail: a write that was already sent with `OutcomeUnknown`, and all
+        others with `NotAppended`.
         """
         state, was_closed, self._is_closed = self._state, self._is_closed, True
         try:

@@ -23,11 +23,11 @@ from raft.transport.endpoints import parse_dial
 T = TypeVar("T")
 
 DIAL_POLL_SECONDS: Final = 0.002
-"""The interval at which a caller looks whether another one has connected."""
+"""The interval at which a caller checks whether another caller's connect has finished."""
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine in which every wait blocks."""
+    """Run a coroutine that never suspends, because each of its waits blocks."""
     try:
         work.send(None)
     except StopIteration as end:
@@ -39,11 +39,11 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Channels:
-    """The `Links` of threads.
+    """The implementation of `Links` for `BlockingClient`.
 
     Attributes:
         search: finds nodes over these connections.
-        seen: the highest index in a response of the present cluster.
+        seen: the highest log index in any response from the current cluster.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class Channels:
         token: str,
         found: FoundCluster,
     ) -> None:
-        """Connect to nothing yet; stay with the cluster that `found` has, or finds."""
+        """Start without connections; `found` pins the client to one cluster."""
         self.kept: Channel | None = None
         self.seconds = elapsed_seconds
         self.seen = 0
@@ -78,18 +78,19 @@ class Channels:
             time.sleep(max(0.0, seconds))
 
     def leave(self, link: Channel) -> None:
-        """See `Links`. The next connect to a host name begins with another of its addresses."""
+        """See `Links`. For a host name, the next connect then tries another of its addresses."""
         if _has_host_name(link.address):
             link.retire()
 
     async def in_thread(self, function: Callable[..., Any], *arguments: object) -> Any:
-        """See `Links`; it is the caller's thread."""
+        """See `Links`. The function runs in the caller's thread."""
         return function(*arguments)
 
     async def reach(self, address: str, timeout_seconds: float) -> Channel:
-        """See `Links`. Callers that come at the same time share one connect."""
+        """See `Links`. Concurrent callers share one connection attempt."""
         key = canonical(address)
-        # The claim to dial is a deadline and no lock, so an interrupted caller blocks nobody.
+        # The right to dial is claimed with a deadline instead of a lock, so an interrupted caller
+        # blocks nobody.
         claim = (elapsed_seconds() + timeout_seconds,)
         while (channel := self._channels.get(key)) is None or not channel.usable:
             now, first = elapsed_seconds(), self._dialling.setdefault(key, claim)
@@ -126,9 +127,9 @@ class Channels:
             theirs = said.get("cluster_id", "")
             check_hello(said.get("version", 0), theirs, self._cluster_id)
             if self._found.meet(theirs, said.get("recovered_at", 0)):
-                # The indexes of a recovered cluster begin below those already seen.
+                # The indexes of a recovered cluster may be lower than those already seen.
                 self.seen = 0
-                self._close_all("its cluster was recovered without it")
+                self._close_all("the cluster was recovered without this node")
         except BaseException as error:
             channel.close()
             if isinstance(error, Timeout):
@@ -141,7 +142,7 @@ class Channels:
         return channel
 
     async def watchdog(self, silent: Channel, seconds: float) -> bool:
-        """Tell whether the other nodes, or a new connection, show that `silent` is to be left."""
+        """Return whether to abandon `silent`, after asking other nodes or reconnecting to it."""
         search, deadline = self.search, elapsed_seconds() + seconds
         for address in search.others(silent):
             if (left := deadline - elapsed_seconds()) <= 0:

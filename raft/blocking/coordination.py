@@ -1,4 +1,4 @@
-"""The recipes for threads and scripts. `raft.coordination` documents what each call guarantees."""
+"""The coordination recipes for threads. `raft.coordination` documents their guarantees."""
 
 from __future__ import annotations
 
@@ -49,12 +49,13 @@ P = ParamSpec("P")
 class BlockingCoordination:
     """Locks, keys, watches, queues and timers of one cluster. `with` closes it.
 
-    Threads and greenlets may share it. Its locks and items share one lease, unless they are given
-    another; a background thread renews it. Nothing interrupts your code if a lease is in doubt, so
-    call `hold.check()` and pass the fencing token on.
+    Threads and greenlets may share it. Its locks and queue items share one lease, which a
+    background thread renews, unless they are given another. Nothing interrupts your code if a lease
+    is in doubt, so call `hold.check()`, and pass the fencing token to the resource that the lock
+    protects.
 
-    It connects at its first call. After a fork the child gets connections and a lease of its own,
-    and holds nothing of its parent.
+    It connects at its first call. After a fork the child gets its own connections and lease, and
+    holds none of its parent's locks or items.
     """
 
     def __init__(
@@ -64,15 +65,16 @@ class BlockingCoordination:
         lease_seconds: float = 10.0,
         **options: Unpack[ClientOptions],
     ) -> None:
-        """Connect to nothing yet.
+        """Create the object. It connects when the first request is made.
 
         Args:
-            endpoints: client addresses of some nodes.
-            lease_seconds: for how long the locks of a dead process stay.
-            **options: those of `raft.RaftClient`.
+            endpoints: the client addresses of some nodes.
+            lease_seconds: the lease's time to live, which is how long a dead process keeps its
+                locks.
+            **options: the keyword arguments of `raft.RaftClient`.
 
         Raises:
-            BadConfiguration: an argument is wrong.
+            BadConfiguration: an argument is invalid.
         """
         self._remote = RemoteCoordination(RemoteClient(endpoints, options), lease_seconds)
 
@@ -83,7 +85,7 @@ class BlockingCoordination:
         self._close(kind)
 
     def close(self) -> None:
-        """End all leases, fail what waits, and close the connections."""
+        """End all leases, fail all calls that are waiting, and close the connections."""
         self._close(None)
 
     def _close(self, kind: ErrorType) -> None:
@@ -99,7 +101,7 @@ class BlockingCoordination:
         _finish(self._remote.close(close))
 
     def lease(self, seconds: float | None = None) -> BlockingLease:
-        """Return a lease of its own, for things that shall end together."""
+        """Return a separate lease, for locks, keys and items that should end together."""
         return BlockingLease(self._remote.bind(lambda c: c.lease(seconds)))
 
     def lock(self, name: str, *, lease: BlockingLease | None = None) -> BlockingLock:
@@ -107,7 +109,7 @@ class BlockingCoordination:
         return BlockingLock(self._remote.lock(name, _of(lease)))
 
     def read_lock(self, name: str, *, lease: BlockingLease | None = None) -> BlockingLock:
-        """Return a lock that readers share while no writer holds or waits before them."""
+        """Return a shared lock, granted while no writer holds the lock or is queued ahead."""
         return BlockingLock(self._remote.read_lock(name, _of(lease)))
 
     def write_lock(self, name: str, *, lease: BlockingLease | None = None) -> BlockingLock:
@@ -123,19 +125,19 @@ class BlockingCoordination:
     def barrier(
         self, name: str, parties: int, *, lease: BlockingLease | None = None
     ) -> BlockingLock:
-        """Return a lock that `parties` get together; the next round opens when all have left."""
+        """Return a barrier: a lock that `parties` acquire together, one round after another."""
         return BlockingLock(self._remote.barrier(name, parties, _of(lease)))
 
     def election(self, name: str, *, lease: BlockingLease | None = None) -> BlockingElection:
-        """Return an election, to lead or to follow."""
+        """Return an election, in which to stand as a candidate or to observe the leader."""
         return BlockingElection(self._remote, name, _of(lease))
 
     def queue(self, name: str, *, lease: BlockingLease | None = None) -> BlockingQueue:
-        """Return a queue, to put items or to get them."""
+        """Return a work queue, for putting or getting items."""
         return BlockingQueue(self._remote, name, _of(lease))
 
     def counter(self, key: str) -> BlockingCounter:
-        """Return the counter under a key."""
+        """Return the counter that is stored under `key`."""
         return BlockingCounter(self._remote, key)
 
     def get(self, key: str) -> KeyEntry | None:
@@ -150,29 +152,29 @@ class BlockingCoordination:
         lease: BlockingLease | None = None,
         ttl: float | None = None,
     ) -> int:
-        """Store a value that ends with `lease`, or after `ttl` seconds; return the revision."""
+        """Store a value, optionally tied to `lease` or for `ttl` seconds; return the revision."""
         plain, owner = self._remote.client.plain(value), inner(_of(lease))
         return self._remote.call(lambda c: c.set(key, plain, lease=owner, ttl=ttl)).wait()
 
     def delete(self, key: str) -> bool:
-        """Remove a key; return whether it was there."""
+        """Remove a key; return whether it existed."""
         return self._remote.call(lambda c: c.delete(key)).wait()
 
     def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
     ) -> list[list[Any]]:
-        """Return a page of `[key, value, revision]`; go on `after` its last key until empty."""
+        """Return a page of `[key, value, revision]`. Pass its last key as `after` for the next."""
         return self._remote.call(lambda c: c.scan(prefix, limit, after)).wait()
 
     def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
     ) -> tuple[bool, list[Any]]:
-        """Do `then` if all conditions are true, else `otherwise`; return which, and results."""
+        """Run `then` if all conditions hold, else `otherwise`; return (they held, results)."""
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return self._remote.call(lambda c: c.commit(*clauses)).wait()
 
     def watch(self, key: str, *, after: int | None = None, reload: bool = False) -> BlockingWatch:
-        """Return the changes of a key, or of a directory; see `Coordination.watch`."""
+        """Return an iterator of the changes of a key or directory; see `Coordination.watch`."""
         return BlockingWatch(self._remote.bind(lambda c: c.watch(key, after=after, reload=reload)))
 
     def schedule(
@@ -185,14 +187,14 @@ class BlockingCoordination:
         zone: str | ZoneInfo | None = None,
         operation: Sequence[object],
     ) -> int:
-        """Let the cluster do an operation at certain dates; see `Coordination.schedule`."""
+        """Have the cluster run `operation` on a schedule; see `Coordination.schedule`."""
         plain = self._remote.client.plain(operation)
         return self._remote.call(
             lambda c: c.schedule(name, at=at, every=every, cron=cron, zone=zone, operation=plain)
         ).wait()
 
     def unschedule(self, name: str) -> bool:
-        """Remove a timer; return whether it was there."""
+        """Remove a timer; return whether it existed."""
         return self._remote.call(lambda c: c.unschedule(name)).wait()
 
 
@@ -200,7 +202,7 @@ class BlockingLease:
     """A lease that is renewed in the background. `with` opens it and ends it."""
 
     def __init__(self, lease: Bound[Lease]) -> None:
-        """Only `BlockingCoordination` makes leases."""
+        """For internal use. Call `BlockingCoordination.lease` instead."""
         self._lease = lease
 
     def __repr__(self) -> str:
@@ -221,27 +223,27 @@ class BlockingLease:
 
     @property
     def id(self) -> int:
-        """Its number in the cluster; 0 until it is open."""
+        """The lease's id in the cluster, or 0 until it is open."""
         return self._lease.value.id
 
     @property
     def seconds(self) -> float:
-        """Its time to live."""
+        """The lease's time to live, in seconds."""
         return self._lease.value.seconds
 
     @property
     def seconds_left(self) -> float:
-        """For how long the last renewal still counts; 0 or less if the lease is in doubt."""
+        """The seconds for which the lease is still certain; 0 or less if it is in doubt."""
         return 0.0 if self._lease.is_inherited else self._lease.value.seconds_left
 
     @property
     def is_lost(self) -> bool:
-        """Whether the cluster or its owner has ended it. It never comes back."""
+        """Whether the cluster or the owner has ended the lease. This is permanent."""
         return self._lease.is_inherited or self._lease.value.is_lost
 
     @property
     def lost(self) -> Future[None]:
-        """A new future that is done when the lease is lost; not at a doubt.
+        """A new future that completes when the lease is lost, not when it is just in doubt.
 
         Its callbacks run in a thread of their own, and may call the cluster.
         """
@@ -249,15 +251,15 @@ class BlockingLease:
 
     @property
     def renewed(self) -> Future[None]:
-        """A new future that is done at the next renewal, or fails with `LeaseLost`."""
+        """A new future that completes at the next renewal, or fails with `LeaseLost`."""
         return as_future(self._lease, lambda lease: lease.renewed)
 
     def open(self) -> None:
-        """Wait until the lease is open. Fails as a write does, and the lease is lost then."""
+        """Wait until the lease is open. It can fail like a write, and the lease is then lost."""
         self._lease.call(Lease.open).wait()
 
     def check(self) -> None:
-        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless the lease is certain."""
+        """Raise `LeaseLost` or `LeaseInDoubt` unless the lease is certainly valid right now."""
         recipes.check(self._lease)
 
     def when_uncertain(self, margin: float = 0.0) -> None:
@@ -265,31 +267,31 @@ class BlockingLease:
         self._lease.call(lambda lease: lease.when_uncertain(margin)).wait()
 
     def end(self) -> bool:
-        """Release all that the lease owns; return whether the cluster confirmed that."""
+        """End the lease and release all it owns; return whether the cluster confirmed that."""
         return not self._lease.is_inherited and self._lease.release(Lease.end).wait()
 
     def abandon(self) -> None:
-        """Count the lease as lost and renew it no more; the cluster ends it after its ttl."""
+        """Stop renewing the lease and treat it as lost. The cluster ends it when it expires."""
         if not self._lease.is_inherited:
             self._lease.release(Lease.abandon).wait()
 
     def guard(self, work: Awaitable[T]) -> T:
-        """Run a coroutine with `asyncio.run`; if the lease is lost, cancel it with `LeaseLost`."""
+        """Run `work` with `asyncio.run`; if the lease is lost, cancel it and raise `LeaseLost`."""
         return asyncio.run(recipes.guard(self._lease, work))
 
 
 class BlockingLock:
-    """A lock, a semaphore or a barrier; first come, first served.
+    """A lock, a semaphore or a barrier, granted in the order of the requests.
 
-    `with` gives an `BlockingHold`, and every way out of the block releases it. Threads may share
+    `with` returns a `BlockingHold`, which is released however the block is left. Threads may share
     the object. It is not re-entrant: a thread that would wait for itself gets `AlreadyHeld`.
 
     Attributes:
-        name: of the lock.
+        name: the name of the lock.
     """
 
     def __init__(self, lock: RemoteLock) -> None:
-        """Only `BlockingCoordination` makes locks."""
+        """For internal use. Call a method of `BlockingCoordination`, such as `lock`, instead."""
         self.name = lock.users.claim.name
         self._lock = lock
 
@@ -316,7 +318,7 @@ class BlockingLock:
             hold._exit(kind)
 
     def acquire(self, timeout: float | None = None) -> BlockingHold:
-        """Wait for the lock. A request that fails or is interrupted leaves the line.
+        """Wait for the lock. A request that fails or is interrupted leaves the lock's queue.
 
         Raises:
             Timeout: `timeout` seconds have passed, or no lease could be opened.
@@ -334,7 +336,7 @@ class BlockingLock:
             raise
 
     def try_acquire(self) -> BlockingHold | None:
-        """Do as `acquire` does if the lock is free; else return None."""
+        """Acquire the lock if it is free, and otherwise return None without waiting."""
         owner = current_owner()
         call = self._lock.try_acquire(owner)
         try:
@@ -356,16 +358,16 @@ class BlockingLock:
 
 
 class BlockingHold:
-    """A lock that was granted. `with` releases it.
+    """A lock that is held. `with` releases it.
 
     Attributes:
-        name: of the lock.
-        token: the fencing token, greater than that of each earlier grant.
-        lease: with which it ends.
+        name: the name of the lock.
+        token: the fencing token, which is greater than that of every earlier grant.
+        lease: the lease that owns the lock, and whose end releases it.
     """
 
     def __init__(self, coordination: RemoteCoordination, hold: Hold, claim: Claim) -> None:
-        """Only `BlockingLock` makes holds."""
+        """For internal use. Acquire a `BlockingLock` instead."""
         self._hold = coordination.bound(hold)
         self._plain, self._claim = coordination.client.plain, claim
         self._is_leaving = False
@@ -396,17 +398,17 @@ class BlockingHold:
 
     @property
     def is_released(self) -> bool:
-        """Whether its release has begun."""
+        """Whether the release of the lock has begun."""
         return self._is_leaving or self._hold.is_inherited or self._hold.value.is_released
 
     @property
     def proof(self) -> list[Value]:
-        """The condition for `commit` that is true exactly while this holds."""
+        """A condition for `commit` that is true exactly while this lock is held."""
         return self._hold.value.proof
 
     @property
     def lost(self) -> Future[None]:
-        """A new future that is done if the lease is lost before the release; not at a doubt.
+        """A new future that completes if the lease is lost (not just in doubt) before release.
 
         Its callbacks run in a thread of their own, and may call the cluster.
         """
@@ -415,37 +417,37 @@ class BlockingHold:
         return as_future(self._hold, lambda hold: hold.lost)
 
     def check(self) -> None:
-        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless this holds for certain."""
+        """Raise `LeaseLost` or `LeaseInDoubt` unless the lock is certainly held right now."""
         recipes.check(self._hold, self._is_leaving)
 
     def tell(self, value: object) -> None:
-        """Replace the value that followers of an election see; fails with `LeaseLost` if late."""
+        """Change the value that an election's observers see; fails with `LeaseLost` if not held."""
         plain = self._plain(value)
         self._hold.call(lambda hold: hold.tell(plain)).wait()
 
     def release(self) -> bool:
-        """Let the next in line hold; return whether this one held until now.
+        """Release the lock to the next waiter; return whether it was still held.
 
-        The release goes on in the background if the caller is interrupted.
+        The release continues in the background if the caller is interrupted.
         """
         self._is_leaving = True
         return not self._hold.is_inherited and self._hold.release(Hold.release).wait()
 
 
 class BlockingElection:
-    """Candidates lead one after the other, in the order in which they came.
+    """A leader election, in which candidates lead one after another in order of arrival.
 
     Attributes:
-        name: of the election.
+        name: the name of the election.
     """
 
     def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
-        """Only `BlockingCoordination` makes elections."""
+        """For internal use. Call `BlockingCoordination.election` instead."""
         self.name = name
         self._remote, self._lease = coordination, lease
 
     def lead(self, value: object = None) -> BlockingLock:
-        """Return the lock whose holder leads, and shows `value`."""
+        """Return the lock whose holder is the leader, and publishes `value` to observers."""
         return BlockingLock(self._remote.lead(self.name, value, self._lease))
 
     def leader(self) -> Elected | None:
@@ -453,15 +455,15 @@ class BlockingElection:
         return self._remote.call(lambda c: c.election(self.name).leader()).wait()
 
     def follow(self) -> BlockingSuccession:
-        """Yield the leader or None, now and after each change. It may miss a short term."""
+        """Yield the leader or None, now and after each change. A brief leader may be missed."""
         return BlockingSuccession(self._remote.bind(lambda c: c.election(self.name).follow()))
 
 
 class BlockingSuccession:
-    """An iterator of the leaders of an election, never an earlier one after a later one."""
+    """An iterator of an election's leaders, which never goes back to an earlier one."""
 
     def __init__(self, succession: Bound[Succession]) -> None:
-        """Only `BlockingElection` makes it."""
+        """For internal use. Call `BlockingElection.follow` instead."""
         self._succession = succession
 
     def __iter__(self) -> Self:
@@ -471,40 +473,40 @@ class BlockingSuccession:
         return recipes.next_leader(self._succession).wait()
 
     def repeat(self) -> None:
-        """Let the next step give the present leader, even if that is the same."""
+        """Make the next iteration return the current leader, even if it has not changed."""
         self._succession.release_later(Succession.repeat)
 
 
 class BlockingCounter:
-    """An int of 64 bits under a key; 0 while the key is absent.
+    """A 64-bit integer that is stored under a key. It is 0 while the key is absent.
 
     Attributes:
-        key: where it is stored.
+        key: the key under which the counter is stored.
     """
 
     def __init__(self, coordination: RemoteCoordination, key: str) -> None:
-        """Only `BlockingCoordination` makes counters."""
+        """For internal use. Call `BlockingCoordination.counter` instead."""
         self.key = key
         self._remote = coordination
 
     def add(self, amount: int = 1) -> int:
-        """Add exactly once; return the new number."""
+        """Add `amount` exactly once; return the new value."""
         return self._remote.call(lambda c: c.counter(self.key).add(amount)).wait()
 
     def get(self) -> int:
-        """Return the number."""
+        """Return the current value."""
         return self._remote.call(lambda c: c.counter(self.key).get()).wait()
 
 
 class BlockingQueue:
-    """A durable queue, oldest item first. `for` takes item after item.
+    """A durable queue that delivers its oldest item first. `for` gets item after item.
 
     Attributes:
-        name: of the queue.
+        name: the name of the queue.
     """
 
     def __init__(self, coordination: RemoteCoordination, name: str, lease: LeaseOf) -> None:
-        """Only `BlockingCoordination` makes queues."""
+        """For internal use. Call `BlockingCoordination.queue` instead."""
         self.name = name
         self._remote, self._lease = coordination, lease
 
@@ -515,14 +517,15 @@ class BlockingQueue:
         return self.get()
 
     def put(self, value: object, *, delay: float = 0, attempts: int = ATTEMPTS) -> int:
-        """Add an item that is offered after `delay` seconds; return its id."""
+        """Add an item that becomes available after `delay` seconds; return its id."""
         plain = self._remote.client.plain(value)
         return self._ask(lambda queue: queue.put(plain, delay=delay, attempts=attempts))
 
     def get(self, *, seconds: float = 300, timeout: float | None = None) -> BlockingItem:
-        """Wait for an item, and keep it for `seconds` or until the lease ends.
+        """Wait for an item, and reserve it for `seconds` or until the lease ends.
 
-        An interrupt costs no item an attempt. It fails as `BlockingLock.acquire` does.
+        An interrupt does not use up an item's attempt. The errors are those of
+        `BlockingLock.acquire`.
         """
         item = self._ask(lambda queue: queue.get(seconds=seconds, timeout=timeout), Item.leave)
         return BlockingItem(self._remote.bound(item))
@@ -532,15 +535,15 @@ class BlockingQueue:
         return self._ask(WorkQueue.counts)
 
     def failed(self, limit: int = 1000, after: int = 0) -> list[list[Any]]:
-        """Return `[id, value]` of the items that have no attempt left, after an id."""
+        """Return `[id, value]` of the items without attempts left, with ids above `after`."""
         return self._ask(lambda queue: queue.failed(limit, after))
 
     def retry(self, id: int) -> bool:
-        """Offer a failed item again; return whether it had failed."""
+        """Make a failed item available again; return whether `id` was a failed item."""
         return self._ask(lambda queue: queue.retry(id))
 
     def drop(self, id: int) -> bool:
-        """Remove a failed item; return whether it had failed."""
+        """Remove a failed item; return whether `id` was a failed item."""
         return self._ask(lambda queue: queue.drop(id))
 
     def _ask(
@@ -553,19 +556,19 @@ class BlockingQueue:
 
 
 class BlockingItem:
-    """One delivery of an item. The end of `with` says `done`, or `back` after an exception.
+    """One delivery of an item. `with` ends with `done`, or `back` after an exception.
 
     Attributes:
         queue: the name of its queue.
-        id: the same in each delivery.
-        value: what was put.
-        token: greater in each delivery.
-        attempt: 1 in the first delivery.
-        due: the date for which a timer put it, or None.
+        id: the item's id, which is the same in each delivery.
+        value: the value that was put into the queue.
+        token: the fencing token, which is greater in each delivery.
+        attempt: the number of this attempt, starting at 1.
+        due: the scheduled date if a timer added the item, or else None.
     """
 
     def __init__(self, item: Bound[Item]) -> None:
-        """Only `BlockingQueue` makes items."""
+        """For internal use. Call `BlockingQueue.get` instead."""
         self._item, given = item, item.value
         self.queue, self.id, self.value = given.queue, given.id, given.value
         self.token, self.attempt, self.due = given.token, given.attempt, given.due
@@ -579,55 +582,55 @@ class BlockingItem:
 
     @block_exit
     def __exit__(self, block: Block, kind: ErrorType) -> None:
-        """Settle the item; raise `LeaseLost` if it was taken back before it was done."""
+        """Call `done` or `back`; raise `LeaseLost` if the delivery had ended before `done`."""
         _finish(recipes.exit_call(self._item, kind))
 
     @property
     def is_settled(self) -> bool:
-        """Whether this worker has heard the answer to `done` or `back`."""
+        """Whether this worker has received the answer to `done` or `back`."""
         return self._item.value.is_settled
 
     @property
     def proof(self) -> list[Value]:
-        """The condition for `commit` that is true while this delivery lasts."""
+        """A condition for `commit` that is true while this delivery lasts."""
         return self._item.value.proof
 
     @property
     def finish(self) -> list[Value]:
-        """The operation for `commit` that says `done`, together with a result."""
+        """An operation for `commit` that marks the item done, atomically with storing a result."""
         return self._item.value.finish
 
     def _settle(self) -> None:
         self._item.value._settle()
 
     def done(self) -> bool:
-        """Remove the item; return False if this delivery has ended before."""
+        """Remove the item from the queue; return False if this delivery had already ended."""
         return self._item.release(Item.done).wait()
 
     def back(self, delay: float = 0) -> bool:
-        """Count a failed attempt, and offer the item again after `delay` seconds."""
+        """Count a failed attempt, and make the item available again after `delay` seconds."""
         return self._item.release(lambda item: item.back(delay)).wait()
 
     def leave(self) -> None:
-        """Give the item back untouched: it loses no attempt."""
+        """Return the item to the queue without using up an attempt."""
         self._item.release(Item.leave).wait()
 
     def extend(self, seconds: float) -> bool:
-        """Keep the item for `seconds` from now."""
+        """Keep the item reserved for `seconds` from now."""
         return self._item.call(lambda item: item.extend(seconds)).wait()
 
 
 class BlockingWatch:
-    """An iterator of `KeyChange`: each revision once, in order and whole.
+    """An iterator of `KeyChange`, which has each revision once, in order and complete.
 
-    It goes on through outages. It begins with `with`, or else with its first step.
+    It continues through outages. It starts with `with`, or else with its first iteration.
 
     Attributes:
-        key: what it watches.
+        key: the key or directory that is watched.
     """
 
     def __init__(self, watch: Bound[Watch]) -> None:
-        """Only `BlockingCoordination` makes watches."""
+        """For internal use. Call `BlockingCoordination.watch` instead."""
         self.key = watch.value.key
         self._watch = watch
 
@@ -642,24 +645,24 @@ class BlockingWatch:
         return self
 
     def __next__(self) -> KeyChange:
-        """Return the next change. A step that is interrupted loses none."""
+        """Return the next change. No change is lost if the call is interrupted."""
         try:
             return self._watch.call(Watch.__anext__, self._watch.value.put_back).wait()
         except StopAsyncIteration:
             raise StopIteration from None
 
     def close(self) -> None:
-        """End the iteration, also a step that waits."""
+        """End the iteration, including a call that is waiting for a change."""
         self._watch.release_later(Watch.close)
 
     def put_back(self, change: KeyChange) -> None:
-        """Let the next step give `change` again."""
+        """Make the next iteration return `change` again."""
         self._watch.release_later(lambda watch: watch.put_back(change))
 
 
 def _of(lease: BlockingLease | None) -> LeaseOf:
     if lease is not None and not isinstance(lease, BlockingLease):
-        raise BadConfiguration(f"lease is {lease!r}; give one of BlockingCoordination.lease()")
+        raise BadConfiguration(f"lease is {lease!r}; pass a result of BlockingCoordination.lease()")
     return None if lease is None else lease._lease
 
 

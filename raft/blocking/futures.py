@@ -1,4 +1,4 @@
-"""Futures for events of the background thread, whose callbacks stay out of that thread."""
+"""Futures for events in the background thread, whose callbacks run outside that thread."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class _EventFuture(Future[None]):
-    """A callback that blocked the background thread would stop all renewals of the process."""
+    """A future that runs its callbacks in new threads, so they cannot block lease renewals."""
 
     def __init__(self, thread: ReactorThread) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ def as_future(remote: Bound[T], event: Callable[[T], Deferred[None]]) -> Future[
 
 
 def done_future() -> Future[None]:
-    """Return a future that is done."""
+    """Return a future that is already completed."""
     future: Future[None] = Future()
     future.set_result(None)
     return future

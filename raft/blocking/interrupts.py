@@ -1,7 +1,8 @@
-"""Exceptions of the application's signal handlers, which must reach the application.
+"""Propagation of exceptions from the application's signal handlers through the client.
 
-A handler runs inside whatever call the main thread is in. Its exception may be of a class that the
-client handles at that place, such as `TimeoutError`, which is an `OSError`, or a `RaftError`.
+A signal handler runs inside whatever call the main thread is in. Its exception must reach the
+application, even if it is of a class that the client catches at that point, such as `TimeoutError`
+(an `OSError`) or a `RaftError`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class Interrupt(BaseException):
 
 
 def is_from_handler(error: BaseException) -> bool:
-    """Tell whether a signal handler has raised `error`, below the frame that has caught it."""
+    """Return whether a signal handler raised `error`, judging by its traceback."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     return any(_is_handler(frame, caller) for caller, frame in pairwise(frames))
 

@@ -1,8 +1,9 @@
-"""Exactly-once writes of threads, by group commit.
+"""Exactly-once writes from several threads, batched by group commit.
 
-One batch is in flight at a time, and writes that come meanwhile form the next one. One of their
-callers, the *sender*, sends it until it is answered or its own time is over; then another caller
-goes on. So the numbers of a session reach the log in order, and a batch is its own low mark.
+One batch is in flight at a time, and writes that arrive meanwhile form the next one. One of a
+batch's callers, the *sender*, retries it until it is answered or that caller times out; then
+another caller takes over. So a session's sequence numbers reach the log in order, and each batch's
+first number is also the low mark.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from raft.transport.client.retry_rules import Meaning, final_error, meaning
 BATCH_BYTES: Final = 256 << 10
 NONCE_BYTES: Final = 8
 CLOSE_SECONDS: Final = 1.0
-LOOK_SECONDS: Final = 0.25
+CLOSED_POLL_SECONDS: Final = 0.25
 """The interval at which a waiting caller checks that the client is open."""
 
 
@@ -51,8 +52,8 @@ class _Write:
     """One caller's command.
 
     Attributes:
-        outcome: its result with an index, or its error, once it has one.
-        in_doubt: whether a copy may be in the log.
+        outcome: the result with its index, or the error; None until there is one.
+        in_doubt: whether an earlier attempt may have reached the log.
         is_open: whether its caller still waits.
     """
 
@@ -76,7 +77,7 @@ class _Write:
 
 @define(eq=False)
 class _Batch:
-    """Writes with consecutive numbers from `sequence` on. It is sent again as it is."""
+    """Writes with consecutive sequence numbers from `sequence` on. A retry sends it unchanged."""
 
     writes: list[_Write]
     session: bytes
@@ -87,11 +88,11 @@ class SessionWrites:
     """The session of one process, and its writes.
 
     Attributes:
-        session: with the number of the next command; None while there is none.
+        session: the session with the next command's sequence number, or None if none is open.
     """
 
     def __init__(self, channels: Channels, saved: SavedSession | None) -> None:
-        """Go on with the session `saved`, if there is one."""
+        """Resume the session `saved`, if it is given."""
         self.session = saved
         # Before its restart the application may have sent any command of a saved session.
         self._resumed = None if saved is None else saved.id
@@ -103,9 +104,9 @@ class SessionWrites:
         self._sender_thread = 0
 
     def write(self, payload: bytes, indexed: bool, remaining: Remaining) -> Indexed:
-        """Apply a command once; `remaining` raises when the client is closed."""
+        """Apply a command exactly once. `remaining` raises once the client is closed."""
         write, last_error = _Write(payload, indexed, _acquired_lock()), None
-        # Not `finally`: a KeyboardInterrupt at its beginning would skip it.
+        # This avoids `finally`, whose body a KeyboardInterrupt at its start would skip.
         try:
             with self._mutex:
                 self._queue.append(write)
@@ -123,7 +124,7 @@ class SessionWrites:
         raise write.outcome or _unanswered(last_error, write.in_doubt)
 
     def write_all(self, payloads: list[bytes], indexed: bool, remaining: Remaining) -> list[Any]:
-        """Apply commands once, in their order; return the result or error of each."""
+        """Apply commands exactly once, in order; return the result or error of each."""
         wake, last_error = _acquired_lock(), None
         writes = [_Write(payload, indexed, wake) for payload in payloads]
         try:
@@ -164,20 +165,20 @@ class SessionWrites:
                 elif self._sender is not write and self._sender_thread == threading.get_ident():
                     raise WrongThread(
                         "a signal handler or finalizer has interrupted a write of this client, and "
-                        "cannot write before that goes on; give it a client of its own"
+                        "cannot write until that one continues; give it a client of its own"
                     )
             if self._sender is write:
                 run(self._send(write, remaining))
             else:
-                write.wake.acquire(timeout=min(left, LOOK_SECONDS))
+                write.wake.acquire(timeout=min(left, CLOSED_POLL_SECONDS))
 
     def _leave(self, write: _Write) -> None:
-        """Take a write out, and pass the sender's role on."""
+        """Remove a write whose caller is returning, and wake the next sender."""
         with self._mutex:
             batch = self._batch
             if write.is_open:
                 if batch is not None and write in batch.writes and not write.in_doubt:
-                    # Its caller hears that it is not applied, so it must not be sent again.
+                    # Its caller is told that it was not applied, so it must not be sent again.
                     self._dissolve(batch)
                 with suppress(ValueError):
                     self._queue.remove(write)
@@ -195,10 +196,12 @@ class SessionWrites:
                     self._queue[0].notify()
 
     def _dissolve(self, batch: _Batch) -> None:
-        """Let the open writes of a batch that is not in the log take new numbers."""
+        """Requeue a batch's pending writes for new sequence numbers; fail those in doubt."""
         for write in reversed(batch.writes):
             if write.is_open and write.in_doubt:
-                write.end(OutcomeUnknown("it was sent without an answer, and cannot be sent again"))
+                write.end(
+                    OutcomeUnknown("the write was sent but not answered, and cannot be retried")
+                )
             elif write.is_open:
                 self._queue.appendleft(write)
         self._batch = None
@@ -214,7 +217,8 @@ class SessionWrites:
                 batch = self._next_batch(channel)
                 writes = [] if batch is None else batch.writes
                 doubts = [each.in_doubt for each in writes]
-                # Until the response says otherwise; the sender may be interrupted.
+                # Mark them in doubt until the response arrives, since the sender may be
+                # interrupted.
                 for each in writes:
                     each.in_doubt = True
             if batch is not None:
@@ -241,7 +245,7 @@ class SessionWrites:
             elif write.is_open:
                 write.in_doubt = is_resumed
                 writes[write] = None
-        # In this order an interrupt can skip numbers, and never give one out twice.
+        # With this order, an interrupt can skip sequence numbers but never reuse one.
         self.session = evolve(session, next_sequence=session.next_sequence + len(writes))
         self._batch = _Batch(list(writes), session.id, session.next_sequence) if writes else None
         while queue and (queue[0] in writes or not queue[0].is_open):
@@ -251,7 +255,7 @@ class SessionWrites:
     async def _send_batch(
         self, channel: Channel, batch: _Batch, doubts: list[bool], seconds: float
     ) -> None:
-        """Send one copy; raise the error after which the batch is to be sent again."""
+        """Send the batch once; raise an error if it must be retried."""
         writes, index = batch.writes, 0
         call = SessionCall(batch.session, batch.sequence, batch.sequence)
         payloads, indexed = [each.payload for each in writes], any(each.indexed for each in writes)
@@ -271,7 +275,7 @@ class SessionWrites:
     def _settle(
         self, batch: _Batch, doubts: list[bool], results: list[Any], index: int
     ) -> RaftError | None:
-        """End the writes that have an outcome; return the error of the first other one."""
+        """Complete the writes that have a final outcome; return the error that needs a retry."""
         again, has_ended, has_results = None, False, False
         for write, doubt, result in zip(batch.writes, doubts, results, strict=True):
             if not isinstance(result, RaftError):
@@ -291,11 +295,11 @@ class SessionWrites:
             return None
         if again is None:
             self._batch = None
-        # After some results, the same node is asked for those that its answer had no room for.
+        # After a partial answer, ask the same node for the results that did not fit into it.
         return None if has_results and type(again) is OutcomeUnknown else again
 
     def open(self, remaining: Remaining) -> SavedSession:
-        """Return the session; open it unless there is one."""
+        """Return the session, opening one if necessary."""
         step = with_backoff(self._channels, self._open_at)
 
         async def opened() -> SavedSession:
@@ -314,14 +318,14 @@ class SessionWrites:
             self._channels.watchdog,
         )
         with self._mutex:
-            # Another caller may have been faster; an unused session expires.
+            # Another caller may have opened one first. The unused session then expires.
             self.session = self.session or SavedSession(
                 opened.id, FIRST_SEQUENCE, opened.results, opened.timeout_seconds
             )
             return self.session
 
     def close(self) -> None:
-        """End the session if the leader is at hand; otherwise it expires."""
+        """Close the session if the client is connected to the leader; otherwise it expires."""
         channel, session = self._channels.kept, self.session
         if session is not None and channel is not None and channel.usable:
             with suppress(RaftError):
@@ -336,7 +340,7 @@ def _acquired_lock() -> threading.Lock:
 
 
 def _unanswered(last_error: RaftError | None, in_doubt: bool) -> RaftError:
-    """Return the error of a write whose time is over, or that `last_error` has ended."""
+    """Return the error for a write that timed out, or whose sender stopped with `last_error`."""
     if last_error is None:
         return Timeout(
             in_doubt, "the node did not answer" if in_doubt else "earlier writes have no answer yet"

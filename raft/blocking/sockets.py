@@ -1,4 +1,4 @@
-"""Connecting to an address, with TLS if there are credentials."""
+"""Opening the sockets of a `BlockingClient`, with TLS if it has credentials."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ if TYPE_CHECKING:
 
 
 class Sockets:
-    """Makes the connections of one client."""
+    """Opens the connections of one client."""
 
     def __init__(self, tls: Credentials | None, allow_plaintext: bool, has_token: bool) -> None:
-        """Read the files of `tls`; raise `BadConfiguration` if they are wrong."""
+        """Load the files in `tls`; raise `BadConfiguration` if they are invalid."""
         self._allow_plaintext = allow_plaintext
         self._rotation = AddressRotation()
         self._tls = None
         if tls is not None:
-            # Only who needs TLS waits for its import.
+            # Imported here so that clients without TLS start faster.
             from raft.blocking.tls import SocketTls
 
             self._tls = SocketTls(tls, falls_back=allow_plaintext and not has_token)
 
     def check(self, address: str) -> None:
-        """Raise `BadConfiguration` if this client cannot dial `address`, or must not."""
+        """Raise `BadConfiguration` if `address` is invalid or this client must not dial it."""
         require_private(address, self._allow_plaintext or self._tls is not None)
         if parse_dial(address).kind not in ("tcp", "tcp6", "unix", "tls", "ssl"):
             raise BadConfiguration(
@@ -43,7 +43,7 @@ class Sockets:
         """Return a socket to the node at `address`.
 
         Raises:
-            NotAppended: it cannot be reached in time.
+            NotAppended: the node cannot be reached in time.
             PeerRefused: one side does not accept the other's certificate.
             BadConfiguration: see `check`.
         """
@@ -80,7 +80,7 @@ class Sockets:
 
 
 def unreachable(address: str, error: Exception) -> RaftError:
-    """Return the error for a connection that failed before a question was sent."""
+    """Return the error for a connection that failed before a request was sent."""
     address = plain_address(address)
     if said := getattr(error, "verify_message", ""):
         return PeerRefused(f"the certificate of {address} is not accepted: {said}")

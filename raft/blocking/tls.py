@@ -1,4 +1,4 @@
-"""TLS by the standard library, with the checks that `RaftClient` makes."""
+"""TLS through the standard library's `ssl`, with the same checks as `RaftClient`."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ class SocketTls:
     """Secures a client's sockets, and accepts the nodes that `NodeCheck` accepts."""
 
     def __init__(self, credentials: Credentials, falls_back: bool) -> None:
-        """Read the files; raise `BadConfiguration` if they are wrong.
+        """Load the files; raise `BadConfiguration` if they are invalid.
 
-        If it `falls_back`, a node that speaks no TLS yet is dialled again in plaintext.
+        If `falls_back` is true, a node that does not speak TLS yet is dialled again in plaintext.
         """
         self._falls_back = falls_back
         self._files = credentials.certificate, credentials.key_file, credentials.authorities_file
@@ -40,7 +40,7 @@ class SocketTls:
         certificate, key, authorities = self._files
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # The name of a node is a URI, and `wrap` checks it.
+        # A node's name is a URI in its certificate, which `wrap` checks instead.
         context.check_hostname = False
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         try:
@@ -57,9 +57,9 @@ class SocketTls:
         self._context, self._marks = context, marks
 
     def wrap(self, dial: Callable[[], socket.socket], address: str) -> socket.socket:
-        """Shake hands, and check the node's name before anything is sent."""
+        """Do the TLS handshake, and check the node's name before anything is sent."""
         if change_marks(*self._files) != self._marks:
-            # In the middle of a renewal the old pair still serves.
+            # If the files are half renewed and do not load, keep using the old ones.
             with contextlib.suppress(BadConfiguration, OSError):
                 self._read()
         plain, host = dial(), parse_dial(address).host
@@ -102,7 +102,7 @@ def _load_own(context: ssl.SSLContext, certificate: str, key: str) -> None:
 
 
 def _explain(certificate: str, key: str, authorities: str) -> None:
-    """Raise the error that a node reports for these files: `ssl` says too little about them."""
+    """Raise the error that a node would report for these files, which says more than `ssl`'s."""
     from raft.security.certificates import read_certificates, read_key
 
     if certificate:
@@ -111,10 +111,10 @@ def _explain(certificate: str, key: str, authorities: str) -> None:
 
 
 def own_name(path: str) -> Principal | None:
-    """Return the name in this client's own certificate. Those of others are OpenSSL's to read.
+    """Return the name in this client's own certificate. OpenSSL parses those of other parties.
 
-    `ssl` does not show it, and importing a parser would make a command half as long again. In DER a
-    URI follows the byte 0x86 and its length.
+    `ssl` does not expose it, and importing a parser would make a CLI command 50% slower. So this
+    searches the DER bytes, in which a URI follows the byte 0x86 and its length.
     """
     content = certificates_in(path)[0]
     heads = re.finditer(rb"\x86\x81?(.)(?=raft://)", content, re.DOTALL)
@@ -122,7 +122,7 @@ def own_name(path: str) -> Principal | None:
 
 
 def described(address: str) -> tuple[ssl.SSLContext, str, int]:
-    """Return context, host and port of one of Twisted's `tls:` and `ssl:` endpoint strings."""
+    """Parse a Twisted `tls:` or `ssl:` endpoint string into an SSL context, host and port."""
     (_, *words), named = words_of(address)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:

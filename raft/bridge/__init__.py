@@ -1,5 +1,5 @@
-"""What `raft.aio` and `raft.blocking` need to run the Twisted recipes in a background thread.
+"""The background thread in which `raft.aio` and `raft.blocking` run the Twisted recipes.
 
-So each recipe has one implementation, and leases are renewed while the program is busy. No code of
-the application runs in that thread, and the global reactor is not touched.
+This way each recipe has a single implementation, and leases are renewed while the program is busy.
+No application code runs in that thread, and the global reactor is not used.
 """

@@ -1,7 +1,8 @@
-"""A reactor on the standard `selectors` module, for a thread of its own.
+"""A reactor based on the standard `selectors` module, for the background thread.
 
-Twisted's reactors bind their poller at import, which is too early for gevent, and none of them runs
-on every system. This one uses what `selectors` offers when it is made, and only public API.
+Twisted's reactors bind their poller at import time, which is too early for gevent, and none of them
+runs on every system. This one uses the selector that is available when it is created, and only
+Twisted's public API.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _log = Logger()
 
 @implementer(IReactorFDSet)
 class SelectorReactor(PosixReactorBase):
-    """Its owner calls `runUntilCurrent` and `doIteration` in turn; it handles no signals."""
+    """A reactor without signal handling, driven by `runUntilCurrent` and `doIteration`."""
 
     seconds = staticmethod(elapsed_seconds)
 
@@ -40,16 +41,17 @@ class SelectorReactor(PosixReactorBase):
         super().__init__()
 
     def installWaker(self) -> None:
-        """Do nothing: it has a socket for that."""
+        """Do nothing, because this reactor wakes itself through its own socket pair."""
 
     def wakeUp(self) -> None:
         """End the wait of `doIteration`; any thread may call it."""
-        # A full socket wakes it too, and a closed one belongs to the parent process.
+        # If the socket is full, a wake-up is already pending. If it is closed, this is a forked
+        # child.
         with suppress(OSError):
             self._wake_out.send(b"x")
 
     def close(self) -> None:
-        """Close all descriptors without a word to the other side, as a forked child must."""
+        """Close all descriptors without shutting their connections down, as a forked child must."""
         for each in list(self._watched):
             with suppress(AttributeError, OSError):
                 each.socket.close()
@@ -86,7 +88,7 @@ class SelectorReactor(PosixReactorBase):
             descriptor.connectionLost(Failure(why))
 
     def _change(self, descriptor: Any, add: int = 0, remove: int = 0) -> None:
-        # The number is kept: a socket that was closed has none.
+        # Use the stored descriptor number, because a closed socket no longer has one.
         number, before = self._watched.get(descriptor) or (descriptor.fileno(), 0)
         events = (before | add) & ~remove
         if events == before:

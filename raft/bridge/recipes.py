@@ -1,4 +1,4 @@
-"""The parts of the recipes that do not depend on how their caller waits."""
+"""The parts of the coordination recipes that the asyncio and blocking versions share."""
 
 from __future__ import annotations
 
@@ -28,15 +28,17 @@ class RemoteCoordination(PerProcess[Coordination]):
     """A `Coordination` for each process, with a lease and locks of its own."""
 
     def __init__(self, client: RemoteClient, lease_seconds: float) -> None:
-        """Check the arguments; raise `BadConfiguration` if they are wrong."""
+        """Validate the arguments; raise `BadConfiguration` if they are invalid."""
         if not client.has_sessions:
-            raise BadConfiguration("client: give one with sessions, as it has by default")
+            raise BadConfiguration(
+                "client: coordination needs a client with sessions=True, the default"
+            )
         seconds = checked_ttl("lease_seconds", lease_seconds)
         super().__init__(
             lambda _: Coordination(client.get(), lease_seconds=seconds), Coordination.close
         )
         self.client = client
-        # So the client counts as used too.
+        # Get the thread through the client, so that the client counts as used by this process.
         self.find_thread = client.thread
 
     def lock(self, name: str, lease: LeaseOf) -> RemoteLock:
@@ -44,22 +46,22 @@ class RemoteCoordination(PerProcess[Coordination]):
         return self._lock(Claim(self, name), lambda c: c.lock(name, lease=inner(lease)))
 
     def read_lock(self, name: str, lease: LeaseOf) -> RemoteLock:
-        """Return a reader's share."""
+        """Return the shared side of a read-write lock."""
         claim = Claim(self, name, 1, READERS, "read")
         return self._lock(claim, lambda c: c.read_lock(name, lease=inner(lease)))
 
     def write_lock(self, name: str, lease: LeaseOf) -> RemoteLock:
-        """Return a writer's share."""
+        """Return the exclusive side of a read-write lock."""
         claim = Claim(self, name, READERS, READERS)
         return self._lock(claim, lambda c: c.write_lock(name, lease=inner(lease)))
 
     def semaphore(self, name: str, size: int, lease: LeaseOf) -> RemoteLock:
-        """Return a share of a semaphore."""
+        """Return a lock for one slot of a semaphore."""
         claim = Claim(self, name, 1, size)
         return self._lock(claim, lambda c: c.semaphore(name, size, lease=inner(lease)))
 
     def barrier(self, name: str, parties: int, lease: LeaseOf) -> RemoteLock:
-        """Return a share of a barrier."""
+        """Return a lock for one party of a barrier."""
         claim = Claim(self, name, 1, parties, "barrier")
         return self._lock(claim, lambda c: c.barrier(name, parties, lease=inner(lease)))
 
@@ -74,20 +76,20 @@ class RemoteCoordination(PerProcess[Coordination]):
         return RemoteLock(self, make, LockUsers(claim))
 
     def bound(self, value: T) -> Bound[T]:
-        """Return a reference to a result of this process."""
+        """Return a reference to `value`, an object in this process's background thread."""
         return Bound(self.thread(), value)
 
 
 @frozen
 class RemoteLock:
-    """Makes the requests of one lock object; each has a `Lock` of its own."""
+    """Creates the requests for one lock object. Each request uses its own Twisted `Lock`."""
 
     coordination: RemoteCoordination
     make: Callable[[Coordination], Lock]
     users: LockUsers
 
     def acquire(self, owner: Owner, timeout: float | None) -> Call[Hold]:
-        """Return the call that waits for the lock; raise `AlreadyHeld` if it never could end."""
+        """Return the call that waits for the lock; raise `AlreadyHeld` if it would deadlock."""
         conflict, name = self.users.conflict(owner), self.users.claim.name
         if conflict is Conflict.CERTAIN:
             raise AlreadyHeld(name)
@@ -110,7 +112,7 @@ class RemoteLock:
 
 
 def inner(lease: LeaseOf) -> Lease | None:
-    """Return the lease behind a reference; raise `BadConfiguration` if it is the parent's."""
+    """Return the referenced lease; raise `BadConfiguration` if it belongs to a parent process."""
     if lease is None:
         return None
     lease.thread()
@@ -118,7 +120,7 @@ def inner(lease: LeaseOf) -> Lease | None:
 
 
 def check(held: Bound[Hold] | Bound[Lease], is_released: bool = False) -> None:
-    """Do as `Lease.check` does. A forked child holds nothing of its parent."""
+    """Check like `Lease.check`. In a forked child, the parent's locks and leases count as lost."""
     if held.is_inherited:
         raise LeaseLost("it belongs to the parent process")
     held.value.check()
@@ -127,12 +129,12 @@ def check(held: Bound[Hold] | Bound[Lease], is_released: bool = False) -> None:
 
 
 def ending(kind: ErrorType) -> ErrorType:
-    """Return the error type for a Twisted recipe, which can wait after a `GeneratorExit` too."""
+    """Generalize a block's exception type, so that a recipe also waits after `GeneratorExit`."""
     return None if kind is None else BaseException
 
 
 def exit_call(held: Bound[Hold] | Bound[Lease] | Bound[Item], kind: ErrorType) -> Call[None] | None:
-    """Return the call that ends a block; None in a forked child, which must release nothing."""
+    """Return the call that exits a `with` block, or None in a forked child, which owns nothing."""
     if held.is_inherited:
         return None
     value = held.value
@@ -140,13 +142,13 @@ def exit_call(held: Bound[Hold] | Bound[Lease] | Bound[Item], kind: ErrorType) -
 
 
 def abandon(held: Bound[Hold] | Bound[Lease] | Bound[Item]) -> None:
-    """End a block whose own end was interrupted, without waiting."""
+    """Release `held` in the background, after the exit of its `with` block was interrupted."""
     if (call := exit_call(held, BaseException)) is not None:
         call.abandon()
 
 
 def next_leader(succession: Bound[Succession]) -> Call[Elected | None]:
-    """Return the call of the next step. If its caller leaves, the next step repeats the leader."""
+    """Return the call for the next leader. If it is abandoned, the next call repeats it."""
     return succession.call(Succession.__anext__, lambda _: succession.value.repeat())
 
 
@@ -169,7 +171,7 @@ def as_future(remote: Bound[T], event: Callable[[T], Deferred[None]]) -> asyncio
 
 
 async def until(alarm: asyncio.Future[None], work: Awaitable[T], error: Exception) -> T:
-    """Await `work` in the running task; if `alarm` comes first, cancel it and raise `error`."""
+    """Await `work` in this task; if `alarm` completes first, cancel it and raise `error`."""
     limit = asyncio.timeout(None)
 
     def expire(_: object) -> None:
@@ -191,7 +193,7 @@ async def until(alarm: asyncio.Future[None], work: Awaitable[T], error: Exceptio
 
 
 async def guard(lease: Bound[Lease], work: Awaitable[T]) -> T:
-    """Do as `Lease.guard` does, on the running loop."""
+    """Guard `work` like `Lease.guard`, on the running asyncio loop."""
     loss = LeaseLost(f"lease {lease.value.id} has ended")
     if lease.is_inherited or lease.value.is_lost:
         if asyncio.iscoroutine(work):

@@ -44,14 +44,14 @@ class ClientOptions(TypedDict, total=False):
 
 
 class Remote(Generic[T]):
-    """An object of the background thread."""
+    """A reference to an object that lives in the background thread."""
 
     def thread(self) -> ReactorThread:
-        """Return the thread in which the object is."""
+        """Return the thread in which the object lives."""
         raise NotImplementedError
 
     def get(self, thread: ReactorThread | None = None) -> T:
-        """Return the object; in that thread, which a caller that knows it may give."""
+        """Return the object. Call this in its thread, which may be passed to save a look-up."""
         raise NotImplementedError
 
     def call(
@@ -61,16 +61,16 @@ class Remote(Generic[T]):
         return Call(self.thread(), method, undo, False, self)
 
     def fetch(self, method: Callable[[T], R]) -> R:
-        """Return what `method` returns at once. It blocks, but only briefly."""
+        """Run the synchronous `method` on the object and return its result. It blocks briefly."""
         return Call[R](self.thread(), lambda: method(self.get())).wait()
 
     def bind(self, method: Callable[[T], R]) -> Bound[R]:
-        """Return a reference to the object that `method` makes at once."""
+        """Like `fetch`, but return a reference to the result."""
         return Bound(self.thread(), self.fetch(method))
 
 
 class Bound(Remote[T]):
-    """An object that belongs to one process, such as a hold.
+    """A reference to an object that belongs to one process, such as a held lock.
 
     Attributes:
         value: the object. Other threads may read its plain attributes.
@@ -83,7 +83,7 @@ class Bound(Remote[T]):
 
     @property
     def is_inherited(self) -> bool:
-        """Whether it belongs to the parent of this process."""
+        """Whether the object belongs to the process from which this one was forked."""
         return self._pid != os.getpid()
 
     def thread(self) -> ReactorThread:
@@ -103,26 +103,26 @@ class Bound(Remote[T]):
         return made
 
     def release(self, method: Callable[[T], Awaitable[R] | None]) -> Call[R]:
-        """Return a call that gives something back, and so goes on without its caller."""
+        """Return a call that releases something, and so continues if its caller stops waiting."""
         return Call(self.thread(), lambda: method(self.value), is_release=True)
 
     def release_later(self, method: Callable[[T], Any]) -> None:
-        """Begin such a call without waiting. In a forked child it does nothing."""
+        """Start a release without waiting for it. In a forked child, do nothing."""
         if not self.is_inherited:
             self._thread.release(lambda: method(self.value))
 
 
 class PerProcess(Remote[T]):
-    """A client or a `Coordination`, of which each process makes its own at its first call.
+    """A client or a `Coordination`, of which each process creates its own on first use.
 
     Attributes:
         is_closed: whether `close` was called.
-        user_pid: the process that has used it last.
+        user_pid: the id of the process that used it last.
         find_thread: returns the thread of this process. `InProcessCluster` replaces it.
     """
 
     def __init__(self, make: Callable[[Any], T], close: Callable[[T], object]) -> None:
-        """`make` gets the reactor; `close` is for an object that is made after the close."""
+        """`make` builds the object from a reactor; `close` closes one that is built too late."""
         self.is_closed = False
         self._make, self._close = make, close
         self._made: dict[ReactorThread, T] = {}
@@ -157,13 +157,13 @@ class RemoteClient(PerProcess[RaftClient]):
     """A `RaftClient` for each process. The application's codec stays in the caller's thread.
 
     Attributes:
-        codec: gives results their type.
-        has_sessions: as `RaftClient` has it.
-        timeout_seconds: of a call that names none.
+        codec: converts results to the application's type.
+        has_sessions: whether the client writes within sessions.
+        timeout_seconds: the default timeout of calls.
     """
 
     def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
-        """Check the arguments, and start no thread: the process may fork, or be patched, yet."""
+        """Validate the arguments. No thread starts yet, as the process may fork or be patched."""
         addresses = endpoints if isinstance(endpoints, str) else list(endpoints)
         codec, pid = options.get("codec", PLAIN), os.getpid()
         self.codec, self._is_plain = ClientCodec(codec), codec is PLAIN
@@ -176,7 +176,8 @@ class RemoteClient(PerProcess[RaftClient]):
         checked.close(keep_session=True)
 
         def make(reactor: Any) -> RaftClient:
-            # A number that two processes use in one session is applied only once.
+            # A forked child must not resume the session, or two processes would use the same
+            # sequence numbers.
             own: ClientOptions = options if pid == os.getpid() else {**options, "session": None}
             return RaftClient(addresses, reactor=reactor, **own)
 

@@ -1,8 +1,8 @@
 """The background thread of a process, and calls into it.
 
-Calls travel in a deque and results in a list, with one wake-up for each batch. No lock is taken on
-the way, so finalizers, signal handlers and KeyboardInterrupt cannot leave one held. Under gevent or
-eventlet the thread is a greenlet.
+Calls are passed in through a deque and results out through a list, with one wake-up for each batch.
+No lock protects them, so finalizers, signal handlers and KeyboardInterrupt cannot leave one held.
+Under gevent or eventlet the thread is a greenlet.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from raft.errors import BadConfiguration, NotAppended, WrongThread
 T = TypeVar("T")
 
 EXIT_SECONDS: Final = 1.0
-"""How long the end of the process waits for releases that are in flight."""
+"""How long an exiting process waits for the releases (of locks, leases and items) in flight."""
 
 _log = Logger()
 _threads: Final[dict[int, ReactorThread]] = {}
-"""By process id. A child keeps its parent's, so that no finalizer runs for objects in use."""
+"""The threads by process id. A child keeps its parent's, so that no finalizers run for them."""
 
 
 class ReactorThread:
-    """Runs a private reactor.
+    """The background thread, which runs a private reactor.
 
     Attributes:
         is_inherited: whether this is a forked child's copy, which must do nothing.
-        releases: the number of releases that the end of the process waits for.
+        releases: the number of releases in flight, for which an exiting process waits.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -57,11 +57,11 @@ class ReactorThread:
 
     @property
     def is_running_here(self) -> bool:
-        """Whether the caller is in this thread, as a finalizer can be."""
+        """Whether the caller is running in this thread, as a finalizer may be."""
         return threading.get_ident() == self._thread.ident
 
     def submit(self, function: Callable[[], object]) -> None:
-        """Let the thread call `function`."""
+        """Schedule `function` to be called in the thread."""
         if self.is_inherited:
             return
         self._inbox.append(function)
@@ -71,15 +71,15 @@ class ReactorThread:
             self._woken_number = number
 
     def begin(self, call: Call[Any]) -> None:
-        """Let the thread start a call for which the caller is about to wait."""
+        """Schedule the start of a call for which the caller is about to wait."""
         self.submit(call.start)
 
     def finish(self, call: Call[Any]) -> None:
-        """Let the caller of a call that has ended be woken; in this thread."""
+        """Queue the wake-up of a finished call's caller. This runs in the background thread."""
         self.finished.append(call)
 
     def release(self, function: Callable[[], object]) -> None:
-        """Do as `submit` does, for something that gives back; its outcome is dropped."""
+        """Schedule `function` as a release, which process exit waits for. Its result is dropped."""
         self.submit(Call(self, function, is_release=True).start)
 
     def _run(self) -> None:
@@ -88,8 +88,9 @@ class ReactorThread:
                 self._iterate()
             except Exception:
                 if not self.is_inherited:
-                    _log.failure("The background thread has met an error")
-        # Only a greenlet gets here. `threading` has forgotten it, and would fail at its end.
+                    _log.failure("Unhandled error in the background thread")
+        # Only a greenlet in a forked child gets here. It must not return, because `threading` has
+        # forgotten it and would fail.
         while True:
             time.sleep(3600)
 
@@ -100,7 +101,8 @@ class ReactorThread:
         reactor.runUntilCurrent()
         if self.finished:
             self._deliver()
-        # In this order: a caller that sees the old number has appended before the check.
+        # Increment before checking the inbox: a caller that saw the old number has already
+        # appended.
         self._wait_number += 1
         reactor.doIteration(0 if inbox else reactor.timeout())
 
@@ -129,14 +131,14 @@ class ReactorThread:
             time.sleep(0.001)
 
     def inherit(self) -> None:
-        """Stop a forked child's copy, which under gevent would go on renewing the leases."""
+        """Disable a forked child's copy, which under gevent would keep renewing the leases."""
         if not self.is_inherited:
             self.is_inherited = True
             self.reactor.close()
 
 
 def current_thread() -> ReactorThread:
-    """Return the thread of this process; start it if there is none.
+    """Return this process's background thread, starting it if necessary.
 
     Raises:
         NotAppended: the process is ending.
@@ -147,7 +149,7 @@ def current_thread() -> ReactorThread:
         return thread
     if sys.is_finalizing():
         raise NotAppended("the process is ending")
-    # Some servers fork without Python's hooks.
+    # Some application servers fork without running Python's fork hooks.
     _after_fork(keep=pid)
     made = ReactorThread(SelectorReactor())
     thread = _threads.setdefault(pid, made)
@@ -169,7 +171,7 @@ def _after_fork(keep: int = 0) -> None:
     for pid, thread in list(_threads.items()):
         if pid != keep:
             thread.inherit()
-            # A descendant may get the same process id.
+            # Move it to another key, because a descendant may get the same process id.
             _threads[-id(thread)] = _threads.pop(pid, thread)
 
 
@@ -209,13 +211,13 @@ class Call(Generic[T]):
         is_release: bool = False,
         remote: Any = None,
     ) -> None:
-        """Begin nothing yet.
+        """Create the call without starting it.
 
         Args:
-            thread: where to call.
+            thread: the thread in which the function is called.
             function: returns the result, a Deferred or a coroutine.
-            undo: gives back a result that its caller does not take.
-            is_release: it goes on without its caller, and the end of the process waits for it.
+            undo: releases a result, such as a lock, that the caller no longer waits for.
+            is_release: whether the call continues without its caller, and delays process exit.
             remote: a `Remote` whose object `function` gets as its argument.
         """
         self._thread, self._function, self._undo = thread, function, undo
@@ -228,7 +230,7 @@ class Call(Generic[T]):
         self.lock: threading.Lock | None = None
 
     def wait(self) -> T:
-        """Begin, and block until it has ended. An interrupted call is abandoned."""
+        """Start the call, and block until it has finished. An interrupted call is abandoned."""
         thread = self._thread
         if thread.is_running_here or thread.lock_type is not threading.Lock or sys.is_finalizing():
             self._without_waiting()
@@ -258,7 +260,7 @@ class Call(Generic[T]):
         )
 
     async def wait_async(self) -> T:
-        """Begin, and wait until it has ended. A cancelled call is abandoned."""
+        """Start the call, and wait until it has finished. A cancelled call is abandoned."""
         try:
             await self.start_async()
         except BaseException:
@@ -267,7 +269,7 @@ class Call(Generic[T]):
         return self.outcome()
 
     def start_async(self) -> asyncio.Future[None]:
-        """Begin; return a future of the running loop that is done when there is an `outcome`."""
+        """Start the call; return an asyncio future that completes when there is an `outcome`."""
         future = self.future = asyncio.get_running_loop().create_future()
         self._thread.begin(self)
         return future
@@ -281,16 +283,17 @@ class Call(Generic[T]):
         return result
 
     def abandon(self) -> None:
-        """Cancel the call, or undo its result; a release goes on. It does not block."""
+        """Cancel the call or undo its result, without blocking. A release is still carried out."""
         self._thread.submit(self.start if self._is_release else self.cancel)
 
     def start(self) -> None:
-        """Call the function, unless that has happened; in the background thread."""
+        """Call the function in the background thread, unless it has been called already."""
         if self._is_done or self._deferred is not None:
             return
         self._thread.releases += self._is_release
         try:
-            # A closure that lived until the answer would cost garbage collections.
+            # Drop the closure now. Keeping it until the answer would cause more garbage
+            # collections.
             remote, function, self._function = self._remote, self._function, _no_function
             result = function() if remote is None else function(remote.get(self._thread))
         except Exception:
@@ -314,11 +317,11 @@ class Call(Generic[T]):
         self._thread.finish(self)
 
     def give_up(self, error: Exception) -> None:
-        """End a call whose thread is gone. A release has nothing left to give back."""
+        """Fail a call whose thread is gone. A release succeeds, as nothing is left to release."""
         self._finish(None if self._is_release else Failure(error))
 
     def cancel(self) -> None:
-        """Do what `abandon` asks for; in the background thread."""
+        """Carry out `abandon` in the background thread."""
         if self._deferred is not None and not self._is_release:
             self._deferred.addBoth(lambda _: self.cancel()).cancel()
         elif self._undo is not None and self._has_result:
@@ -327,7 +330,7 @@ class Call(Generic[T]):
 
 
 def _no_function(*_: object) -> None:
-    """Stand for a function that was called."""
+    """Do nothing. This replaces a call's function once that has been called."""
 
 
 def _wake_tasks(calls: list[Call[Any]]) -> None:

@@ -1,9 +1,10 @@
-"""The client of a cluster: `RaftClient` finds the leader, follows it, and repeats its requests.
+"""The cluster client: `RaftClient` finds the leader, follows it, and retries its requests.
 
-`search`, `route`, `cluster_requests`, `backups`, `results` and `checks` hold the decisions that
-all clients share; they import no Twisted. The other modules belong to `RaftClient`: `batches` and
-`request_queues` gather the requests of a reactor turn, `session` and `session_writes` make writes
-exactly-once, `connections` and `probes` keep connections, and `read_balancing` spreads reads.
+`search`, `route`, `cluster_requests`, `backups`, `results` and `checks` hold the logic that all
+clients share, and do not import Twisted. The other modules belong to `RaftClient`: `session` opens
+and renews its session, `connections` and `probes` maintain its connections, and `read_balancing`
+spreads reads over the members. The queues that batch the requests of a reactor turn and make writes
+exactly-once are in `raft.batching`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Backup and restore over the network, for all clients.
 
-The clients import this module at the first such call: it needs `fcntl` and `cryptography`.
+The clients import this module lazily, because it needs `fcntl` and `cryptography`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raft.formats.backup_file import Backup, BackupReader, BackupWriter, chunks,
 from raft.security.keys import Keyring
 
 CHUNK_SECONDS: Final = 30.0
-"""The longest time for each chunk."""
+"""The timeout for transferring one chunk."""
 CHUNK_TRIES: Final = 4
 PAUSE_SECONDS: Final = 0.5
 END_SECONDS: Final = 1.0
@@ -39,7 +39,7 @@ ID_BYTES: Final = 16
 
 @frozen
 class BackupTransfer:
-    """One backup file on its way from or to a cluster; `progress` gets the bytes so far."""
+    """The download or upload of one backup file; `progress` is called with the bytes so far."""
 
     search: NodeSearch[Any]
     path: str
@@ -64,14 +64,14 @@ class BackupTransfer:
                 await in_thread(writer.abort)
             raise
         finally:
-            # Without this the node forgets the backup after a minute.
+            # If this request fails, the node releases the backup by itself after a minute.
             with suppress(RaftError):
                 await self._request(address, "EndBackup", END_SECONDS, name=name)
         meta = decode_meta(meta_bytes)
         return Backup(opened.path, meta, opened.size_bytes, opened.digest, self.keys.writing_id)
 
     async def _begin_anywhere(self, remaining: Remaining) -> tuple[str, str, bytes]:
-        """Ask until a node begins, or all have been tried and one still has a full disk."""
+        """Try nodes until one begins a backup, or until one reports a full disk a second time."""
         full: set[str] = set()
 
         async def step(link: Link, seconds: float) -> tuple[str, str, bytes] | StorageFull:
@@ -93,11 +93,11 @@ class BackupTransfer:
         try:
             decode_meta(answer["meta"])
         except BadBackup as error:
-            raise NotAppended(f"the node's answer makes no sense: {error}") from error
+            raise NotAppended(f"the node's response is malformed: {error}") from error
         return link.address, answer["name"], answer["meta"]
 
     async def _chunk(self, address: str, name: str, number: int) -> bytes:
-        """Ask for a chunk until it comes: it is the same one over another connection."""
+        """Fetch one chunk with retries. The node returns the same chunk over a new connection."""
         seconds, tries_left = CHUNK_SECONDS / CHUNK_TRIES, CHUNK_TRIES
         while True:
             try:

@@ -1,4 +1,4 @@
-"""Checks of the callers' arguments, before anything is sent."""
+"""Validation of a client's arguments before anything is sent."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from raft.interfaces import LONGEST_WAIT_SECONDS, ReadTerms
 from raft.transport.endpoints import require_private, tidied
 
 LONGEST_SECONDS: Final = 86_400.0
-"""The longest timeout, which is also the longest that a node takes."""
+"""The maximum timeout of a call, which is also the maximum that a node accepts."""
 
 
 def checked_timeout(seconds: float) -> float:
-    """Return a call's timeout in seconds; raise `BadCommand` if it is none."""
+    """Return `seconds` if it is a valid timeout; otherwise raise `BadCommand`."""
     if isinstance(seconds, int | float) and 0 < seconds <= LONGEST_SECONDS:
         return seconds
     raise BadCommand(
@@ -23,7 +23,7 @@ def checked_timeout(seconds: float) -> float:
 
 
 def checked_setting(name: str, seconds: float) -> float:
-    """Return the client's setting `name`; raise `BadConfiguration` if it is no timeout."""
+    """Return `seconds` if it is valid for the timeout setting `name`; else `BadConfiguration`."""
     try:
         return checked_timeout(seconds)
     except BadCommand as error:
@@ -31,10 +31,10 @@ def checked_setting(name: str, seconds: float) -> float:
 
 
 def checked_addresses(endpoints: str | Iterable[str], allow_plaintext: bool) -> list[str]:
-    """Return the addresses to begin with, one or several.
+    """Validate the client's initial addresses, given as one string or several, and list them.
 
     Raises:
-        BadConfiguration: there are none, or one is no address or refused without encryption.
+        BadConfiguration: there is no address, or one is invalid or requires encryption.
     """
     addresses = [endpoints] if isinstance(endpoints, str) else list(endpoints)
     if not addresses:
@@ -45,7 +45,7 @@ def checked_addresses(endpoints: str | Iterable[str], allow_plaintext: bool) -> 
 
 
 def checked_wait(timeout: float, min_index: int) -> float:
-    """Return the seconds for which a query may wait; raise `BadCommand` for a wrong argument."""
+    """Validate the arguments of `wait`, raising `BadCommand`, and return the capped timeout."""
     if min_index != 0:
         ReadTerms(min_index=min_index)
     return min(checked_timeout(timeout), LONGEST_WAIT_SECONDS)

@@ -61,30 +61,30 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LIMIT_BYTES: Final = 16 << 20
-"""The most bytes without an answer, of writes and of reads each, before `Overloaded`."""
+"""The default limit on unanswered bytes, for writes and reads separately; see `Overloaded`."""
 
 _INDEXED: Final = AnswerOptions(indexed=True)
 
 
 class RaftClient:
-    """A cluster's client: finds the leader, follows it, and repeats what has no answer.
+    """A client of a cluster. It finds the leader, follows it, and retries unanswered requests.
 
-    Writes of one client are applied in the order in which they were issued, each exactly once:
-    they go within a *session*, in which the cluster recognises a command that is sent for
-    the second time, and answers it from memory. So a write is sent again, to the present
-    leader, until there is an answer or its time is over. The session is opened with the first
-    write, kept while the client is idle, and ended by `close`.
+    The writes of one client are applied exactly once, in the order in which they were issued. They
+    are sent within a *session*, in which the cluster recognises a duplicate command and answers it
+    from a result cache. A write is therefore retried on the current leader until it is answered or
+    times out. The session is opened by the first write, kept alive while the client is idle, and
+    ended by `close`.
 
-    With `sessions=False` a write is sent again only while it is definitely not applied, and
-    only to its own place in the order: if a later one may have been appended already, its
-    error is the answer. A read is always repeated until there is an answer or no time left.
+    With `sessions=False`, a write is retried only if it was definitely not applied and the retry
+    preserves the order of writes. If a later write may already have been appended, the earlier one
+    fails with its error. A read is always retried until it is answered or times out.
 
-    All requests of one reactor turn leave together, and no turn waits for the
-    answers of another. Each call has exactly one outcome: see `raft.errors`.
+    All requests of one reactor turn are sent together, without waiting for the answers to earlier
+    turns. Each call has exactly one outcome; see `raft.errors`.
 
-    Cancelling a write that is not sent yet is definite: `NotAppended`, and nothing of it is
-    sent. Once it is sent, cancelling undoes nothing: `OutcomeUnknown`, and its answer is
-    dropped. A read that is cancelled ends with `CancelledError`.
+    A write that is cancelled before it is sent fails with `NotAppended`, and is never sent. A write
+    that is cancelled later fails with `OutcomeUnknown` and may still be applied; its answer is
+    discarded. A cancelled read fails with `CancelledError`.
 
     Call it from the reactor's thread only. `raft.aio` and `raft.blocking` have the same calls for
     asyncio and for threads.
@@ -113,37 +113,40 @@ class RaftClient:
         chance: random.Random | None = None,
         dial: Dial | None = None,
     ) -> None:
-        """Connect to nothing yet.
+        """Create the client. It connects when the first request is made.
 
         Args:
-            endpoints: client addresses of some nodes, such as `tcp:127.0.0.1:7001`; the
-                others are learnt. A single address need not be in a list.
-            reactor: the global one if it is None.
-            timeout_seconds: the timeout of a call that names none.
-            connect_timeout_seconds: the longest time for a node to answer a connect, or one of
-                the small questions with which the leader is found.
-            limit_bytes: the most bytes without an answer, of writes and of reads each.
-            cluster_id: refuse nodes of any other cluster; empty for the one that is found first.
-            allow_plaintext: connect without encryption to other machines than this one. With
-                `tls`: do so if a node speaks no TLS, which anybody on the way can pretend.
-            tls: the files with which to connect by TLS.
-            token: names the client in place of a certificate; it needs `tls` for the authorities.
-            codec: the application's types; the cluster's machine uses the same.
-            sessions: write within sessions; False for a client that writes once and is gone.
-            session: go on with this one, which the application saved before its restart: a
-                repeated command gets its old number, and the answer that it had then.
-            monotonic: let no read see an older state than this client has seen or written,
-                from any node, and with any consistency.
-            spread_reads: let all members answer reads in turn, not the leader alone; those of
-                the consistency `lease` still go to the leader.
-            record: write commands and queries for the key-value store, and their answers, into
-                this file, for `raft check`: a path, or a text file that is open.
-            chance: draws the jitter of pauses.
-            dial: connects to an address, in place of a real connection.
+            endpoints: the client addresses of some nodes, such as `tcp:127.0.0.1:7001`. The other
+                nodes are discovered. A single address need not be in a list.
+            reactor: the reactor to use; the default is the global one.
+            timeout_seconds: the default timeout of calls.
+            connect_timeout_seconds: the timeout for connecting to a node, and for each of the small
+                requests that locate the leader.
+            limit_bytes: the limit on the total size of unanswered requests, for writes and for
+                reads separately.
+            cluster_id: refuse nodes of any other cluster. If it is empty, the client stays with the
+                first cluster that it finds.
+            allow_plaintext: allow unencrypted connections to other hosts. With `tls`, fall back to
+                plaintext if a node does not speak TLS, which an attacker on the network can fake.
+            tls: the certificate files for TLS connections.
+            token: authenticates the client instead of a certificate. It needs `tls` for the CA
+                certificates.
+            codec: the application's types, which must match those of the cluster's state machine.
+            sessions: write within sessions. False suits a client that writes once and exits.
+            session: a session to resume, which the application saved before its restart. A repeated
+                command gets its old sequence number and its original result.
+            monotonic: never let a read see an older state than this client has already read or
+                written, on any node and with any consistency.
+            spread_reads: send reads to all members in turn, not only to the leader. Reads with the
+                consistency `lease` still go to the leader.
+            record: a path or an open text file in which to record the key-value store's commands
+                and queries and their answers, for `raft check`.
+            chance: the random number generator for the jitter of the retry backoff.
+            dial: a replacement for the function that connects to an address.
 
         Raises:
-            BadConfiguration: an address is none, or is refused without `allow_plaintext`; or
-                a number is not positive; or `session` is given without `sessions`.
+            BadConfiguration: an address is invalid or needs `allow_plaintext`, a number is not
+                positive, or `session` is given with `sessions=False`.
             OSError: the file of `record` cannot be opened.
         """
         secured = client_tls(tls, token, allow_plaintext)
@@ -194,7 +197,7 @@ class RaftClient:
             self._writes = self._session_keeper.queue
         if session is not None:
             if self._session_keeper is None:
-                raise BadConfiguration("session: it goes with sessions=True")
+                raise BadConfiguration("session: resuming a session requires sessions=True")
             self._session_keeper.resume(session)
         if isinstance(dial, OneCluster):
             self._search.reach_leader = FirstRequests(self._links, dial, self._session_keeper).reach
@@ -214,49 +217,53 @@ class RaftClient:
     # -- Commands and queries ------------------------------------------------------------
 
     def write(self, command: object, timeout: float | None = None) -> Deferred[Any]:
-        """Replicate and apply `command`, a plain value; fire with the machine's result.
+        """Replicate and apply `command`, a plain value; fire with the state machine's result.
 
         Args:
-            command: one that the state machine understands.
-            timeout: seconds, in place of `timeout_seconds`.
+            command: a command that the state machine understands.
+            timeout: the timeout in seconds; the default is `timeout_seconds`.
 
         Raises:
-            Timeout: `appended` says whether the command may be applied, or is definitely not.
-            OutcomeUnknown: it may be applied, or not. Within a session that means that the
-                session ended before there was an answer, or that the call was cancelled.
-            Overloaded: too many requests have no answer.
-            Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
+            Timeout: if its `appended` is true, the command may be applied; otherwise it definitely
+                was not.
+            OutcomeUnknown: the command may or may not be applied. With sessions, this means that
+                the session ended before there was an answer, or that the call was cancelled.
+            Overloaded: too many requests are unanswered.
+            Refused: the state machine or the node refused the query. See the subclasses, such as
+                `CommandError`.
         """
         return self._write(command, timeout, self._write_options)
 
     def write_indexed(self, command: object, timeout: float | None = None) -> Deferred[Indexed]:
-        """Do as `write` does; fires with the result and an index of the log.
+        """Write like `write`, but fire with the result and a log index.
 
-        It is that of the command's entry, or of a later one that was written with it. A read
-        with that as `min_index`, on any server, sees the write.
+        The index is that of the command's entry, or of a later entry in the same batch. A read that
+        passes it as `min_index` sees the write on any node.
         """
         return self._write(command, timeout, _INDEXED)
 
     def write_many(self, commands: Iterable[object], timeout: float | None = None) -> BulkWrite:
         """Apply each of `commands` exactly once, in their order; not atomically.
 
-        Nothing is written until the result is iterated or awaited. It takes commands only as fast
-        as the cluster answers and the caller consumes, so there may be any number of them:
+        Nothing is written until the result is iterated or awaited. Commands are taken only as fast
+        as the cluster answers and the caller consumes outcomes, so there may be any number of them:
 
             async for outcome in client.write_many(commands):
                 if isinstance(outcome, RaftError):
                     ...
 
-        It goes on after a command that is refused. After a timeout it takes no further command, and
-        ends with `BulkWriteStopped`, which names the unknown ones.
+        Writing continues after a command is refused. After a timeout, no further command is taken,
+        and the call ends with `BulkWriteStopped`, which lists the commands whose outcome is
+        unknown.
 
         Args:
             commands: any iterable. It runs in the reactor's thread, and must not block.
-            timeout: seconds for each command from when it is taken, in place of `timeout_seconds`.
+            timeout: the timeout of each command in seconds, counted from when it is taken. The
+                default is `timeout_seconds`.
 
         Raises:
             BadConfiguration: the client has `sessions=False`.
-            BadCommand: `timeout` is no number of seconds.
+            BadCommand: `timeout` is not a valid number of seconds.
         """
         require_session(self.has_sessions)
         seconds = self._timeout_seconds if timeout is None else checked_timeout(timeout)
@@ -265,7 +272,7 @@ class RaftClient:
         return BulkWrite(pipeline, partial(self._write_chunk, seconds=seconds))
 
     def _write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
-        """Begin to write encoded commands; `AsyncClient` calls it too."""
+        """Queue a chunk of encoded commands for `write_many`. `AsyncClient` also calls this."""
         slots = Slots(self._reactor, len(payloads))
         requests: list[Request] = list(slots.each)
         if self._recording is not None:
@@ -298,16 +305,18 @@ class RaftClient:
         min_index: int = 0,
         max_age: float | None = None,
     ) -> Deferred[Any]:
-        """Answer `query` from a state that includes every write that had ended before.
+        """Answer `query`, by default from a state that includes every write completed before.
 
-        The leader is asked, or with `spread_reads` one member after the other; it may answer
-        `lease`, `local` and `bounded` (of `max_age` seconds) reads alone, from a state that has
-        applied `min_index`. See `RaftService.read`.
+        The query goes to the leader, or with `spread_reads` to each member in turn. The node may
+        answer `lease`, `local` and `bounded` reads without contacting other nodes; a `bounded` read
+        is at most `max_age` seconds stale. The state has always applied `min_index`. See
+        `RaftService.read`.
 
         Raises:
             Timeout: there was no answer in time.
-            Overloaded: too many requests have no answer.
-            Refused: and its leaves, such as `CommandError`: the machine or the node refused it.
+            Overloaded: too many requests are unanswered.
+            Refused: the state machine or the node refused the command. See the subclasses, such as
+                `CommandError`.
         """
         return self._read(query, timeout, consistency, min_index, max_age, False)
 
@@ -320,7 +329,7 @@ class RaftClient:
         min_index: int = 0,
         max_age: float | None = None,
     ) -> Deferred[Indexed]:
-        """Do as `read` does; fires with the answer, and the index and age of its state."""
+        """Read like `read`, but fire with the answer and the index and age of its state."""
         return self._read(query, timeout, consistency, min_index, max_age, True)
 
     def _read(
@@ -357,21 +366,24 @@ class RaftClient:
     def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
     ) -> Deferred[Any]:
-        """Answer `query` once an `IWaitingStateMachine` has an answer, from one node's state.
+        """Wait until an `IWaitingStateMachine` can answer `query` from one node's local state.
 
-        Look at the answer, and ask again if nothing has changed. A node that cannot hold queries is
-        read after a second.
+        The call can also return when nothing has changed, so check the answer and call again if
+        necessary. If the node does not support waiting queries, the client waits a second and then
+        does a normal read.
 
         Args:
-            query: one that the state machine understands.
-            timeout: after these seconds, 60 at most, it fires with the answer as it is then.
-            min_index: an entry that the state must have.
-            anywhere: wait at any of the client's nodes. The leader knows first, and is the default.
+            query: a query that the state machine understands.
+            timeout: the seconds, at most 60, after which the query is answered from the current
+                state.
+            min_index: an index that the state must have applied.
+            anywhere: wait at any of the client's nodes. The default is the leader, which sees
+                changes first.
 
         Raises:
-            Timeout: no node with news from a leader gave an answer.
-            Overloaded: too many queries wait at the node.
-            Refused: and its leaves, such as `CommandError`.
+            Timeout: no node that is in contact with a leader answered.
+            Overloaded: too many queries are waiting at the node.
+            Refused: the query was refused. See the subclasses, such as `CommandError`.
         """
         check_thread(self._reactor, "RaftClient")
         try:
@@ -412,25 +424,25 @@ class RaftClient:
     def status(
         self, server: str | None = None, timeout: float | None = None
     ) -> Deferred[dict[str, object]]:
-        """Return a node's status of itself and its cluster.
+        """Return a node's status: its view of itself and of its cluster.
 
         Args:
-            server: a member's id, or a client address; if it is None, the leader if it is
-                known already, or else any node.
-            timeout: seconds, in place of `timeout_seconds`.
+            server: a member's id or a client address. The default is the leader if the client
+                already knows it, and otherwise any node.
+            timeout: the timeout in seconds; the default is `timeout_seconds`.
 
         Raises:
-            NotFound: no member has that id, or the cluster knows no client address of it.
-            NotAppended: the server cannot be reached.
+            NotFound: no member has that id, or the member has no known client address.
+            NotAppended: the node cannot be reached.
             Timeout: there was no answer in time.
         """
         return self._start(timeout, self._cluster.status, server)
 
     def leader_status(self, timeout: float | None = None) -> Deferred[dict[str, object]]:
-        """Return the leader's status of itself and its cluster.
+        """Return the leader's status: its view of itself and of its cluster.
 
-        If no node answers at the address that the cluster has for it, it is looked for among the
-        addresses that this client was given.
+        If the leader does not answer at its advertised address, the client looks for it among the
+        addresses in `endpoints`.
         """
         return self._start(timeout, self._cluster.leader_status)
 
@@ -444,15 +456,15 @@ class RaftClient:
         return self._start(timeout, self._cluster.get_entry, index)
 
     def take_snapshot(self, server: str, timeout: float | None = SNAPSHOT_SECONDS) -> Deferred[int]:
-        """Let `server`, a member's id or an address, take a snapshot; fire with its last index."""
+        """Take a snapshot on `server`, a member's id or an address; fire with its last index."""
         return self._start(timeout, self._cluster.take_snapshot, server)
 
     def transfer_leadership(self, target: str = "", timeout: float | None = None) -> Deferred[str]:
         """Transfer the leadership to `target`, or to the most up-to-date voter; fire with its id.
 
         Raises:
-            OutcomeUnknown, Timeout: it may be in progress; ask `leader`.
-            Refused: and its leaves: `target` cannot lead.
+            OutcomeUnknown, Timeout: the transfer may be in progress; check with `leader`.
+            Refused: `target` cannot become the leader.
         """
         return self._start(timeout, self._cluster.transfer_leadership, target, changes=True)
 
@@ -467,30 +479,31 @@ class RaftClient:
         expected_index: int | None = None,
         force: bool = False,
     ) -> Deferred[None]:
-        """Add or update `members`, or with `replace` make them the cluster; fire when complete.
+        """Add or update `members`, or with `replace` set the whole member list; fire when done.
 
-        Each is a `Member`, or a mapping of its fields: `id`, and if needed `peer_address`,
-        `client_address`, `voter` and `incarnation`. Addresses that are empty stay as they are.
+        Each member is a `Member`, or a mapping of its fields: `id`, and optionally `peer_address`,
+        `client_address`, `voter` and `incarnation`. An empty address leaves the member's address
+        unchanged.
 
         Args:
-            members: see above.
-            timeout: seconds; a server that joins has to catch up first.
-            replace: remove all others.
-            expected_index: `configuration_index` of the status from which the members were
-                computed; another one is refused.
-            force: begin even if too few of the future voters are heard.
+            members: the members to add or update.
+            timeout: the timeout in seconds. Allow time for a joining node to catch up.
+            replace: remove all members that are not listed.
+            expected_index: the `configuration_index` of the status from which `members` was
+                computed. The change is refused if the current index differs.
+            force: begin even if too few of the future voters are reachable.
 
         Raises:
-            BadConfiguration: the members are wrong; the text names the error.
-            ConfigurationInProgress: another change is not finished, or was made meanwhile.
-            ConfigurationAbandoned: the change was taken back; the text says why.
-            OutcomeUnknown, Timeout: the change may be in progress; ask `status`.
+            BadConfiguration: the members are invalid; the message says why.
+            ConfigurationInProgress: another change is unfinished, or was made in the meantime.
+            ConfigurationAbandoned: the change was rolled back; the message says why.
+            OutcomeUnknown, Timeout: the change may be in progress; check with `status`.
         """
         change = self._cluster.set_configuration
         return self._start(timeout, change, members, replace, expected_index, force, changes=True)
 
     def add(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Add a voter: a learner at first, promoted once it has caught up.
+        """Add a voter. It joins as a learner, and is promoted once it has caught up.
 
         This and the other changes of one member fail as `set_configuration` does, or with
         `NotFound`. They never overwrite a change that another client makes at the same time, and
@@ -499,11 +512,11 @@ class RaftClient:
         return self._edit(timeout, member_changes.adding, member)
 
     def add_learner(self, member: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Add a server that gets the log and never votes, until it is promoted."""
+        """Add a learner, which receives the log but does not vote until it is promoted."""
         return self._edit(timeout, member_changes.adding_learner, member)
 
     def promote(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Let the learner `id` vote, once it has caught up."""
+        """Make the learner `id` a voter, once it has caught up."""
         return self._edit(timeout, member_changes.promoting, id)
 
     def remove(self, id: str, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
@@ -511,7 +524,7 @@ class RaftClient:
         return self._edit(timeout, member_changes.removing, id)
 
     def replace(self, old: str, new: MemberLike, timeout: float = CHANGE_SECONDS) -> Deferred[None]:
-        """Let `new` join, and remove `old` in the same step as `new` gets its vote."""
+        """Add `new`, and remove `old` in the same step in which `new` becomes a voter."""
         return self._edit(timeout, member_changes.replacing, old, new)
 
     def _edit(self, timeout: float, make: Callable[..., Edit], *given: object) -> Deferred[None]:
@@ -531,23 +544,24 @@ class RaftClient:
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> Deferred[Backup]:
-        """Save the cluster's state to the new file `path`; fire once it is whole and durable.
+        """Save the cluster's state to the new file `path`; fire once it is complete and durable.
 
-        Every write that was answered before this call is in it. One node is asked: the leader
-        if it is known, else the first of the endpoints that can. The cluster goes on serving.
+        The backup contains every write that was acknowledged before this call. It comes from one
+        node: the leader if it is known, and otherwise the first endpoint that can provide it. The
+        cluster keeps serving meanwhile.
 
         Args:
-            path: of the file; there must be none.
-            timeout: seconds until a node has begun to give it. Then every chunk has half a
-                minute.
+            path: the file to create, which must not exist yet.
+            timeout: the seconds within which a node must begin the backup. After that, each chunk
+                has a timeout of 30 seconds.
             progress: called after each chunk, with the bytes so far.
-            keys: encrypt the file with the first of these.
+            keys: if given, the file is encrypted with the first of these keys.
 
         Raises:
             BadConfiguration: the file exists already.
             OSError: the file cannot be written.
-            Timeout, NotApplied: no node could give it, or give it to its end. Nothing is left
-                behind; try again.
+            Timeout, NotApplied: no node could provide the complete backup. No file is left behind;
+                try again.
         """
         from raft.client.backups import BackupTransfer
 
@@ -562,25 +576,27 @@ class RaftClient:
         progress: Callable[[int], object] = no_progress,
         keys: Keyring = NO_KEYS,
     ) -> Deferred[int]:
-        """Replace the cluster's state by the backup `path`; fire with the entry's index.
+        """Replace the cluster's state with the backup `path`; fire with the entry's index.
 
-        The file is read through before anything is done. Nothing changes until all of it has
-        arrived; then the state is replaced on all servers at one index of the log: writes
-        before it are gone, later ones stay, and all sessions of clients have ended.
+        The whole file is verified first, and nothing changes until all of it has been uploaded. The
+        state is then replaced on all nodes at one log index. Writes before that index are lost,
+        later writes are kept, and all client sessions end.
 
         Args:
-            path: of a file that `backup` made, of this cluster or of another one.
-            timeout: seconds for all of it; it begins again with a new leader.
-            replace: allow it even if commands have changed the state before.
+            path: a file that `backup` made, from this cluster or from another one.
+            timeout: the timeout of the whole restore in seconds. The upload starts again if the
+                leader changes.
+            replace: restore even if commands have already changed the cluster's state.
             progress: called after each chunk, with the bytes so far.
-            keys: for an encrypted file.
+            keys: the keys for an encrypted file.
 
         Raises:
-            BadBackup: the file is damaged, or of a machine that this cluster does not run.
-            WouldReplace: there is a state already, and `replace` is not set.
+            BadBackup: the file is damaged, or belongs to a state machine that this cluster does not
+                run.
+            WouldReplace: the cluster already holds state, and `replace` is not set.
             OSError: the file cannot be read.
-            OutcomeUnknown, Timeout: with `appended`, it may still be restored; else nothing is
-                changed.
+            OutcomeUnknown, Timeout: the restore may still happen, except after a `Timeout` whose
+                `appended` is false.
         """
         from raft.client.backups import BackupTransfer
 
@@ -588,26 +604,28 @@ class RaftClient:
         return self._start(timeout, transfer.restore, replace, changes=True)
 
     def skip(self, index: int, timeout: float = SKIP_SECONDS) -> Deferred[int]:
-        """Let no server execute the command of entry `index`, at which all of them stop.
+        """Make all nodes skip the command at `index`, which would otherwise stop them all.
 
-        The nodes must hold their machines (`twistd raft --hold`), a majority of them at least.
-        Fires with the index of the entry that says so, once it is committed.
+        At least a majority of the nodes must have been started with `twistd raft --hold`. Fires
+        with the index of the skip entry once that is committed.
 
         Raises:
             NotFound: the entry is not committed, or is in a snapshot.
-            Refused: it is no command, or the leader has applied it, or does not hold its machine.
-            OutcomeUnknown, Timeout: it may still be skipped; asking again does no harm.
+            Refused: the entry is not a command, the leader has already applied it, or the leader
+                was not started with `--hold`.
+            OutcomeUnknown, Timeout: the entry may still be skipped; it is safe to retry.
         """
         return self._start(timeout, self._cluster.skip, index, changes=True)
 
     def finalize_upgrade(self, timeout: float = CHANGE_SECONDS) -> Deferred[bool]:
-        """Switch to the version or schema that all members run; fires with whether one was waiting.
+        """Switch to the version or schema that all members run; fire with whether one was pending.
 
-        This is needed if a member has manual upgrades. Afterwards the former release cannot start.
+        This is needed if a member is configured for manual upgrades. Afterwards the previous
+        release can no longer start.
 
         Raises:
-            Refused: a member runs other code, or is not connected.
-            OutcomeUnknown, Timeout: the switch may still happen; it is safe to ask again.
+            Refused: a member runs different code, or is not connected.
+            OutcomeUnknown, Timeout: the switch may still happen; it is safe to retry.
         """
         return self._start(timeout, self._cluster.finalize_upgrade, changes=True)
 
@@ -615,16 +633,16 @@ class RaftClient:
 
     @property
     def session(self) -> SavedSession | None:
-        """The session to save before a write, to repeat it after a restart of the application.
+        """The session state to save before a write, so as to repeat the write after a restart.
 
-        None if there is no session yet, or if commands wait that have no number, so
-        that the next one is not certain.
+        It is None if there is no session yet, or if queued commands have no sequence number yet, so
+        that the next number is not certain.
         """
         return self._session_keeper.saved if self._session_keeper is not None else None
 
     @property
     def has_sessions(self) -> bool:
-        """Whether it writes within sessions."""
+        """Whether the client writes within sessions."""
         return self._session_keeper is not None
 
     @property
@@ -634,14 +652,14 @@ class RaftClient:
 
     @property
     def reactor(self) -> Any:
-        """Its reactor, with a time that no wall clock moves."""
+        """The client's reactor, wrapped so that its clock is monotonic."""
         return self._reactor
 
     def twin(self, timeout_seconds: float) -> RaftClient:
         """Return a client of the same cluster, without sessions and with connections of its own.
 
-        Its requests do not wait behind those of this one, and it is quick to leave a node that
-        hangs. It is closed with this one.
+        The new client's requests do not queue behind those of this one, and it abandons an
+        unresponsive node quickly. It is closed together with this client.
         """
         twin = RaftClient(
             self._search.addresses,
@@ -660,23 +678,23 @@ class RaftClient:
         return twin
 
     def open_session(self, timeout: float | None = None) -> Deferred[SavedSession]:
-        """Open the session, unless there is one; fires with the value of `session`.
+        """Open a session unless one is open already; fire with the value of `session`.
 
         Raises:
-            Timeout: there was none in time.
-            Overloaded: writes wait already, so that the next number is not certain.
+            Timeout: no session was opened in time.
+            Overloaded: writes are already queued, so the next sequence number is not certain.
             BadConfiguration: the client has `sessions=False`.
         """
         if self._session_keeper is None:
-            return fail(BadConfiguration("sessions: there are none with sessions=False"))
+            return fail(BadConfiguration("sessions: open_session requires sessions=True"))
         return self._start(timeout, self._session_keeper.open)
 
     def close(self, keep_session: bool = False) -> Deferred[None]:
-        """End everything: fire when all connections are closed; calls afterwards fail.
+        """Close the client, and fire when all connections are closed. Later calls fail.
 
-        A write that was sent ends with `OutcomeUnknown`, everything else with
-        `NotAppended`. The cluster is told that the session is over, within a second, unless
-        `keep_session` says that the application will go on with it.
+        Writes that were already sent fail with `OutcomeUnknown`, and everything else with
+        `NotAppended`. The client spends up to a second on closing its session, unless
+        `keep_session` says that the application will resume it.
         """
         check_thread(self._reactor, "RaftClient")
         if self._closed is None:
@@ -717,9 +735,10 @@ class RaftClient:
         *arguments: object,
         changes: bool = False,
     ) -> Deferred[T]:
-        """Begin a request that is no batch; `work` gets a `Remaining` and the arguments.
+        """Start a request that is not batched; `work` gets a `Remaining` and the arguments.
 
-        If it `changes` something, its outcome is unknown when the client is closed.
+        If `changes` is true, the request modifies the cluster, so closing the client fails it with
+        `OutcomeUnknown`.
         """
         check_thread(self._reactor, "RaftClient")
         try:
@@ -790,7 +809,7 @@ class RaftClient:
             self._seen = index
 
     def _moved_to(self, cluster_id: str) -> None:
-        """Go on with a recovered cluster, whose indexes begin below those already seen."""
+        """Switch to a recovered cluster, whose indexes may be lower than those already seen."""
         if self._seen is not None:
             self._seen = 0
         self._links.leave_others(cluster_id)
@@ -804,7 +823,8 @@ class RaftClient:
     def _send(self) -> None:
         """Send the requests of this turn, or look for the leader."""
         self._turn = None
-        # Requests that are issued after this must not slip into a box that is packed already.
+        # Close the open batches, so that later requests are not added to an AMP box that is already
+        # packed.
         self._writes.open = self._reads.open = None
         if self._spread is not None:
             self._spread.queue.open = None
@@ -825,7 +845,7 @@ class RaftClient:
             self._probes.start()
 
     def _filled(self, queue: RequestQueue) -> None:
-        """Let a full box leave before the turn ends, if there is a leader to take it."""
+        """Send a full AMP box before the reactor turn ends, if the leader is connected."""
         link = self._links.kept
         is_spread = self._spread is not None and queue is self._spread.queue
         if link is None or not link.usable or self._pause is not None or is_spread:
@@ -835,13 +855,13 @@ class RaftClient:
 
     @property
     def _owes(self) -> bool:
-        """Whether an answer is missing for which the connection must be watched."""
+        """Whether a request that can be retried is unanswered, so its connection needs probes."""
         if self._reads.sent or (self._session_keeper is not None and self._writes.sent):
             return True
         return self._spread is not None and bool(self._spread.queue.sent)
 
     def _is_needed(self, link: NodeLink) -> bool:
-        """Tell whether `link` carries a write that cannot be repeated elsewhere."""
+        """Return whether `link` carries a write that cannot be retried on another node."""
         return self._session_keeper is None and any(
             each.link is link for each in self._writes.sent.values()
         )
@@ -853,11 +873,11 @@ class RaftClient:
     # -- Following the leader ----------------------------------------------------------------
 
     def _refused(self, error: RaftError, link: NodeLink) -> None:
-        """Decide where, and when, requests that `link` returned are sent again."""
+        """Decide where and when to retry the requests that failed on `link` with `error`."""
         if self._closed is not None:
             return
         if link is not self._links.kept:
-            # Another batch of that link was refused before, and has begun the search.
+            # An earlier refusal on that link has already started the search for the leader.
             self._wake()
         elif isinstance(error, OF_ITSELF) and link.usable:
             if self._pause is None:
@@ -866,7 +886,7 @@ class RaftClient:
             self._links.kept = None
             route = self._search.route
             route.new_round()
-            # A node that has just refused is not asked at once, even if others call it the leader.
+            # Skip the node that has just refused for this round, even if others call it the leader.
             route.visited(link.address)
             if isinstance(error, NotLeader) and error.address:
                 route.hint(error.address)
@@ -886,7 +906,7 @@ class RaftClient:
             self._run(self._find())
 
     async def _find(self) -> None:
-        """Ask node after node until one says that it leads; then send the waiting requests."""
+        """Search for the leader, and then send the queued requests to it."""
 
         def remaining() -> float:
             return math.inf if self._is_wanted else 0.0
@@ -899,5 +919,7 @@ class RaftClient:
         finally:
             self._is_seeking = False
         self._links.kept = link
-        self.log.debug("Following {server} at {address}", server=link.server, address=link.address)
+        self.log.debug(
+            "Using leader {server} at {address}", server=link.server, address=link.address
+        )
         self._wake()

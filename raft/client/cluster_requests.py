@@ -1,4 +1,4 @@
-"""Requests about the cluster, for all clients. `RaftClient` documents what each one promises."""
+"""Administrative requests, shared by all clients. `RaftClient` documents their guarantees."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ BACKUP_SECONDS: Final = 60.0
 RESTORE_SECONDS: Final = 600.0
 SKIP_SECONDS: Final = 10.0
 SNAPSHOT_SECONDS: Final = 600.0
-"""Default timeouts. That of a backup is the time until a node has begun."""
+"""The default timeouts. The timeout of a backup covers only the time until a node begins it."""
 
 
 def no_progress(_: int) -> None:
-    """Report nothing."""
+    """Do nothing. This is the default progress callback."""
 
 
 def timed(link: Link, name: str, seconds: float, /, **arguments: Any) -> Awaitable[dict[str, Any]]:
-    """Send a request for which the node may take `seconds`."""
+    """Send a request with a timeout of `seconds`, which is also passed to the node."""
     return link.request(name, seconds, timeout_ms=max(1, int(seconds * 1000)), **arguments)
 
 
@@ -63,7 +63,7 @@ class ClusterRequests:
         return await self.search.ask(step, remaining)
 
     async def take_snapshot(self, remaining: Remaining, server: str) -> int:
-        """Let `server` take a snapshot; return its last index."""
+        """Take a snapshot on `server`; return its last index."""
         link = await self._reach(server, remaining)
         try:
             return int((await link.request("TakeSnapshot", max(remaining(), 0.001)))["index"])
@@ -75,14 +75,15 @@ class ClusterRequests:
         return str((await self._order(remaining, "TransferLeadership", target=target))["leader"])
 
     async def skip(self, remaining: Remaining, index: int) -> int:
-        """Let no server execute an entry; return the index of the entry that says so."""
+        """Make all nodes skip entry `index`; return the index of the skip entry."""
         return int((await self._order(remaining, "Skip", index=index))["index"])
 
     async def finalize_upgrade(self, remaining: Remaining) -> bool:
-        """Switch to the new version or schema; return whether one was waiting."""
+        """Switch to the new version or schema; return whether one was pending."""
 
         async def step(link: Link, seconds: float) -> dict[str, Any]:
-            # A node of txraft 0.1 does not know the request, and so cannot name the leader.
+            # Find the leader first: a node of txraft 0.1 does not know this request, and so would
+            # not redirect it.
             return await timed(await self.search.leading(link, seconds), "FinalizeUpgrade", seconds)
 
         return bool((await self.search.order(step, remaining))["switched"])
@@ -95,7 +96,7 @@ class ClusterRequests:
         expected_index: int | None = None,
         force: bool = False,
     ) -> None:
-        """Add or update `members`, or make them the cluster."""
+        """Add or update `members`, or with `replace` set the whole member list."""
         given = {"replace": replace, "force": force}
         options: dict[str, Any] = {name: True for name, wanted in given.items() if wanted}
         if expected_index is not None:
@@ -103,20 +104,21 @@ class ClusterRequests:
         await self._order(remaining, "SetConfiguration", members=packed_members(members), **options)
 
     async def edit_members(self, remaining: Remaining, edit: Edit) -> None:
-        """Compute the members from the leader's status; the leader refuses if they have changed."""
+        """Apply `edit` to the leader's member list, as a compare-and-set on its index."""
         seen = -1
         while True:
             status = await self.leader_status(remaining)
             index = status.get("configuration_index")
             if not isinstance(index, int) or not index:
-                raise NotApplied("the node knows no members: it belongs to no cluster yet")
+                raise NotApplied("the node knows no members: it does not belong to a cluster yet")
             try:
                 return await self.set_configuration(
                     remaining, edit(members_of(status)), True, index
                 )
             except ConfigurationInProgress:
-                # Incarnations may just have been pinned, or a follower was asked that is
-                # late. If the index is the same, another change is in progress.
+                # Retry, because the leader may just have recorded incarnations, or the status came
+                # from a lagging follower. If the index is unchanged, another change really is in
+                # progress.
                 if index == seen or status.get("target") or status.get("joint"):
                     raise
                 seen = index

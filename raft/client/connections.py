@@ -18,24 +18,27 @@ from raft.transport.client.protocol import ClientConnection
 from raft.transport.endpoints import require_private
 
 CLOSE_SECONDS: Final = 1.0
-"""The longest time that closing waits for bytes to be written."""
+"""The maximum time that closing waits for buffered bytes to be written."""
 
 SILENT_SHARE: Final = 0.9
-"""Of a timeout: it counts from the call, and the silence only from the sending."""
+"""The fraction of a timeout that counts as a long silence.
+
+It is below 1 because a timeout runs from the call, but the silence only from the sending.
+"""
 
 Dial = Callable[[str, float], Deferred[ClientConnection]]
 """Connects to an address within a number of seconds."""
 
 
 class NodeLink:
-    """A connection, and what the client knows of it.
+    """A connection to one node, with the client's bookkeeping for it.
 
     Attributes:
-        busy: the number of questions without an answer.
+        busy: the number of unanswered requests.
         waiting: the number of queries that wait at the node.
         leads: see `Link`.
-        silence_seconds: an expired question closes a connection after this silence: it may be
-            half open, or its node may be stuck.
+        silence_seconds: if a request times out after this much silence, the connection is closed,
+            because it may be half open or its node may be stuck.
     """
 
     def __init__(
@@ -59,29 +62,29 @@ class NodeLink:
 
     @property
     def usable(self) -> bool:
-        """Whether questions can be asked."""
+        """Whether the connection is open for requests."""
         return bool(self.connection.connected)
 
     @property
     def server(self) -> str:
-        """The id of the node at the other end, or empty if it has not said."""
+        """The id of the node at the other end, or empty before the handshake."""
         handshake = self.connection.handshake
         return handshake.server_id if handshake else ""
 
     def asked(self, now: float) -> None:
-        """Count a question."""
+        """Record that a request was sent."""
         if not self.busy:
             self._waiting_since = now
         self.busy += 1
 
     def answered(self, now: float) -> None:
-        """Count the answer to a batch."""
+        """Record that a batch was answered."""
         self._count(now)
         if not self.busy:
             self.released(self)
 
     def failed(self, failure: Failure, now: float) -> None:
-        """Count a batch that failed: by an error that the node sent, or without an answer."""
+        """Record that a batch failed, with an error from the node or without any answer."""
         self.answered(self._heard(failure, now))
 
     def _count(self, now: float) -> None:
@@ -89,23 +92,24 @@ class NodeLink:
         self.busy -= 1
 
     def _heard(self, failure: Failure, now: float) -> float:
-        # A timeout that the node sent looks like the connection's own: neither is a sign of life.
+        # A timeout that the node sent cannot be told from a local one, so neither counts as a sign
+        # of life.
         return self._waiting_since if failure.check(CancelledError, Timeout) else now
 
     def silent_seconds(self, now: float) -> float:
-        """Return for how long an answer has been missing without a sign of life."""
+        """Return how long the node has been silent while a request was unanswered."""
         return now - self._waiting_since
 
     def expired(self, now: float) -> None:
-        """Close a connection on which a question expired after a long silence."""
+        """Handle a request's timeout: close the connection if it has long been silent."""
         silent_seconds = self.silent_seconds(now)
         if silent_seconds >= SILENT_SHARE * self.silence_seconds:
             self.give_up(f"no answer for {silent_seconds:.1f} s")
 
     def give_up(self, reason: str) -> None:
-        """Close it at once."""
+        """Abort the connection immediately."""
         if self.usable:
-            # Closing in good order would wait for bytes that the other side never reads.
+            # A graceful close would wait to write bytes that the other side never reads.
             self.connection.abandon(reason)
 
     def request(self, name: str, timeout: float, /, **arguments: Any) -> Deferred[dict[str, Any]]:
@@ -117,9 +121,9 @@ class NodeLink:
             self._count(self._heard(failure, now()))
             if failure.check(Timeout):
                 self.expired(now())
-                # Without other questions, a node that cannot answer this is not worth keeping.
+                # Drop the connection to an unresponsive node, unless other requests still use it.
                 if not self.busy:
-                    self.give_up("no answer to a question")
+                    self.give_up("the node did not answer a request")
             return failure
 
         def answered(answer: dict[str, Any]) -> dict[str, Any]:
@@ -133,7 +137,8 @@ class NodeLink:
 class NodeLinks:
     """All connections of one client, by address.
 
-    Only `kept`, the one to the leader, and those `held` for reads stay open without a question.
+    Idle connections are closed, except for `kept`, which leads to the leader, and those that are
+    `held` for reads.
     """
 
     def __init__(
@@ -163,9 +168,10 @@ class NodeLinks:
         """Return a usable link to `address`, an endpoint string; `dial` replaces the usual one.
 
         Raises:
-            NotAppended: it cannot be reached in time.
+            NotAppended: the node cannot be reached in time.
             PeerRefused: the node belongs to another cluster.
-            BadConfiguration: it is no address, or plaintext is not allowed to it.
+            BadConfiguration: the address is invalid, or plaintext connections to it are not
+                allowed.
         """
         key = canonical(address)
         link = self._links.get(key)
@@ -205,16 +211,16 @@ class NodeLinks:
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), function, *arguments)
 
     def prune(self) -> None:
-        """Close every connection that is idle, but for those that are kept."""
+        """Close all idle connections, except for those in `kept` and `held`."""
         for link in [link for link in self._open if not link.busy]:
             self._idle(link)
 
     def leave_others(self, cluster_id: str) -> None:
-        """Give up the connections with nodes of another cluster than `cluster_id`."""
+        """Abort the connections to nodes that belong to a cluster other than `cluster_id`."""
         for link in list(self._open):
             handshake = link.connection.handshake
             if handshake is not None and handshake.cluster_id not in ("", cluster_id):
-                link.give_up("its cluster was recovered without it")
+                link.give_up("the cluster was recovered without this node")
 
     def close(self) -> Deferred[None]:
         """Close all connections; fires when they are gone."""
@@ -223,7 +229,7 @@ class NodeLinks:
 
         def abandon() -> None:
             for link in list(self._open):
-                link.connection.abandon("it does not take what is sent to it")
+                link.connection.abandon("the node is not reading what is sent to it")
 
         timer = self._reactor.callLater(CLOSE_SECONDS, abandon)
 
@@ -236,7 +242,7 @@ class NodeLinks:
         return waiting.addCallback(closed)
 
     def _idle(self, link: NodeLink) -> None:
-        # The kept one is by far the most frequent.
+        # Test for the leader's connection first, because it is by far the most frequent case.
         if link is not self.kept and link not in self.held and link in self._open:
             link.connection.close()
 
@@ -253,9 +259,11 @@ class NodeLinks:
 
 
 class AdaptiveDial:
-    """Connects with an adaptive timeout: a multiple of the last try's time, doubled on failure.
+    """Connects with an adaptive timeout for each address.
 
-    A leader that hangs still accepts connections, and would cost the whole timeout each time.
+    The timeout is four times the duration of the last attempt, or twice if that attempt failed.
+
+    A hung leader still accepts connections, and would otherwise cost the full timeout each time.
     """
 
     LEAST_SECONDS: Final = 0.2

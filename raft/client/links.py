@@ -1,4 +1,4 @@
-"""Interfaces between the clients' shared decisions and their connections.
+"""Interfaces between the logic that all clients share and each client's connections.
 
 `search`, `cluster_requests` and `backups` are coroutines that know only these interfaces.
 `RaftClient` runs them on its reactor. `BlockingClient` runs them in the caller's thread, where
@@ -18,8 +18,8 @@ class Link(Protocol):
     """A connection to one node.
 
     Attributes:
-        address: as it was dialled.
-        leads: whether the node has said that it leads, when it was last asked.
+        address: the address that was dialled.
+        leads: whether the node claimed to be the leader when it was last asked.
     """
 
     address: str
@@ -27,20 +27,20 @@ class Link(Protocol):
 
     @property
     def server(self) -> str:
-        """The node's id, or empty if it has not said."""
+        """The node's id, or empty before the handshake."""
 
     def request(self, name: str, timeout: float, /, **arguments: Any) -> Awaitable[dict[str, Any]]:
-        """Send a request of `raft.transport.commands` that is no batch; return its response."""
+        """Send the unbatched request `name` of `raft.transport.commands`; return its response."""
 
 
 L = TypeVar("L", bound=Link)
 
 
 class Links(Protocol[L]):
-    """The connections of one client, and its way to wait.
+    """The connections of one client, with its clock and its means of waiting.
 
     Attributes:
-        kept: the connection that is tried first; as a rule the leader's.
+        kept: the connection that is tried first, usually the leader's.
         seconds: the client's monotonic clock.
     """
 
@@ -51,19 +51,19 @@ class Links(Protocol[L]):
         """Return an open connection to `address`.
 
         Raises:
-            NotAppended: it cannot be reached in time.
+            NotAppended: the node cannot be reached in time.
             PeerRefused: the node belongs to another cluster, or TLS fails.
             BadConfiguration: see `check`.
         """
 
     def leave(self, link: L) -> None:
-        """Note that the search goes on without `link`, whose node could not serve."""
+        """Release `link`, whose node could not serve the request, as the search continues."""
 
     def check(self, address: str) -> None:
-        """Raise `BadConfiguration` if `address` is none, or this client must not dial it."""
+        """Raise `BadConfiguration` if `address` is invalid or this client must not dial it."""
 
     def sleep(self, seconds: float) -> Awaitable[None]:
-        """Wait."""
+        """Wait for `seconds`."""
 
     def in_thread(self, function: Callable[..., Any], *arguments: object) -> Awaitable[Any]:
-        """Call a function that blocks."""
+        """Call a blocking function without blocking the client's event loop, if it has one."""

@@ -1,4 +1,4 @@
-"""Members as callers give them, and the edits that change one member of a cluster."""
+"""Validation of the members that callers pass, and edits that change a single member."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ MemberLike = Mapping[str, object] | attrs.AttrsInstance
 MEMBER_KEYS: Final = frozenset({"id", "incarnation", "peer_address", "client_address", "voter"})
 
 CHANGE_SECONDS: Final = 60.0
-"""The timeout of a change, if the caller gives none."""
+"""The default timeout of a membership change."""
 
 Edit = Callable[[edits.Members], edits.Members]
 
 
 def adding(member: MemberLike) -> Edit:
-    """Return the edit that adds a voter; raise `BadConfiguration` if `member` is none."""
+    """Return the edit that adds a voter; raise `BadConfiguration` if `member` is invalid."""
     return partial(edits.merged, given=[_checked(member)])
 
 
@@ -37,7 +37,7 @@ def adding_learner(member: MemberLike) -> Edit:
 
 
 def promoting(id: str) -> Edit:
-    """Return the edit that lets a learner vote."""
+    """Return the edit that makes a learner a voter."""
     return partial(edits.promoted, id=id)
 
 
@@ -47,7 +47,7 @@ def removing(id: str) -> Edit:
 
 
 def replacing(old: str, new: MemberLike) -> Edit:
-    """Return the edit that puts `new` in the place of `old`."""
+    """Return the edit that replaces `old` with `new`."""
     return partial(edits.replaced, old=old, new=_checked(new))
 
 
@@ -64,10 +64,10 @@ def members_of(status: dict[str, object]) -> edits.Members:
 
 
 def packed_members(members: Iterable[MemberLike]) -> bytes:
-    """Return members as the wire has them.
+    """Validate `members` and return them in their wire format.
 
     Raises:
-        BadConfiguration: one of them is no member; the text names the key.
+        BadConfiguration: a member is invalid; the message names the key.
     """
     maps = [dict(each) if isinstance(each, Mapping) else attrs.asdict(each) for each in members]
     for fields in maps:
@@ -78,9 +78,9 @@ def packed_members(members: Iterable[MemberLike]) -> bytes:
             )
     for fields, key in product(maps, ("peer_address", "client_address")):
         if isinstance(fields.get(key), str):
-            # Nodes of older releases read it too.
+            # Normalize the address, so that nodes of older releases can parse it too.
             fields[key] = tidied(fields[key])
     try:
         return pack_members(unpack_members(pack_plain(maps)))
     except (BadValue, TypeError) as error:
-        raise BadConfiguration(f"members: {error}; give each at least an id") from error
+        raise BadConfiguration(f"members: {error}; each member needs at least an id") from error

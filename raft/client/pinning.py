@@ -1,4 +1,4 @@
-"""A client stays with the cluster that it found first."""
+"""Cluster pinning, which keeps a client with the first cluster that it found."""
 
 from __future__ import annotations
 
@@ -25,16 +25,17 @@ def _nothing(_: str) -> None:
 
 @define(eq=False)
 class OneCluster:
-    """Dials nodes, and refuses those of another cluster than the first one that answered.
+    """Dials nodes, and refuses those that do not belong to the first cluster that answered.
 
-    Without this a client could write to a wrong cluster, at an address that was reused or at a node
-    that founded one by mistake. A cluster that `raft recover` made of a survivor is the same one,
-    and its id begins as the old one did. The client goes on with it, and never back: the servers
-    that were left behind may start again, and be a majority of their old cluster.
+    Without this check, a client could write to the wrong cluster, through an address that was
+    reused or a node that bootstrapped a cluster by mistake. A cluster that `raft recover` created
+    from a survivor counts as the same cluster, and its id has the same prefix. The client switches
+    to it and never switches back, because the nodes that were left behind may restart and form a
+    majority of the old cluster.
 
     Attributes:
-        cluster_id: the application's choice, or "" for any.
-        moved: called with the id of a recovered cluster with which the client goes on.
+        cluster_id: the cluster id that the application requires, or "" for any.
+        moved: called with the id of a recovered cluster when the client switches to it.
     """
 
     reactor: Any = field(converter=with_rotating_names)
@@ -65,23 +66,23 @@ class OneCluster:
 
 @define(eq=False)
 class FirstRequests:
-    """Reaches nodes for the search of the leader."""
+    """Connects for the leader search, and pipelines the first requests with the handshake."""
 
     links: NodeLinks
     cluster: OneCluster
-    life: SessionKeeper | None
+    session_keeper: SessionKeeper | None
 
     async def reach(self, address: str, seconds: float) -> NodeLink:
-        """Do as `NodeLinks.reach`; a new connection has its first answers on the way."""
+        """Connect like `NodeLinks.reach`; on a new connection, the first requests are in flight."""
         link = await self.links.reach(address, seconds, self._dial)
-        if self.life is not None:
-            self.life.take_early(link)
+        if self.session_keeper is not None:
+            self.session_keeper.take_early(link)
         return link
 
     def _dial(self, address: str, seconds: float) -> Deferred[ClientConnection]:
         def ask(connection: ClientConnection) -> None:
             connection.early[commands.Leader] = connection.call(commands.Leader, seconds)
-            if self.life is not None:
-                self.life.ask_early(connection)
+            if self.session_keeper is not None:
+                self.session_keeper.ask_early(connection)
 
         return self.cluster(address, seconds, ask)

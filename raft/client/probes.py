@@ -1,4 +1,4 @@
-"""Failure detection for `RaftClient`: a node that hangs closes no connection, and sends nothing."""
+"""Failure detection for `RaftClient`, which finds hung nodes whose connections stay open."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ ANSWER_SECONDS: Final = 30.0
 """The timeout of a probe. A connection that stays silent for this time is closed in any case."""
 
 IDLE_SECONDS: Final = 1.0
-"""The interval of probes while only queries wait, whose silence means nothing."""
+"""The probe interval while a connection carries only waiting queries, which are normally silent."""
 
 
 class Probes:
     """Probes silent connections, and closes one when another node can take its requests.
 
     Attributes:
-        timer: None while nothing is watched.
+        timer: the delayed call of the next check, or None while no connection is monitored.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class Probes:
         is_needed: Callable[[NodeLink], bool],
         run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
     ) -> None:
-        """Leave alone a connection that `is_needed`; `run` runs a coroutine until the close."""
+        """Never close a connection that `is_needed`; `run` runs a coroutine until client close."""
         self._reactor = reactor
         self._links = links
         self._search = search
@@ -44,12 +44,12 @@ class Probes:
         self.timer: Any = None
 
     def start(self, seconds: float = PROBE_SECONDS) -> None:
-        """Watch until no response is missing."""
+        """Start monitoring, which continues until no request is unanswered."""
         if self.timer is None:
-            self.timer = self._reactor.callLater(seconds, self._look)
+            self.timer = self._reactor.callLater(seconds, self._probe_silent)
 
     def stop(self) -> None:
-        """End watching."""
+        """Stop monitoring."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -58,7 +58,7 @@ class Probes:
         kept = [] if self._links.kept is None else [self._links.kept]
         return sorted({*kept, *self._links.held}, key=lambda link: link.address)
 
-    def _look(self) -> None:
+    def _probe_silent(self) -> None:
         self.timer = None
         now = self._links.seconds()
         links = [link for link in self._watched() if link.busy or link.waiting]

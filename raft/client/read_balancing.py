@@ -1,8 +1,9 @@
-"""Reads over all members: any of them may answer, so that they share the work.
+"""Load balancing of reads across all members.
 
-A follower answers a linearizable read as well as the leader: it asks the leader how far its state
-must be [RULES R8]. So the reads of a turn go to one member and those of the next turn to the next.
-A member that cannot answer gets none for a moment, and its reads go elsewhere.
+A follower can answer a linearizable read too, by asking the leader which index it must have applied
+[RULES R8]. So the reads of one reactor turn go to one member, and those of the next turn to the
+next. A member that fails a read is skipped for a backoff period, and its reads go to another
+member.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from raft.client.search import as_mapping, canonical, is_same
 from raft.errors import RaftError, Timeout
 from raft.interfaces import ReadTerms
 
-LOOK_SECONDS: Final = 10.0
-"""The interval at which the members are asked for while reads are made and nothing is wrong."""
+REFRESH_SECONDS: Final = 10.0
+"""The interval at which the member list is refreshed during reads, if all members are reachable."""
 
 MISSING_SECONDS: Final = 2.0
-"""The same while a member cannot be reached."""
+"""The refresh interval while a member is unreachable."""
 
 MEMBERS: Final = 32
-"""The most members to which connections are kept."""
+"""The maximum number of members to which the client stays connected."""
 
 LINEARIZABLE: Final = ReadTerms("linearizable")
 
@@ -37,7 +38,8 @@ LINEARIZABLE: Final = ReadTerms("linearizable")
 class SpreadReadQueue(ReadQueue):
     """Queries that any member may answer."""
 
-    # A member that is cut off from the leader waits for a state that the others have at once.
+    # An attempt gets only this share of the timeout, because a member that is partitioned from the
+    # leader would wait while others could answer at once.
     answer_share = 0.4
 
     def _may_repeat(self, error: RaftError) -> bool:
@@ -70,7 +72,7 @@ class ReadBalancer:
         limit_bytes: int,
         run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
     ) -> None:
-        """Know `addresses` to begin with; the members are learnt from the node that answers."""
+        """Start with `addresses`; the other members are discovered from the nodes that answer."""
         self.queue = SpreadReadQueue(
             limit_bytes, evolve(hooks, refused=self._refused, last_error=lambda: self._last_error)
         )
@@ -84,10 +86,10 @@ class ReadBalancer:
         self._connect_seconds = connect_seconds
         self._run = run
         self._ring: list[NodeLink] = []
-        self._left_alone: dict[NodeLink, float] = {}
+        self._backoff_until: dict[NodeLink, float] = {}
         self._last_error: RaftError | None = None
-        self._is_looking = False
-        self._look_at = 0.0
+        self._is_refreshing = False
+        self._refresh_at = 0.0
         self._timer: Any = None
 
     @property
@@ -96,7 +98,7 @@ class ReadBalancer:
         return self._ring
 
     def options(self, terms: ReadTerms, indexed: bool) -> AnswerOptions:
-        """Return the options of a read of `terms`: any member must answer it itself."""
+        """Return the options for a read with `terms`, such that a follower does not redirect it."""
         if not terms.consistency:
             terms = evolve(terms, consistency="linearizable") if terms.min_index else LINEARIZABLE
         return AnswerOptions(terms, indexed)
@@ -106,18 +108,18 @@ class ReadBalancer:
         queue = self.queue
         if not queue.wanted:
             return
-        if not self._is_looking and self._seconds() >= self._look_at:
-            self._is_looking = True
-            self._run(self._look())
+        if not self._is_refreshing and self._seconds() >= self._refresh_at:
+            self._is_refreshing = True
+            self._run(self._refresh_members())
         for link in queue.send_over(self._pick):
             link.connection.flush()
         if queue.wanted and self._timer is None:
-            times = [self._look_at, *(self._left_alone.get(link, 0.0) for link in self._ring)]
+            times = [self._refresh_at, *(self._backoff_until.get(link, 0.0) for link in self._ring)]
             wait = max(0.01, min(times) - self._seconds())
             self._timer = self._reactor.callLater(wait, self._resume)
 
     def close(self, error: RaftError) -> None:
-        """End every read that has no answer, and wait for nothing after that."""
+        """Fail every unanswered read with `error`, and cancel the timer."""
         self.queue.close(error)
         if self._timer is not None:
             self._timer.cancel()
@@ -128,29 +130,29 @@ class ReadBalancer:
         self._hooks.wake()
 
     def _pick(self) -> NodeLink | None:
-        """Return the next connection whose node may answer."""
+        """Return the next connection in round-robin order that is open and not in backoff."""
         now, ring = self._seconds(), self._ring
         for _ in range(len(ring)):
             link = ring.pop(0)
             if not link.usable:
-                self._left_alone.pop(link, None)
-                # A missing member may be back soon, and others may have come.
-                self._look_at = min(self._look_at, now + self._pauses.next())
+                self._backoff_until.pop(link, None)
+                # Refresh the members soon: this one may come back, and others may have joined.
+                self._refresh_at = min(self._refresh_at, now + self._pauses.next())
                 continue
             ring.append(link)
-            if self._left_alone.get(link, 0.0) <= now:
+            if self._backoff_until.get(link, 0.0) <= now:
                 return link
         return None
 
     def _refused(self, error: RaftError, link: NodeLink) -> None:
         self._last_error = error
-        self._left_alone[link] = self._seconds() + self._pauses.next()
+        self._backoff_until[link] = self._seconds() + self._pauses.next()
         self._hooks.wake()
 
     # -- Members -----------------------------------------------------------------------------
 
-    async def _look(self) -> None:
-        """Connect to the known members, and learn the present ones."""
+    async def _refresh_members(self) -> None:
+        """Connect to the known members, and refresh the member list from them."""
         try:
             await self._reach_all(self._members or self._endpoints)
             if not self._ring:
@@ -161,22 +163,22 @@ class ReadBalancer:
         except CancelledError:
             return
         finally:
-            self._is_looking = False
-            self._look_at = self._seconds() + self._look_pause()
+            self._is_refreshing = False
+            self._refresh_at = self._seconds() + self._refresh_interval()
             self._hooks.wake()
 
-    def _look_pause(self) -> float:
+    def _refresh_interval(self) -> float:
         usable = sum(link.usable for link in self._ring)
         if not usable:
             return self._pauses.next()
         known = min(MEMBERS, len(self._members or self._endpoints))
-        return LOOK_SECONDS if usable >= known else MISSING_SECONDS
+        return REFRESH_SECONDS if usable >= known else MISSING_SECONDS
 
     async def _reach_all(self, addresses: Iterable[str]) -> None:
         known = {canonical(link.address) for link in self._ring if link.usable}
         new = [each for each in addresses if canonical(each) not in known]
-        room = max(0, MEMBERS - len(known))
-        reaching = [Deferred.fromCoroutine(self._reach(address)) for address in new[:room]]
+        capacity = max(0, MEMBERS - len(known))
+        reaching = [Deferred.fromCoroutine(self._reach(address)) for address in new[:capacity]]
         await DeferredList(reaching, consumeErrors=True)
 
     async def _reach(self, address: str) -> None:
@@ -191,13 +193,13 @@ class ReadBalancer:
             self._hooks.wake()
 
     async def _learn(self) -> set[str]:
-        """Ask for the members; return their ids, or none if no node tells them.
+        """Fetch the member list; return the members' ids, or an empty set if no node answers.
 
-        A removed server may not know that it was removed: the newest configuration counts.
+        The newest configuration wins, because a removed node may not know that it was removed.
         """
         links = [link for link in self._ring if link.usable]
         asking = [Deferred.fromCoroutine(self._members_by(link)) for link in links]
-        answers = [told for good, told in await DeferredList(asking, consumeErrors=True) if good]
+        answers = [found for good, found in await DeferredList(asking, consumeErrors=True) if good]
         _, members = max(answers, key=lambda each: each[0], default=(0, {}))
         valid = [each for each in members.values() if is_same(each, each)]
         if valid:
@@ -217,9 +219,9 @@ class ReadBalancer:
         return (int(status.get("configuration_index") or 0) if found else -1), found
 
     def _leave_all_but(self, members: set[str]) -> None:
-        """Ask removed members no more: their state stands still for ever."""
+        """Stop using nodes that are not in `members`, because a removed node's state is frozen."""
         gone = [link for link in self._ring if members and link.server not in {"", *members}]
         for link in gone:
             self._ring.remove(link)
             self._links.held.discard(link)
-            self._left_alone.pop(link, None)
+            self._backoff_until.pop(link, None)

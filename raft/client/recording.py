@@ -1,9 +1,9 @@
-"""A client's requests to the key-value store and their answers, written down for `raft check`.
+"""Recording of a client's key-value operations as a history for `raft check`.
 
-One operation a line, as docs/reference/histories.md has it. A line is one write to the file, so
-that a process that dies leaves whole lines. A command is written before it is sent, with
-its outcome unknown, and again with the same `id` once there is an outcome. So the history also has
-the commands that were under way when the process died.
+Each line holds one operation, in the format of docs/reference/histories.md. A line is written with
+a single call, so a process that dies leaves only complete lines. A command is recorded before it is
+sent, with an unknown outcome, and again with the same `id` once it has an outcome. The history
+therefore includes the commands that were in flight when the process died.
 """
 
 from __future__ import annotations
@@ -26,18 +26,18 @@ from raft.interfaces import Indexed
 Answer = TypeVar("Answer")
 
 Target = str | os.PathLike[str] | IO[str]
-"""A path, whose file is appended to; or a text file, which stays its owner's."""
+"""A path to append to, or an open text file, which the caller remains responsible for closing."""
 
 CURRENT = frozenset({"", "linearizable", "lease"})
-"""The consistencies whose promises `raft check` can judge; other reads are not recorded."""
+"""The consistency levels that `raft check` can verify. Other reads are not recorded."""
 
 
 class Recording:
     """Writes the history of one client.
 
-    A command or query that is not for the key-value store is left out. The
-    clients of one machine may write into one file, each with a recording of its own; clocks of
-    several machines cannot be compared.
+    Commands and queries that are not for the key-value store are left out. Clients on one host may
+    share a file, each with its own `Recording`. Clients on different hosts may not, because their
+    clocks cannot be compared.
     """
 
     log = Logger()
@@ -51,9 +51,10 @@ class Recording:
         """Open the file.
 
         Args:
-            target: the file.
-            name: of the client, in the history; a random one if it is empty.
-            clock_ns: nanoseconds, of the same clock for all clients of a history.
+            target: the path or open file to write to.
+            name: the client's name in the history. The default is a random name.
+            clock_ns: returns the time in nanoseconds. All clients of a history must use the same
+                clock.
 
         Raises:
             OSError: the file cannot be opened.
@@ -62,13 +63,14 @@ class Recording:
         self._clock_ns = clock_ns
         self._is_own = isinstance(target, str | os.PathLike)
         self._file: IO[str] | None = (
-            # Line by line, each in one write; "a" lets several processes share the file.
+            # Line buffering writes each line in one call, and "a" lets processes share the file.
             open(target, "a", encoding="utf-8", buffering=1)  # noqa: SIM115
             if isinstance(target, str | os.PathLike)
             else target
         )
         self._count = 0
-        # A client of a history does one thing at a time; simultaneous requests count as several.
+        # In a history, each client does one operation at a time, so concurrent requests are
+        # recorded under different client names.
         self._free: list[int] = []
         self._queues = 0
 
@@ -140,15 +142,15 @@ class Recording:
             self._file.flush()
         except (OSError, ValueError):
             self.log.failure(
-                "The history of {client} ends here, and must not be judged: what this client "
-                "does from now on is missing in it",
+                "Cannot write the history of client {client}. Its later operations are not "
+                "recorded, so do not check this history",
                 client=self._name,
             )
             self._file = None
 
 
 def _outcome(result: object) -> tuple[bool | None, object]:
-    """Return (ok, output): see `raft.errors` for what is definite."""
+    """Return (ok, output), where ok is None if the outcome is unknown; see `raft.errors`."""
     if isinstance(result, Failure):
         error = result.value
         definite = isinstance(error, NotApplied | Refused) or (
@@ -159,7 +161,7 @@ def _outcome(result: object) -> tuple[bool | None, object]:
 
 
 def _json(value: object) -> object:
-    """Return a plain value in a form that JSON has; equal values have equal ones."""
+    """Convert a plain value to JSON types, such that equal values stay equal."""
     if isinstance(value, bytes | bytearray | memoryview):
         return {"$bytes": bytes(value).hex()}
     if isinstance(value, list | tuple):

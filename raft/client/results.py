@@ -1,4 +1,4 @@
-"""The application's codec on the client's side: commands go out, typed results come back."""
+"""The client side of the application's codec, which encodes commands and decodes typed results."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ T = TypeVar("T")
 
 
 class ClientCodec:
-    """Encodes requests, and gives plain results the codec's result type.
+    """Encodes requests, and converts plain results to the codec's result type.
 
     Attributes:
         encode: returns the bytes of a command or query.
-        is_typed: whether results need `read` or `written`.
+        is_typed: whether results must be converted with `read` or `written`.
     """
 
     def __init__(self, codec: Codec) -> None:
-        # Without a codec of its own a client sets no limit: each node tells its own.
+        # Without a custom codec, the client leaves the size limit to the nodes.
         self.encode = (ANY_SIZE if codec is PLAIN else codec).encode
         self.is_typed = codec.has_result_type
         self._decode = codec.decode_result
 
     def read(self, result: T) -> T:
-        """Return a plain or `Indexed` result with its type; raise `BadCommand` if it has none."""
+        """Convert a plain or `Indexed` result; raise `BadCommand` if it does not fit the type."""
         if not self.is_typed:
             return result
         typed: Any
@@ -37,7 +37,7 @@ class ClientCodec:
         return cast("T", typed)
 
     def written(self, result: T) -> T:
-        """Do as `read` does. The command was applied, so a failure is `ResultDropped`."""
+        """Convert a write's result. The command was applied, so a failure is `ResultDropped`."""
         try:
             return self.read(result)
         except Exception as error:

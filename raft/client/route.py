@@ -1,4 +1,4 @@
-"""The next node to try, and the pause before it: endpoints in turn, hints first."""
+"""The order in which a client tries nodes, the backoff between rounds, and cluster pinning."""
 
 from __future__ import annotations
 
@@ -9,47 +9,48 @@ from typing import Final
 from raft.errors import BadConfiguration, NotFound, PeerRefused
 
 HOPS: Final = 8
-"""The most hints that are followed in one round; then the next endpoint is asked."""
+"""The maximum number of redirects that are followed in one round."""
 
 LEARNED: Final = 16
-"""The most addresses that are remembered beside the client's list."""
+"""The maximum number of addresses from redirects that are remembered."""
 
 
 class RetryPauses:
-    """Pauses with full jitter: drawn from [0, base * 2**n), at most from [0, cap), in seconds."""
+    """Exponential backoff with full jitter: delay n is drawn from [0, min(cap, base * 2**n))."""
 
     def __init__(
         self, rng: random.Random, base_seconds: float = 0.0125, cap_seconds: float = 0.25
     ) -> None:
-        """Start with the shortest pause, which is about as long as a handover."""
+        """Start with the shortest delay, which is about the duration of a leadership transfer."""
         self._rng = rng
         self._base_seconds = base_seconds
         self._cap_seconds = cap_seconds
         self._count = 0
 
     def next(self) -> float:
-        """Return the next pause, in seconds."""
+        """Return the next delay, in seconds."""
         longest = min(self._cap_seconds, self._base_seconds * 2.0**self._count)
         self._count = min(self._count + 1, 30)
         return self._rng.uniform(0.0, longest)
 
     def reset(self) -> None:
-        """Begin with the shortest pause again."""
+        """Start again from the shortest delay."""
         self._count = 0
 
 
 class Route:
-    """The way to the leader, in rounds: each address is tried at most once in a round.
+    """The order of addresses in the search for the leader. Each is tried at most once per round.
 
-    Hints are followed before the endpoints, and an address that was only ever a hint is tried
-    after them. A hint that leads back to an address of this round is stale, and ignored:
-    two nodes that each take the other for the leader cost two questions, not a loop.
+    A *hint*, the address in a redirect, is tried next. Then come the endpoints, and then the
+    addresses that are known only from earlier hints. A hint to an address that this round has
+    already tried is stale and is ignored, so two nodes that each take the other for the leader cost
+    two requests instead of causing a loop.
     """
 
     def __init__(
         self, endpoints: Iterable[str], canonical: Callable[[str], str], members: Sequence[str] = ()
     ) -> None:
-        """Know `endpoints`, to be tried in their order, and last `members`, which may change."""
+        """Try `endpoints` in order, and `members` last. The caller may change `members` later."""
         self._members = members
         self._endpoints = list(dict.fromkeys(endpoints))
         self._learned: dict[str, str] = {}
@@ -67,7 +68,7 @@ class Route:
         return None
 
     def new_round(self) -> None:
-        """Begin again: every address may be tried again."""
+        """Start a new round, in which every address may be tried again."""
         self._visited.clear()
         self._hops = 0
 
@@ -76,7 +77,7 @@ class Route:
         self._visited.add(self._canonical(address))
 
     def hint(self, address: str) -> None:
-        """Try `address` next, unless this round has tried it; drop a text that is no address."""
+        """Try `address` next, unless it is invalid or this round has already tried it."""
         try:
             key = self._canonical(address)
         except BadConfiguration:
@@ -91,7 +92,7 @@ class Route:
             del self._learned[next(iter(self._learned))]
 
     def prefer(self, address: str) -> None:
-        """Ask `address` first in later rounds: it has worked."""
+        """Move the endpoint `address`, which has worked, to the front for later rounds."""
         if address in self._endpoints:
             self._endpoints.remove(address)
             self._endpoints.insert(0, address)
@@ -105,30 +106,30 @@ class Route:
 
 
 class FoundCluster:
-    """The cluster that a client found first, and stays with."""
+    """The id of the cluster that a client found first, against which it checks other nodes."""
 
     def __init__(self) -> None:
-        """Know none yet."""
+        """Start without a cluster."""
         self._found = ""
-        # Whether the cluster was recovered, and when, if it says so.
-        self._session_keeper = False, 0
+        # Whether the cluster was recovered, and the time of the recovery if the node reported it.
+        self._generation = False, 0
 
     def meet(self, theirs: str, recovered_at: int) -> bool:
-        """Take a node's cluster id; return whether the client moves on to a recovered cluster.
+        """Check a node's cluster id; return whether the client switches to a recovered cluster.
 
         Raises:
-            PeerRefused: the node belongs to another cluster, or was left behind.
+            PeerRefused: the node belongs to another cluster, or missed a recovery of this one.
         """
         # A node that belongs to no cluster yet has no id.
         if not theirs or theirs == self._found:
             return False
-        life = "+" in theirs, recovered_at
-        if reason := self._rejection_reason(theirs, life):
+        generation = "+" in theirs, recovered_at
+        if reason := self._rejection_reason(theirs, generation):
             raise PeerRefused(reason)
-        before, self._found, self._session_keeper = self._found, theirs, life
+        before, self._found, self._generation = self._found, theirs, generation
         return bool(before)
 
-    def _rejection_reason(self, theirs: str, life: tuple[bool, int]) -> str:
+    def _rejection_reason(self, theirs: str, generation: tuple[bool, int]) -> str:
         found = self._found
         if not found:
             return ""
@@ -137,7 +138,7 @@ class FoundCluster:
                 f"the node belongs to cluster {theirs}, and this client found {found} before; make "
                 "a new client for another cluster"
             )
-        if life < self._session_keeper:
+        if generation < self._generation:
             return (
                 f"the node was left behind in {theirs}, when the cluster was recovered as {found}"
             )
@@ -148,7 +149,7 @@ def client_address(server: str, status: dict[str, object]) -> str:
     """Return the client address of the member `server` in a node's status.
 
     Raises:
-        NotFound: there is no such member, or none with an address.
+        NotFound: there is no such member, or it has no client address.
     """
     members = status.get("members")
     known = [each for each in members if isinstance(each, dict)] if members else []  # type: ignore[attr-defined]

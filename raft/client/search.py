@@ -29,35 +29,38 @@ from raft.transport.endpoints import parse_dial
 
 Answer = TypeVar("Answer")
 Step = Callable[[L, float], Awaitable[Answer]]
-"""Asks one node, within a number of seconds."""
+"""A function that sends one request to one node, with a timeout in seconds."""
 
 OF_ITSELF: Final = (Overloaded, StorageFull, ConfigurationInProgress, ConfigurationAbandoned)
-"""Errors of the leader's own: asking it again later is right, asking others is not."""
+"""Errors caused by the leader's own condition, so the same node is retried after a delay."""
 
 MOST_MEMBERS: Final = 32
-"""The most addresses of members that a client remembers."""
+"""The maximum number of member addresses that a client remembers."""
 
 PROBE_SECONDS: Final = 0.25
-"""The silence after which a node that owes a response is probed. After twice that, others are."""
+"""The silence after which a node with an unanswered request is probed.
+
+After twice this time, the other nodes are asked who the leader is.
+"""
 
 LAST_ATTEMPT_SECONDS: Final = 0.05
 SUSPECT_SECONDS: Final = 2.0
-"""The silence after which a follower is left, and the connection to a leader is doubted."""
+"""The silence after which a follower is abandoned, and a leader's connection is tested."""
 
 _UNREACHABLE: Final = (NotApplied, PeerRefused, BadConfiguration)
 _UNANSWERED: Final = (NotApplied, NodeFailed, OutcomeUnknown, Timeout)
 
 
 class NodeSearch(Generic[L]):
-    """Finds a node that can answer.
+    """Finds a node that can answer a request.
 
     Attributes:
-        addresses: those that the application gave.
-        members: those that the nodes have named. The list is changed in place.
-        route: the state of the search for the leader, which goes on from call to call.
+        addresses: the addresses that the application gave.
+        members: the member addresses that nodes have reported. The list is changed in place.
+        route: the state of the search for the leader, which persists between calls.
         pauses: the backoff of that search.
-        trouble: why its last step failed.
-        reach_leader: connects for it.
+        last_error: the reason why the last step of that search failed.
+        reach_leader: the function with which that search connects to a node.
     """
 
     def __init__(
@@ -80,20 +83,21 @@ class NodeSearch(Generic[L]):
         self._failing_since: dict[str, float] = {}
 
     def share_members(self, other: NodeSearch[L]) -> None:
-        """Know what `other` learns of the members, and the other way round."""
+        """Share one list of discovered members with `other`."""
         self.members = other.members
         self.route = self._route(self.addresses)
 
     async def leader(self, remaining: Remaining) -> L:
-        """Return a link to the leader; raise `Timeout` when nothing remains."""
+        """Return a link to the leader; raise `Timeout` when no time remains."""
 
-        def goes_on(error: RaftError) -> bool:
-            # Another node may accept what one refuses for good: only time ends this search.
+        def may_retry(error: RaftError) -> bool:
+            # Another node may accept what one refuses permanently, so only a timeout ends this
+            # search.
             self.last_error = error
             return True
 
         link = await self._walk(
-            self.leading, remaining, self.route, self.pauses, goes_on, self.reach_leader
+            self.leading, remaining, self.route, self.pauses, may_retry, self.reach_leader
         )
         self.last_error = None
         self.route.new_round()
@@ -103,30 +107,30 @@ class NodeSearch(Generic[L]):
     def ask(
         self, step: Step[L, Answer], remaining: Remaining, anywhere: bool = False
     ) -> Awaitable[Answer]:
-        """Ask the leader if it is known, then others, until `step` gives an answer.
+        """Run a read-only `step` on the leader if known, then on other nodes, until one answers.
 
         With `anywhere`, the first node is drawn at random from the application's addresses.
 
         Raises:
-            Timeout: nothing remains; its cause is the last error.
-            Refused: a node refused it for good.
+            Timeout: no time remains. Its cause is the last error.
+            Refused: a node refused the request permanently.
         """
         route = self._random_route() if anywhere else self._fresh_route()
         return self._walk(step, remaining, route, RetryPauses(self._rng), _is_unanswered)
 
     def order(self, step: Step[L, Answer], remaining: Remaining) -> Awaitable[Answer]:
-        """Ask as `ask` does for something that changes the cluster: at most once.
+        """Like `ask`, for a `step` that changes the cluster and so must run at most once.
 
-        Another node is asked only after one that has definitely done nothing.
+        Another node is tried only if the previous one has definitely not carried out the request.
 
         Raises:
-            RaftError: as `ask`, and errors that leave the outcome open.
+            RaftError: the errors of `ask`, and those that leave the outcome unknown.
         """
         pauses = RetryPauses(self._rng)
         return self._walk(step, remaining, self._fresh_route(), pauses, _is_for_another)
 
     async def anywhere(self, remaining: Remaining) -> L:
-        """Return a link to a node that knows a leader, drawn at random."""
+        """Return a link to a randomly chosen node that knows a leader."""
 
         async def step(link: L, seconds: float) -> L:
             await self.leader_of(link, seconds)
@@ -137,14 +141,15 @@ class NodeSearch(Generic[L]):
     def small(
         self, link: Link, name: str, seconds: float, **arguments: Any
     ) -> Awaitable[dict[str, Any]]:
-        """Send a request that every node answers at once."""
+        """Send a request that any node answers immediately, with the short connect timeout."""
         return link.request(name, min(seconds, self.connect_seconds), **arguments)
 
     async def leader_of(self, link: Link, seconds: float) -> tuple[str, str]:
-        """Return the id and the address of the leader that a node knows, and learn the members.
+        """Ask a node for the leader's id and address, and update the member list from its answer.
 
         Raises:
-            ElectionInProgress, NotLeader: it knows none; the latter if it was removed.
+            ElectionInProgress, NotLeader: the node knows no leader. `NotLeader` means that it was
+                removed from the cluster.
         """
         return self._leader_in(await self.small(link, "Leader", seconds), link)
 
@@ -153,7 +158,8 @@ class NodeSearch(Generic[L]):
         self._failing_since.pop(link.address, None)
         if answer.get("members") and (leader or not self.members):
             self._learn(answer["members"])
-        # If the leader's address is unknown, this node may pass requests on.
+        # Also treat the node as the leader if it may forward requests to a leader whose address is
+        # unknown or unreachable.
         link.leads = bool(leader) and (
             not address
             or leader == link.server
@@ -165,7 +171,7 @@ class NodeSearch(Generic[L]):
         return leader, address
 
     def _is_out_of_reach(self, address: str) -> bool:
-        """Tell whether dials to a leader have failed for longer than a failover takes."""
+        """Return whether dials to `address` have been failing for longer than a failover takes."""
         failed = (at for each, at in self._failing_since.items() if is_same(each, address))
         return any(self.links.seconds() - at >= PROBE_SECONDS for at in failed)
 
@@ -177,7 +183,7 @@ class NodeSearch(Generic[L]):
         return link
 
     def others(self, link: Link) -> list[str]:
-        """Return the known addresses of all nodes but that of `link`."""
+        """Return the known addresses of all nodes except the one behind `link`."""
         known = {canonical(each): each for each in [*self.members, *self.addresses]}
         known.pop(canonical(link.address), None)
         return list(known.values())
@@ -185,11 +191,11 @@ class NodeSearch(Generic[L]):
     async def replaces(
         self, address: str, silent: Link, silent_seconds: float, seconds: float
     ) -> bool:
-        """Ask the node at `address`; tell whether its response is a reason to leave `silent`.
+        """Ask the node at `address` who leads; return whether to abandon the `silent` link.
 
-        A node that is busy with a slow call is as silent as a dead one. Sending its requests again
-        would multiply its work, so a leader is left only when another one is known, and a
-        follower is not left while it is known to be in a query.
+        A node that is busy with a slow call is as silent as a dead one, and retrying its requests
+        would multiply its work. So a leader is abandoned only when another leader is known, and a
+        follower is not abandoned while it is known to be running a query.
         """
         try:
             link = await self.links.reach(address, min(seconds, self.connect_seconds))
@@ -220,10 +226,10 @@ class NodeSearch(Generic[L]):
         remaining: Remaining,
         route: Route,
         pauses: RetryPauses,
-        goes_on: Callable[[RaftError], bool],
+        may_retry: Callable[[RaftError], bool],
         reach: Callable[[str, float], Awaitable[L]] | None = None,
     ) -> Answer:
-        """Take `step` at node after node, while its errors let it go on."""
+        """Run `step` on one node after another, until it succeeds or fails with a final error."""
         last: RaftError | None = None
         has_reason = False
         unreachable: dict[str, RaftError] = {}
@@ -232,7 +238,7 @@ class NodeSearch(Generic[L]):
             address = route.next()
             pause = 0.0 if address else pauses.next()
             seconds = remaining()
-            # A request with no time for its answer would replace the cause by an unknown outcome.
+            # The timeout of an attempt with no time to finish would hide the real cause.
             if seconds <= pause + (LAST_ATTEMPT_SECONDS if unreachable and last else 0.0):
                 raise Timeout.because(last)
             if address is None:
@@ -243,7 +249,7 @@ class NodeSearch(Generic[L]):
             try:
                 link = await reach(address, min(seconds, self.connect_seconds))
             except _UNREACHABLE as error:
-                # A node that is down explains less than the first error of this round.
+                # Keep this round's first error, which explains more than a node that is down.
                 if not has_reason or not isinstance(error, NotAppended):
                     self.last_error = last = error
                 has_reason, unreachable[address] = True, self._dial_failed(address, error)
@@ -252,7 +258,7 @@ class NodeSearch(Generic[L]):
             try:
                 return await step(link, max(remaining(), 0.001))
             except RaftError as error:
-                if not goes_on(error):
+                if not may_retry(error):
                     raise
                 last, has_reason = error, True
                 if isinstance(error, NotApplied | NodeFailed) and not isinstance(error, OF_ITSELF):
@@ -262,7 +268,7 @@ class NodeSearch(Generic[L]):
                     route.hint(error.address)
                     for each, failure in unreachable.items():
                         if is_same(each, error.address):
-                            # That another node leads explains less than why it cannot be reached.
+                            # Why the leader is unreachable explains more than the redirect.
                             self.last_error = last = failure
                             has_reason = True
 
@@ -285,12 +291,12 @@ class NodeSearch(Generic[L]):
 
 
 def canonical(address: str) -> str:
-    """Return the one form of `address`; raise `BadConfiguration` if it is none."""
+    """Return the canonical form of `address`; raise `BadConfiguration` if it is invalid."""
     return parse_dial(address).text
 
 
 def is_same(address: str, other: str) -> bool:
-    """Tell whether two strings are the same address; one that is no address equals no other."""
+    """Return whether two strings denote the same address. An invalid address matches nothing."""
     try:
         return canonical(address) == canonical(other)
     except BadConfiguration:
@@ -298,27 +304,27 @@ def is_same(address: str, other: str) -> bool:
 
 
 def as_mapping(packed: bytes) -> dict[str, object]:
-    """Return the map in a node's answer.
+    """Decode the mapping in a node's response.
 
     Raises:
-        NotAppended: it is none; another node may be better.
+        NotAppended: the response is malformed, so the caller should try another node.
     """
     try:
         value = unpack_plain(packed)
     except BadValue as error:
-        raise NotAppended(f"the answer makes no sense: {error}") from error
+        raise NotAppended(f"the response is malformed: {error}") from error
     if not isinstance(value, dict):
-        raise NotAppended("the answer makes no sense: it is no map")
+        raise NotAppended("the response is malformed: it is not a map")
     return value
 
 
 def _listed(packed: bytes | None) -> list[Any]:
-    """Return the items of a list of members in a response; none if it is missing or malformed."""
+    """Decode a list of members in a response; return [] if it is missing or malformed."""
     try:
-        told = unpack_plain(packed) if packed else None
+        items = unpack_plain(packed) if packed else None
     except BadValue:
         return []
-    return told[:MOST_MEMBERS] if isinstance(told, list) else []
+    return items[:MOST_MEMBERS] if isinstance(items, list) else []
 
 
 def _is_unanswered(error: RaftError) -> bool:

@@ -1,4 +1,4 @@
-"""The life of a client's session: opened when it is needed, kept while idle, closed at the end."""
+"""The lifecycle of a client's session: opened on demand, kept alive while idle, then closed."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ from raft.transport.client.retry_rules import Meaning, meaning
 NONCE_BYTES: Final = 8
 
 KEEP_PARTS: Final = 3
-"""The number of keep-alives within the timeout of an unused session."""
+"""The number of keep-alives that an idle session sends within its timeout."""
 
 KEEP_SECONDS: Final = 10.0
-"""The longest time of one attempt to keep a session."""
+"""The maximum timeout of one keep-alive attempt."""
 
 CLOSE_SECONDS: Final = 1.0
-"""The longest time that closing waits for the cluster to end the session."""
+"""The maximum time that closing waits for the cluster to end the session."""
 
 
 class SessionKeeper:
-    """Opens sessions for a queue of writes, keeps them while it is idle, closes the last one."""
+    """Opens sessions for a write queue, keeps them alive while it is idle, and closes the last."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class SessionKeeper:
         limit_bytes: int,
         run: Callable[[Coroutine[Deferred[Any], Any, None]], Deferred[None]],
     ) -> None:
-        """Make the queue; one attempt to open a session may take `timeout_seconds`.
+        """Create the write queue. One attempt to open a session may take `timeout_seconds`.
 
         `run` runs a coroutine until the client is closed. `last_error` is why the last attempt to
         open a session failed.
@@ -67,7 +67,7 @@ class SessionKeeper:
 
     @property
     def saved(self) -> SavedSession | None:
-        """The session to save at this moment; None if the next number is not certain."""
+        """The session state to save now, or None if the next sequence number is not certain."""
         queue = self.queue
         if queue.client_session is None or queue.client_session.ended or queue.has_unnumbered:
             return None
@@ -78,7 +78,7 @@ class SessionKeeper:
         )
 
     def resume(self, saved: SavedSession) -> None:
-        """Go on with a session from before the application's restart."""
+        """Resume a session that the application saved before its restart."""
         opened = OpenedSession(saved.id, saved.timeout_seconds, saved.results, 0)
         self._begin(ClientSession(Numbering(opened, saved.next_sequence), True, True))
 
@@ -88,8 +88,8 @@ class SessionKeeper:
         """Open a session unless there is one; return the session to save.
 
         Raises:
-            Timeout: there was none in time.
-            Overloaded: the next number is not certain.
+            Timeout: no session was opened in time.
+            Overloaded: the next sequence number is not certain.
         """
         client_session = self.queue.client_session
         if client_session is None or client_session.ended:
@@ -98,7 +98,7 @@ class SessionKeeper:
             await self._opened_within(remaining())
         saved = self.saved
         if saved is None:
-            raise Overloaded("commands wait that have no number yet")
+            raise Overloaded("cannot save the session while queued writes have no sequence number")
         return saved
 
     def _opened_within(self, seconds: float) -> Deferred[None]:
@@ -112,23 +112,26 @@ class SessionKeeper:
 
         return waiting.addTimeout(max(seconds, 0.001), self._reactor, too_late)  # type: ignore[arg-type]
 
-    def _tell(self, result: Failure | None) -> None:
+    def _notify_waiters(self, result: Failure | None) -> None:
         waiting, self._waiting = self._waiting, []
         for each in waiting:
             each.callback(result)
 
     def _ask(self, link: NodeLink) -> None:
-        """Ask for a session over `link`, unless one is asked for there: another node may hang."""
+        """Request a session over `link`, unless such a request is already in flight on it.
+
+        A request on another link does not count, because that node may be hung.
+        """
         if link not in self._asked:
             self._await(link, self._send_request(link.connection))
 
     def ask_early(self, connection: ClientConnection) -> None:
-        """Ask for a session behind the greeting, if one is needed; `take_early` follows."""
+        """Pipeline a session request with the handshake, if one is needed; see `take_early`."""
         if self.queue.client_session is None and self.queue.wanted and not self._asked:
             connection.early[commands.OpenSession] = self._send_request(connection)
 
     def take_early(self, link: NodeLink) -> None:
-        """Use the answer to `ask_early`: the node has shown that it is of the right cluster."""
+        """Adopt the request of `ask_early`, now that the handshake has shown the right cluster."""
         asked = link.connection.early.pop(commands.OpenSession, None)
         if asked is not None and self.queue.client_session is None:
             self._await(link, asked)
@@ -156,7 +159,7 @@ class SessionKeeper:
         self.queue.begin(client_session)
         self._kept_at = self._seconds()
         self._arm()
-        self._tell(None)
+        self._notify_waiters(None)
 
     def _failed(self, failure: Failure, link: NodeLink) -> None:
         self._asked.discard(link)
@@ -166,11 +169,11 @@ class SessionKeeper:
             return
         if isinstance(error, RaftError) and meaning(error) is not Meaning.FINAL:
             self.last_error = error
-            # The session may be open all the same; unused, it expires.
+            # The session may have been opened anyway. If so, it will expire unused.
             self._hooks.refused(error, link)
         else:
             self.queue.refuse_all(error)
-            self._tell(Failure(error))
+            self._notify_waiters(Failure(error))
 
     # -- Keeping -------------------------------------------------------------------------------
 
@@ -191,7 +194,7 @@ class SessionKeeper:
         self._timer = None
         client_session = self.queue.client_session
         if client_session is None or client_session.ended:
-            # Opening the next session arms it.
+            # The timer is started again when the next session is opened.
             return
         if self._idle_seconds() < client_session.numbering.opened.timeout_seconds / KEEP_PARTS:
             self._arm()
@@ -213,23 +216,23 @@ class SessionKeeper:
         try:
             is_there = await self._search.ask(ask, lambda: deadline - self._seconds())
         except (RaftError, CancelledError, ValueError, IndexError):
-            # There is time for more attempts before the session ends.
+            # There is time for more attempts before the session expires.
             return
         if is_there:
             self._kept_at = self._seconds()
         elif self.queue.client_session is client_session and not (
             client_session.in_doubt and self.queue.is_idle
         ):
-            # Commands from before a restart may still have to be repeated. Until then the session
-            # is not given up: in a new one they would be carried out again.
+            # A resumed session is not ended while commands from before the restart may still be
+            # repeated, because a new session would apply them a second time.
             self.queue.end_session()
 
     # -- Closing -------------------------------------------------------------------------------
 
     def close(self, link: NodeLink | None, keep: bool) -> Deferred[None]:
-        """End the session over `link`, unless it is to be kept; at once, if that is possible.
+        """Close the session over `link`, unless `keep` is true or the link is not usable.
 
-        Never fails; a session that is not ended expires.
+        This never fails, because a session that is not closed expires by itself.
         """
         if self._timer is not None:
             self._timer.cancel()

@@ -1,6 +1,7 @@
-"""Queries that wait at a node: all of them stay with one node until that fails them.
+"""The client side of waiting queries, which all use one node until that node fails.
 
-They do not count as questions of their connection: its silence means nothing while they wait.
+Waiting queries do not count as unanswered requests of their connection, because silence is normal
+while they wait.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ from raft.errors import NodeFailed, NotApplied, Overloaded, RaftError, Refused, 
 from raft.interfaces import ReadTerms
 
 PAUSE_SECONDS: Final = 0.1
-"""The shortest time from one search for a node to the next."""
+"""The minimum interval between two searches for a node."""
 
 POLL_SECONDS: Final = 1.0
-"""How long a query waits in the client, if its node cannot hold it."""
+"""How long the client delays a query if its node does not support waiting queries."""
 
 FIND_SECONDS: Final = 3.0
 
 WaitingQuery = tuple[bytes, float, int]
-"""An encoded query, its deadline, and the entry that the state must have."""
+"""An encoded query, its deadline, and the index that the state must have applied."""
 
 
 def _only(results: list[Any]) -> Any:
@@ -43,13 +44,13 @@ def _count_down(result: Any, link: NodeLink) -> Any:
 
 @define(eq=False)
 class QueryWaiter:
-    """The node at which queries wait.
+    """Sends waiting queries to one node, and moves them to another node if it fails.
 
     Attributes:
-        find: looks for a node, and holds the link to it.
-        run: runs a coroutine that ends with the client.
-        closed: returns the error of a client that is closed.
-        watch: starts the probes that find a node that hangs.
+        find: searches for a node, and keeps the link to it open.
+        run: runs a coroutine that is cancelled when the client is closed.
+        closed: returns the error for new calls if the client is closed, and otherwise None.
+        watch: starts the probes that detect a hung node.
     """
 
     reactor: Any
@@ -63,7 +64,7 @@ class QueryWaiter:
     _seekers: list[Deferred[NodeLink]] = Factory(list)
 
     def wait(self, request: WaitingQuery) -> Deferred[Any]:
-        """Fire with the answer. Thousands may wait, so none has a coroutine of its own."""
+        """Fire with the answer. This avoids a coroutine per query, since thousands may wait."""
         link = self._link
         if (closed := self.closed()) is not None:
             return fail(closed)
@@ -96,7 +97,7 @@ class QueryWaiter:
         return _only(await link.connection.read_batch([query], timeout_ms, terms))
 
     def prefer(self, link: NodeLink | None) -> None:
-        """Let further queries wait at `link`, if it is usable."""
+        """Send further queries over `link`, if it is usable."""
         if link is not None and link is not self._link and link.usable:
             if self._link is not None:
                 self._leave(self._link)
@@ -109,7 +110,7 @@ class QueryWaiter:
             self.links.held.discard(link)
 
     def _next_link(self) -> Deferred[NodeLink]:
-        """Join the one search that serves all queries."""
+        """Fire with a link to a node. All queries share a single search."""
         seeker: Deferred[NodeLink] = Deferred()
         self._seekers.append(seeker)
         if len(self._seekers) == 1:

@@ -1,42 +1,42 @@
-"""The protocol, sans I/O: what goes in, what comes out, and in which order.
+"""The Raft protocol as a deterministic state machine without I/O.
 
-Nothing in this package reads a clock, draws a number of its own, touches a file or a
-socket, logs or starts a thread. `server.Server` is one Raft server. It has one door:
+Nothing in this package reads a clock, creates its own random numbers, touches a file or a socket,
+logs, or starts a thread. `server.Server` is one Raft server. It has one entry point:
 
     outputs = server.step(events, now)
 
-The node around it gathers what happened in one reactor turn (`events`), passes the
-monotonic time, and carries out the `Outputs`, field by field, in their order. The same
-state, events and time always give equal Outputs.
+The node that hosts it collects the `events` of one reactor turn, passes them in with the monotonic
+time, and carries out the fields of the returned `Outputs` in order. The same state, events and time
+always give equal outputs.
 
-**What goes in** is a closed union, `events.Event`: messages of peers, saves that are
-done, proposals, reads, and a few requests. **What comes out** is one frozen value,
-`outputs.Outputs`; its docstring says what each field asks of the node.
+**The input** is a closed union, `events.Event`: messages from peers, completed saves, proposals,
+reads, and a few administrative requests. **The output** is one immutable value, `outputs.Outputs`,
+whose docstring says what the node must do with each field.
 
-**Saves go by ticket.** Everything that must be durable leaves in `Outputs.save` under
-the next number of one growing sequence. `Saved(n)` says that all up to n is on disk. A
-message whose `after` is n leaves only then: a vote, an acknowledgement, and any message
-that shows a term. A ticket, unlike an index, cannot be mistaken for the earlier copy of
-an entry that was truncated and written again.
+**Saves are identified by tickets.** Everything that must become durable is returned in
+`Outputs.save` with a *ticket*, the next number of one increasing sequence. The event `Saved(n)`
+reports that all saves up to ticket n are on disk. A message whose `after` is n is sent only then;
+this applies to votes, acknowledgements, and any message that reveals a new term. Unlike a log
+index, a ticket cannot confuse an entry with an earlier one that was truncated and overwritten.
 
-**Ranges, not payloads.** The core's log knows terms, sizes and configurations. Payloads
-stay in the node: a proposal comes in as a count, an AppendEntries leaves as a range, and
-what arrives is summed up before it gets here.
+**The core sees ranges of entries, not payloads.** Its log holds terms, sizes and configurations,
+and the payloads stay in the node. A proposal comes in as a count, an AppendEntries goes out as an
+index range, and received entries are summarized before they reach the core.
 
-**Time** comes in as `now` and leaves as `next_deadline`. **Chance** comes in once, as a
-`random.Random`.
+**Time** comes in as `now` and goes out as `next_deadline`. **Randomness** comes from one
+`random.Random` that is passed in at the start.
 
-The rooms follow the chapters of Ongaro's dissertation:
+The modules follow the chapters of Ongaro's dissertation:
 
-- `server`: Figure 2's state, the order in which a message is judged, and the only verbs that
-  change the state.
+- `server`: the state of Figure 2, the dispatch of messages, and the methods that change the state.
 - `elections`: votes, pre-vote, stickiness (3.4, 4.2.3, 9.6).
 - `replication`: AppendEntries from both ends, commitment, check-quorum (3.5, 3.6, 6.2).
-- `reads`: ReadIndex (6.4). `transfer`: leadership transfer (3.10).
+- `reads`: ReadIndex and leader leases (6.4). `transfer`: leadership transfer (3.10).
 - `failover`: replacing a crashed leader without waiting for a timeout.
-- `keepalives`: what a server says while it is busy in its state machine.
-- `ordinary`: a short way for the event that just continues what is going on.
-- `membership`: changes of the configuration (4).
+- `keepalives`: the messages that a server sends while it is busy in its state machine.
+- `ordinary`: the fast path for events in the steady state.
+- `membership`: configuration changes (4). `founding`: elections during the bootstrap.
 - `snapshots`: compaction and InstallSnapshot (5.1). `configuration`: majorities (4.3).
-- `log`, `progress`, `roles`: what is kept; `messages`, `events`, `outputs`: what moves.
+- `log`, `progress`, `roles`: the data structures. `messages`, `events`, `outputs`: the values that
+  go in and out.
 """

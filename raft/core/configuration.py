@@ -1,9 +1,9 @@
-"""The members of the cluster, and what a majority of them is.
+"""The cluster's configuration: its members, and the computation of majorities.
 
-A `Configuration` is a value that travels through the log. It knows voters, learners
-and, while it changes by joint consensus, the outgoing set of voters: then a majority
-of *both* sets is needed for elections, commits and reads [D 4.3]. Every question of
-the form "how far has a majority come" is one function, `agreed`.
+A `Configuration` is a value that is replicated through the log. It lists the voters and learners
+and, during joint consensus, the outgoing voters. Elections, commits and reads then need a majority
+of *both* sets of voters, which are called its *halves* [D 4.3]. One function, `agreed`, computes
+every value that a majority must have reached, such as the commit index.
 """
 
 from __future__ import annotations
@@ -25,10 +25,11 @@ def _names(names: Iterable[str]) -> frozenset[str]:
 
 @frozen
 class Member:
-    """One server as the configuration knows it [RULES M7].
+    """One server in a configuration [RULES M7].
 
-    A server is its `id` and its `incarnation` (the random name of its data directory,
-    empty until first heard). Addresses are endpoint strings and mere data.
+    A server is identified by its `id` together with its `incarnation`, the random id of its data
+    directory, which is empty until the first contact. The addresses are endpoint strings, and are
+    not part of the identity.
     """
 
     id: str
@@ -40,12 +41,12 @@ class Member:
 
 @frozen
 class Configuration:
-    """The members of the cluster, and the goal of a change under way.
+    """The members of the cluster, and the target of a membership change in progress.
 
     `outgoing` names the old voters while the configuration is joint. `target` lists the future
-    members while a change needs more than one step: newcomers catch up as learners first, and
-    a joint configuration ends with it. It is empty if no change is under way. It is in the log,
-    so that any leader finishes what another began [RULES M3].
+    members during a change that needs several steps, because new voters must first catch up as
+    learners or because it needs a joint configuration. Otherwise it is empty. The target is in the
+    log so that any leader can finish a change that another one began [RULES M3].
     """
 
     members: tuple[Member, ...] = field(default=(), converter=_by_id)
@@ -74,12 +75,12 @@ class Configuration:
 
     @property
     def newcomers(self) -> tuple[str, ...]:
-        """The ids of the future voters that do not vote yet: they must catch up first."""
+        """The ids of the future voters that must catch up before they get their vote."""
         wanted = (member.id for member in self.target if member.voter)
         return tuple(server for server in wanted if not self.is_voter(server))
 
     def is_voter(self, server: str) -> bool:
-        """Tell whether `server` votes, in either half."""
+        """Return whether `server` is an incoming or an outgoing voter."""
         return server in self.voters or server in self.outgoing
 
     def member(self, server: str) -> Member | None:
@@ -91,16 +92,16 @@ class Configuration:
         return {member.id: member for member in reversed(self.members)}
 
     def majority(self, granted: Iterable[str]) -> bool:
-        """Tell whether the *set* `granted` holds a majority of each half [RULES E3]."""
+        """Return whether the distinct ids in `granted` are a majority of each half [RULES E3]."""
         names = frozenset(granted)
         return all(len(half & names) > len(half) // 2 for half in self.halves)
 
     def agreed(self, reached: Callable[[str], float]) -> float:
         """Return the greatest value that a majority of each half has `reached`.
 
-        Of match indexes this is the index that may commit, of times the moment since which a
-        quorum has been heard, of sequences the newest confirmed round. Without voters nothing is
-        agreed: minus infinity.
+        For match indexes, this is the highest index that may be committed. For contact times, it is
+        the last time at which a quorum was heard. For sequence numbers, it is the newest confirmed
+        round. Without voters, the result is minus infinity.
         """
         return min([_majority_value(half, reached) for half in self.halves])
 

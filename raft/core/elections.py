@@ -1,32 +1,32 @@
 """Leader election (dissertation chapter 3.4, 4.2.3, 6.2 and 9.6) [RULES E1-E9].
 
-Pre-vote, leader stickiness and check-quorum belong together: alone, none of them gives
-both liveness and stability. A candidate's own vote counts when it is saved, like any other, so a
-single voter is elected by the same path.
+Pre-vote, leader stickiness and check-quorum belong together: none of them alone gives both liveness
+and stability. A candidate's own vote counts only once it is saved, like any other vote, so a single
+voter is elected by the same code.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules, in which T is the minimum election timeout:
 
-E1  Term and vote are durable before any message shows them. A newer term, from any message, is
-    written and clears the vote and the known leader. An entry of a term is never durable before
-    the term is.
-E2  A candidate is up to date if (last term, last index) of its log is not below the voter's,
-    compared as a pair.
-E3  Votes are a set of server ids for each term and phase. Only grants of the current term
-    count; a majority of voters is needed, of both halves while a configuration is joint.
-E4  Every role answers every request. One of an older term is refused, with the server's own
-    term.
-E5  Pre-vote: a server asks whether it would be elected in the next term, and nothing changes on
-    either side. It is granted if the log is up to date and the voter has not heard a leader
-    within T. A refusal carries the voter's own term, which an asker of a lower one adopts.
-E6  Stickiness: a request for a vote is refused, and its term not adopted, while a leader is
-    heard, unless that leader itself handed over. Only a granted vote or the leader resets the
-    timer.
-E7  Check-quorum: a leader without answers of its term from a quorum for T steps down. The first
-    answers have as much more time as its votes took.
-E8  Voters and learners answer requests for votes by the asker's configuration. A server that
-    does not vote does not campaign.
-E9  Election timeouts are drawn again for each attempt, grow after failures up to twice, and
-    return to normal at the first contact.
+E1  Term and vote are durable before any message reveals them. A newer term from any message is
+    saved, and clears the vote and the known leader. An entry is never durable before its term is.
+E2  A candidate is up to date if the pair (last term, last index) of its log is not below the
+    voter's.
+E3  Votes are collected as a set of server ids for each term and phase. Only grants of the current
+    term count. A majority of the voters is needed, and of both the old and the new voters while a
+    configuration is joint.
+E4  A server answers every request, whatever its role. It refuses a request of an older term, and
+    includes its own term in the refusal.
+E5  Pre-vote: a server asks whether it would be elected in the next term, which changes no state on
+    either side. A voter agrees if the asker's log is up to date and the voter has not heard from a
+    leader within T. A refusal carries the voter's own term, which the asker adopts if it is newer.
+E6  Stickiness: while a server hears from a leader, it refuses requests for votes without adopting
+    their term, except in a leadership transfer. Only a granted vote or a message from the leader
+    resets the election timer.
+E7  Check-quorum: a leader steps down if no quorum has answered it in its term for T. For the first
+    answers, T is extended by the duration of its election.
+E8  Both voters and learners answer requests for votes, since the candidate's configuration decides
+    whose votes count. A server that is not a voter does not campaign.
+E9  The election timeout is drawn again for each attempt. It grows after failed elections, up to
+    double, and returns to normal at the first contact with a leader.
 """
 
 from __future__ import annotations
@@ -43,9 +43,11 @@ if TYPE_CHECKING:
 
 
 def reset_timer(server: Server) -> None:
-    """Draw the next election deadline; a server that may not campaign forgets a silent leader then.
+    """Draw the next election deadline.
 
-    Timeouts lengthen by a quarter after each failure in a row, up to twice [RULES E9].
+    A server that may not campaign uses the deadline only to forget a silent leader.
+
+    The timeout grows by a quarter with each consecutive failed election, up to double [RULES E9].
     """
     if not server.may_campaign:
         follows = server.leader_id not in (None, server.id)
@@ -59,10 +61,11 @@ def reset_timer(server: Server) -> None:
 
 
 def heard_leader(server: Server, asker: str) -> bool:
-    """Tell whether this server heard a leader within its minimum election timeout.
+    """Return whether this server has heard from a leader within its minimum election timeout.
 
-    The one predicate behind pre-vote and stickiness [RULES E5, E6]. A leader counts itself as
-    heard while its quorum answers. A known leader that itself asks has restarted: not heard.
+    Both pre-vote and stickiness use this predicate [RULES E5, E6]. A leader counts itself as heard
+    while a quorum answers it. If `asker` is the known leader itself, it must have restarted, and so
+    does not count.
     """
     if not server.options.check_quorum:
         return False
@@ -78,10 +81,10 @@ def _heard_of_late(server: Server) -> bool:
 
 
 def _may_have_promised(server: Server) -> bool:
-    """Tell whether a lease may rest on a leader that this server heard and has forgotten.
+    """Return whether a leader that this server has forgotten may still hold a leader lease.
 
-    The server forgets it in a restart, and when any message brings a newer term. A whole
-    election timeout later no lease can rest on that leader [RULES R9].
+    A server forgets its leader when it restarts, and when any message brings a newer term. One
+    election timeout later, that leader's lease has certainly expired [RULES R9].
     """
     if server.leader_id is None and _heard_of_late(server):
         return True
@@ -89,15 +92,16 @@ def _may_have_promised(server: Server) -> bool:
 
 
 def leave_elections(server: Server, index: int) -> None:
-    """Stand for no election: the committed configuration at `index` has no such member [RULES M6].
+    """Stop campaigning, as the committed configuration at `index` lacks this server [RULES M6].
 
-    It was removed while it was away, and no server sends it anything that would say so. A server
-    that lacks a committed entry wins no election, so no cluster needs this one to stand. A leader
-    that is heard knows better: the server may have come back since. That leader may also have
-    fallen silent because of this very removal, so the word is judged when no leader is heard.
+    The server was removed while it was unreachable, so it never received that entry. A server that
+    lacks a committed entry cannot win an election, so the cluster loses nothing if it stops
+    campaigning. If the server currently hears a leader, it may have been added again since, or that
+    leader may be about to fall silent because of this removal. The report is then kept, and
+    evaluated at the next election timeout.
     """
     if _heard_of_late(server):
-        server.told_excluded_index = max(server.told_excluded_index, index)
+        server.pending_excluded_index = max(server.pending_excluded_index, index)
     elif _is_excluded(server, index):
         server.excluded_index = index
         if not isinstance(server.state, Leader):
@@ -106,7 +110,7 @@ def leave_elections(server: Server, index: int) -> None:
 
 
 def _is_excluded(server: Server, index: int) -> bool:
-    """Tell whether the configuration at `index` is newer than any that has this server."""
+    """Return whether the configuration at `index` is newer than any that has this server."""
     own, log = server.configuration, server.log
     is_newer = index > log.configuration_index or (
         index == log.configuration_index and server.id not in own.ids
@@ -115,13 +119,13 @@ def _is_excluded(server: Server, index: int) -> bool:
 
 
 def time_out(server: Server) -> None:
-    """Campaign: no leader was heard in time. A leader has no such deadline.
+    """Handle an election timeout by campaigning. A leader has no election timeout.
 
-    A server that may not campaign names no leader after that: it would send clients astray.
+    A server that may not campaign only forgets its leader, so as not to misdirect clients.
     """
-    told_index, server.told_excluded_index = server.told_excluded_index, 0
-    if told_index and _is_excluded(server, told_index):
-        server.excluded_index = told_index
+    pending_index, server.pending_excluded_index = server.pending_excluded_index, 0
+    if pending_index and _is_excluded(server, pending_index):
+        server.excluded_index = pending_index
     if not server.may_campaign:
         server.election_deadline = math.inf
         server.become_follower(None)
@@ -149,7 +153,7 @@ def become_pre_candidate(server: Server) -> None:
 def become_candidate(server: Server, leadership_transfer: bool = False) -> None:
     """Increment the term, vote for self, ask for votes (5.2).
 
-    Its own vote counts, and the requests leave, once term and vote are saved.
+    The server's own vote counts, and the requests are sent, once the term and vote are saved.
     """
     server.adopt_term(server.current_term + 1)
     server.vote_for(server.id)
@@ -181,7 +185,7 @@ def answer_pre_vote(server: Server, sender: str, request: PreVote) -> None:
 
 
 def count_pre_vote(server: Server, sender: str, result: PreVoteResult) -> None:
-    """Count a grant of the term asked for; a refusal from a newer term is adopted."""
+    """Count a pre-vote for the proposed term, or adopt the newer term of a refusal."""
     state = server.state
     if not result.vote_granted:
         if result.term > server.current_term:
@@ -195,8 +199,8 @@ def count_pre_vote(server: Server, sender: str, result: PreVoteResult) -> None:
 def answer_vote_request(server: Server, sender: str, request: RequestVote) -> None:
     """Grant or refuse this term's vote (5.2, 5.4.1).
 
-    A server that has heard a leader refuses without adopting the term, unless the leader itself
-    wants the election [RULES E6]. The answer leaves once the vote is saved.
+    A server that has recently heard from a leader refuses without adopting the term, unless that
+    leader asked for the election [RULES E6]. The answer is sent once the vote is saved.
     """
     disruption = heard_leader(server, sender) and not request.leadership_transfer
     if request.term < server.current_term or disruption:
@@ -218,22 +222,22 @@ def answer_vote_request(server: Server, sender: str, request: RequestVote) -> No
 
 
 def count_vote(server: Server, sender: str, result: RequestVoteResult) -> None:
-    """Count a vote of this term and this election: a set of voters, never a number [RULES E3]."""
+    """Count a vote of the current term. Votes are a set, so a duplicate is harmless [RULES E3]."""
     state = server.state
     if isinstance(state, Candidate) and result.term == server.current_term and result.vote_granted:
         state.granted.add(sender)
-        _judge(server, state)
+        _lead_if_elected(server, state)
 
 
 def count_own_vote(server: Server) -> None:
-    """Count the candidate's own vote once it is on its disk."""
+    """Count the candidate's own vote once it is saved."""
     state = server.state
     if isinstance(state, Candidate) and server.saved_ticket >= server.hard_state_ticket:
         state.granted.add(server.id)
-        _judge(server, state)
+        _lead_if_elected(server, state)
 
 
-def _judge(server: Server, candidate: Candidate) -> None:
+def _lead_if_elected(server: Server, candidate: Candidate) -> None:
     if server.id in candidate.granted and server.configuration.majority(candidate.granted):
         server.failed_elections = 0
         replication.become_leader(server, candidate.asked_at)

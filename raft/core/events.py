@@ -1,7 +1,7 @@
-"""All that goes into the core: a closed union. An unknown event is an error.
+"""The events that the core accepts. They form a closed union, and any other event is an error.
 
-The node gathers what happened in one reactor turn and hands it over in order; time
-is an argument of the step, never an event.
+The node collects the events of one reactor turn and passes them in order. The time is an argument
+of the step, never an event.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raft.core.values import value
 
 @value
 class Received:
-    """`message` arrived from the server `sender`, whose identity the transport vouches for."""
+    """`message` arrived from the server `sender`, whose identity the transport has checked."""
 
     sender: str
     message: Message
@@ -23,16 +23,16 @@ class Received:
 
 @value
 class Saved:
-    """Everything up to save `ticket` is on stable storage."""
+    """All saves up to and including `ticket` are on stable storage."""
 
     ticket: int
 
 
 @value
 class Propose:
-    """Append `count` commands of `size_bytes` (their records) in all, if this server leads.
+    """Append `count` commands, whose records total `size_bytes`, if this server is the leader.
 
-    `request` is the node's number for the batch; it comes back in the answer.
+    `request` is the node's number for the batch, and is returned in `Accepted` or `Rejected`.
     """
 
     request: int
@@ -42,10 +42,10 @@ class Propose:
 
 @value
 class Read:
-    """Find the index from which a linearizable read may be answered [RULES R1-R8].
+    """Find the index that must be applied before a linearizable read is answered [RULES R1-R8].
 
-    `request` stands for any number of reads that arrived together. A follower asks its
-    leader. With `lease` a leader that has a valid lease asks no other server [RULES R9].
+    `request` identifies a group of reads that arrived together. A follower asks its leader for the
+    index. With `lease`, a leader that holds a valid lease asks no other server [RULES R9].
     """
 
     request: int
@@ -54,16 +54,16 @@ class Read:
 
 @value
 class CancelReads:
-    """Forget these read requests: their callers have given up."""
+    """Forget these read requests, because their callers no longer wait for them."""
 
     requests: tuple[int, ...]
 
 
 @value
 class TransferLeadership:
-    """Hand the leadership to `target`, or to the most up-to-date voter [RULES M10].
+    """Transfer the leadership to `target`, or to the most up-to-date voter [RULES M10].
 
-    `TransferEnded` carries `request` if the transfer is refused or given up.
+    `TransferEnded` carries `request` if the transfer is refused or abandoned.
     """
 
     target: str | None = None
@@ -72,29 +72,30 @@ class TransferLeadership:
 
 @value
 class Excluded:
-    """A member says: the committed configuration at `index` is without this server [RULES M6]."""
+    """A member reports that the committed configuration at `index` lacks this server [RULES M6]."""
 
     index: int
 
 
 class Standing(Enum):
-    """What others have said of a server that holds no more than founding a cluster writes."""
+    """What peers have reported about a server whose log holds at most the bootstrap entry."""
 
     FREE = "free"
-    """Nothing: it may found its cluster."""
+    """No peer has objected, so the server may bootstrap its cluster."""
     LATE = "late"
-    """Its cluster has committed entries, or it knows no members: it founds none."""
+    """It may not bootstrap: its cluster has committed entries already, or it knows no members."""
     OUTLIVED = "outlived"
-    """Its cluster knows it with another data directory, or has removed it: it has no vote."""
+    """It may not vote: its cluster knows it with another data directory, or has removed it."""
 
 
 @value
 class Founding:
-    """What this server may do as long as its log has no entry of a leader [RULES M8, M9].
+    """Sets what this server may do while its log has no entry from a leader [RULES M8, M9].
 
-    For `wait_seconds` from this step on it waits for other first members to object: it does not
-    stand for election, and votes for no server. `founders` found a cluster by an order. Unlike any
-    other founder, they are elected by servers that know no members. See `raft.core.founding`.
+    For `wait_seconds` from this step on, the server waits for the other initial members to object
+    to the bootstrap, and neither campaigns nor votes. `founders` are the servers that were
+    explicitly asked to bootstrap a cluster. Unlike other bootstrapping servers, they can get the
+    votes of servers that know no members. See `raft.core.founding`.
     """
 
     standing: Standing = Standing.FREE
@@ -111,13 +112,13 @@ class Bootstrap:
 
 @value
 class ChangeConfiguration:
-    """Make `members` the cluster, the whole of it, by as many steps as it takes [RULES M3, M5].
+    """Change the whole member list to `members`, in as many steps as needed [RULES M3, M5].
 
-    `expected_index` is the index of the configuration from which the caller computed it, or
-    None for any [RULES M4]. A member keeps the incarnation that is pinned for it, and may be
-    named with no other. `force` begins the change even if too few of the future voters are
-    heard: they must come back before anything is committed again. If newcomers catch up first,
-    the step after that still waits for them.
+    `expected_index` is the index of the configuration from which the caller computed the list, or
+    None to accept any [RULES M4]. A member keeps its pinned incarnation, and naming another one is
+    refused. `force` begins the change even if too few of the future voters are reachable, in which
+    case nothing is committed until they return. If new voters must catch up first, the step after
+    the catch-up still waits for a reachable majority.
     """
 
     request: int
@@ -128,9 +129,9 @@ class ChangeConfiguration:
 
 @value
 class PinIncarnations:
-    """The (id, incarnation) of servers that were heard: pin those not pinned yet [RULES M7].
+    """Record these (id, incarnation) pairs for members that have no incarnation yet [RULES M7].
 
-    Ignored if this server may not change the configuration: tell it again later.
+    The event is ignored if this server may not change the configuration now, so repeat it later.
     """
 
     incarnations: tuple[tuple[str, str], ...]
@@ -138,9 +139,10 @@ class PinIncarnations:
 
 @value
 class Unfit:
-    """`server`, which is joining, cannot become a voter, for `reason`: give the change up.
+    """Abandon the membership change, because the joining `server` cannot vote, for `reason`.
 
-    Ignored if it does not catch up here: tell it again later.
+    The event is ignored unless this server leads that catch-up and may change the configuration
+    now, so repeat it later.
     """
 
     server: str
@@ -149,7 +151,7 @@ class Unfit:
 
 @value
 class Unreachable:
-    """The last messages to `peer` may be lost: probe it before sending more [RULES L7]."""
+    """Recent messages to `peer` may be lost, so probe it before sending more [RULES L7]."""
 
     peer: str
 
@@ -163,19 +165,19 @@ class PeerDown:
 
 @value
 class Resumed:
-    """A slow call into a state machine has returned; it began at `began_at` [RULES E11]."""
+    """A slow call into the state machine, which began at `began_at`, has returned [RULES E11]."""
 
     began_at: float
     progress_seconds: float = 0.0
-    """The part of the call up to the last progress that the machine has reported."""
+    """The time from the start of the call to the state machine's last report of progress."""
 
 
 @value
 class SnapshotSaved:
-    """This server has saved a snapshot of its own, up to `index`; older log may go.
+    """This server has saved its own snapshot up to `index`, so the log may be compacted.
 
-    `keep` is the number of trailing entries that stay in the log, for followers that are
-    nearly there [RULES N4].
+    `keep` is the number of entries up to `index` that stay in the log, for followers that lag only
+    a little [RULES N4].
     """
 
     index: int
@@ -184,7 +186,7 @@ class SnapshotSaved:
 
 @value
 class SnapshotSent:
-    """The transfer of the snapshot up to `index` to `peer` ended, well or not."""
+    """The transfer of the snapshot at `index` to `peer` has ended, successfully if `ok`."""
 
     peer: str
     index: int

@@ -1,16 +1,18 @@
 """Fast failover: followers replace a crashed leader without waiting for a timeout [RULES E12].
 
-A host whose process has died closes that process's connections and refuses new ones. A follower
-that sees both forgets its leader, and so grants pre-votes. If it is wrong, the others still hear
-the leader and refuse its pre-vote, so nothing changes. Safety never depends on this evidence.
+When a process dies, its host closes its connections and refuses new ones. A follower that observes
+both forgets its leader, and therefore grants pre-votes. If the follower is mistaken, the others
+still hear the leader and refuse its pre-vote, so nothing changes. Safety never depends on this
+evidence.
 
-The voters campaign in the order of their ids, a tenth of a timeout apart, so that they do not split
-the vote. One that refuses a pre-vote because its own log is longer moves up in that order.
+The voters campaign in the order of their ids, a tenth of an election timeout apart, to avoid a
+split vote. A voter that refuses a pre-vote because its own log is longer moves up in that order.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules:
 
-E12  A follower whose leader is known to be down forgets that leader, and asks for pre-votes in its
-    turn. With leader leases it first keeps its promise, for T after it has last heard the leader.
+E12  A follower whose leader is known to be down forgets that leader, and asks for pre-votes when
+    its turn comes. With leader leases, it first waits until T has passed since it last heard from
+    the leader.
 """
 
 from __future__ import annotations
@@ -25,15 +27,15 @@ if TYPE_CHECKING:
     from raft.core.server import Server
 
 FIRST_SHARE: Final = 0.005
-"""The part of an election timeout that the first voter waits, so that the others can notice too."""
+"""The fraction of an election timeout that the first voter waits for others to notice the crash."""
 TURN_SHARE: Final = 0.1
-"""The part of an election timeout between the turns of two voters."""
+"""The fraction of an election timeout between the campaigns of two consecutive voters."""
 
 
 def peer_down(server: Server, peer: str) -> None:
-    """Forget the leader if it is `peer`, and plan this server's turn."""
+    """Forget the leader if it is `peer`, and schedule this server's campaign."""
     options = server.options
-    # Without both options, one mistaken follower could depose a living leader.
+    # Without both options, one mistaken follower could depose a healthy leader.
     if peer == server.leader_id != server.id and options.pre_vote and options.check_quorum:
         server.become_follower(None)
         server.crashed_leader = peer
@@ -41,20 +43,20 @@ def peer_down(server: Server, peer: str) -> None:
 
 
 def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bool) -> None:
-    """Give way to a voter that this server would elect, or else take the turn after it."""
+    """Yield to a candidate that got this server's pre-vote, or campaign next if its log lags."""
     log = server.log
     is_equal = (request.last_log_index, request.last_log_term) == (log.last_index, log.last_term)
     if not granted:
         if not server.would_elect(request.last_log_index, request.last_log_term):
             _plan_turn(server, after=sender)
-    # Of two equal servers that have both asked, only the second gives way.
+    # If two servers with equal logs are both pre-candidates, only the higher id yields.
     elif not (isinstance(server.state, PreCandidate) and is_equal and server.id < sender):
         server.become_follower(None)
         elections.reset_timer(server)
 
 
 def _plan_turn(server: Server, after: str) -> None:
-    """Campaign after the voters whose ids follow `after`, in a circle, and precede this one's."""
+    """Schedule this server's campaign by its rank among the ids, in cyclic order from `after`."""
     if not server.may_campaign:
         return
     voters = server.configuration.ids - {server.crashed_leader, after}

@@ -1,13 +1,15 @@
-"""A server that holds no more than founding a cluster writes [RULES M8, M9].
+"""Election rules for a server whose log holds at most the bootstrap entry [RULES M8, M9].
 
-It may be a first member on its first day. Or it was a first member years ago and lost its data
-directory, while its file still names the first members: then its votes and entries are forgotten,
-and the cluster lives on beside it. No server can see in its own directory which of the two it is;
-the others can tell it (`raft.node.members.bootstrap`). What it may do until then, and after that,
-is decided here and nowhere else.
+Such a server may be an initial member of a new cluster. It may also be an initial member of an old
+cluster that has lost its data directory, while its configuration file still lists the initial
+members. In that case it has forgotten its votes and entries, and the cluster is still running. A
+server cannot tell these cases apart from its own directory; only its peers can
+(`raft.node.members.bootstrap`). This module alone decides what it may do before and after they
+answer.
 
-Founding writes one entry, in term 1, and the first leader's term is 2. So a log whose last entry
-has a greater term than 1 has a *history*: it has heard a leader, and nothing here concerns it.
+Bootstrapping, called *founding* in names, writes one entry in term 1, and the first leader's term
+is at least 2. A log whose last term is above 1 therefore has a *history*: it holds an entry from a
+leader, and these rules do not apply to it.
 """
 
 from __future__ import annotations
@@ -22,30 +24,30 @@ if TYPE_CHECKING:
     from raft.core.server import Server
 
 FOUNDING_TERM: Final = 1
-"""The term of the entry that founding writes; no leader has it."""
+"""The term of the bootstrap entry. No leader ever has this term."""
 
 
 def has_history(server: Server) -> bool:
-    """Tell whether this server's log holds, or held before it was damaged, an entry of a leader."""
+    """Return whether this server's log holds, or held before it was damaged, a leader's entry."""
     return server.log.last_term > FOUNDING_TERM or server.is_repairing
 
 
 def is_barred(server: Server) -> bool:
-    """Tell whether this server stands for no election, because its cluster may live without it."""
+    """Return whether this server must not campaign, because its cluster may exist already."""
     return server.standing is not Standing.FREE and not has_history(server)
 
 
 def waits_until(server: Server) -> float:
-    """Return until when the other first members may object; -infinity if that time is over."""
+    """Return the time until which other initial members may object, or -infinity if none can."""
     return -math.inf if has_history(server) else server.founding_until
 
 
 def may_elect(server: Server, candidate: str, last_log_term: int) -> bool:
-    """Tell whether `candidate`, whose log ends with `last_log_term`, may get this server's vote.
+    """Return whether `candidate`, whose log ends in `last_log_term`, may get this server's vote.
 
-    While first members may still object, it elects no candidate. If its cluster has committed
-    without it, it helps to elect the servers that were there, as any late first member must, but
-    never another one that has nothing.
+    While initial members may still object, the server votes for no candidate. If its cluster has
+    committed entries without it, it votes for servers that have a history, as any late initial
+    member must, but not for another server without one, unless that is among the `founders`.
     """
     if has_history(server):
         return True
@@ -60,12 +62,12 @@ def may_elect(server: Server, candidate: str, last_log_term: int) -> bool:
     )
 
 
-def judge(server: Server, event: Founding) -> None:
-    """Take what the others have said, and leave an election if it must not take part."""
+def update_standing(server: Server, event: Founding) -> None:
+    """Record what the peers have reported, and stop campaigning if this server is barred."""
     server.standing, server.founders = event.standing, event.founders
     server.founding_until = server.now + event.wait_seconds if event.wait_seconds else -math.inf
     if has_history(server):
-        # A leader has a history too: the first entry of its term.
+        # This includes a leader, whose log holds the first entry of its term.
         return
     if is_barred(server):
         server.become_follower(None)

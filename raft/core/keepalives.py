@@ -1,15 +1,15 @@
-"""Keepalives: a server that is busy in its state machine is not a dead server [RULES E10, E11].
+"""Keepalives, which show that a server is busy in its state machine, not dead [RULES E10, E11].
 
 The core and the state machine share one thread, so a server takes no step during a slow call.
-Another thread asks `due` what to send meanwhile.
+Meanwhile another thread calls `due` to learn which messages to send.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules:
 
 E10  A server that is in one call of its state machine sends keepalives, for a bounded time. A
     keepalive only postpones elections and step-downs. It acknowledges nothing, confirms no read
     and extends no leader lease.
-E11  A server that heard its leader, or its quorum, when a slow call began has half a timeout after
-    the call to read what has arrived meanwhile.
+E11  A server that was in contact with its leader, or its quorum, when a slow call began gets half a
+    timeout after the call to read the messages that have arrived meanwhile.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 def due(server: Server, busy_seconds: float) -> list[Send]:
-    """Return the keepalives of a server whose call has made no progress for `busy_seconds`.
+    """Return the keepalives to send during a call that has not progressed for `busy_seconds`.
 
-    It changes nothing. There are none after `busy_timeout_seconds`, so that a stuck leader is
-    replaced, and none that would show a term before it is saved [RULES E1].
+    This changes no state. No keepalives are sent after `busy_timeout_seconds`, so that a stuck
+    leader is replaced, nor while they would reveal a term that is not saved yet [RULES E1].
     """
     if busy_seconds >= server.options.busy_timeout_seconds:
         return []
@@ -45,7 +45,7 @@ def due(server: Server, busy_seconds: float) -> list[Send]:
             for peer, progress in state.progress.items()
             if progress.pace is not Pace.QUARANTINED
         ]
-    # A voter may become busy before the first message of the leader that it has elected.
+    # A voter may become busy before the first message from the leader that it has elected.
     leader = server.leader_id or server.voted_for
     if leader is None or leader == server.id:
         return []
@@ -55,8 +55,8 @@ def due(server: Server, busy_seconds: float) -> list[Send]:
 def receive(server: Server, sender: str, keepalive: KeepAlive) -> None:
     """Postpone the election or the step-down that the silence of `sender` would cause.
 
-    A leader's keepalive is answered with one, so that the leader finds its quorum alive after the
-    call, or learns of a newer term [RULES E4].
+    A leader's keepalive is answered with a keepalive, so that after its slow call the leader finds
+    that its quorum is alive, or learns of a newer term [RULES E4].
     """
     state, is_current = server.state, keepalive.term == server.current_term
     if keepalive.leads:
@@ -70,8 +70,8 @@ def receive(server: Server, sender: str, keepalive: KeepAlive) -> None:
 def resume(server: Server, began_at: float, progress_seconds: float = 0.0) -> None:
     """Give a server time to read what has arrived during its slow call [RULES E11].
 
-    A large message, or a connection that must be made again, takes several turns. Only contact
-    before the call counts, so a series of calls cannot postpone a timeout for ever.
+    A large message, or a reconnection, takes several reactor turns. The grace period is given only
+    if there was contact before the call, so a series of calls cannot postpone a timeout for ever.
     """
     options, state = server.options, server.state
     if server.now - began_at - progress_seconds >= options.busy_timeout_seconds:
@@ -85,7 +85,7 @@ def resume(server: Server, began_at: float, progress_seconds: float = 0.0) -> No
 
 
 def postpones_step_down(server: Server, leader: Leader) -> bool:
-    """Tell whether slow calls, the leader's or its followers', explain a quorum's silence."""
+    """Return whether slow calls on the leader or its followers explain a quorum's silence."""
     silent_seconds = server.now - _quorum_alive_at(server, leader)
     return (
         silent_seconds < server.options.election_timeout_seconds or server.now < leader.grace_until
@@ -93,7 +93,7 @@ def postpones_step_down(server: Server, leader: Leader) -> bool:
 
 
 def _quorum_alive_at(server: Server, leader: Leader) -> float:
-    """Return since when a quorum has sent an answer or a keepalive."""
+    """Return the latest time since which a quorum has sent an answer or a keepalive."""
     alive_at = {server.id: server.now}
     for peer, progress in leader.progress.items():
         alive_at[peer] = -math.inf if progress.pace is Pace.QUARANTINED else progress.alive_at

@@ -1,31 +1,33 @@
 """The log as the protocol sees it: terms, sizes and configurations, no payloads.
 
-Entries stand in *runs*: consecutive indexes of one term with the bytes of their records. A log of
-ten million small entries is some ten thousand runs. A message that cuts a run is sized by
-proportion: that only steers windows, and hard limits are checked on real bytes. What is saved is
-known by ticket [RULES D2]: an entry that was truncated and written again is never confused with its
-first copy.
+Entries are stored as *runs*: ranges of consecutive indexes in one term, with the total size of
+their records. A log of ten million small entries has about ten thousand runs. The size of a part of
+a run is estimated proportionally. Estimates are used only for flow control, and hard limits are
+checked against real bytes. Durability is tracked by ticket [RULES D2], so an entry that was
+truncated and overwritten is never confused with its predecessor.
 
-Invariants: indexes in [first_index, last_index] have a term; terms never fall; nothing
-at or below the commit index is ever truncated (`server.truncate` halts first).
+Invariants: every index in [first_index, last_index] has a term; terms never decrease; nothing at or
+below the commit index is ever truncated (`Server.truncate` raises instead).
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules:
 
-L1  A follower acknowledges what it has verified and saved, never more.
-L2  Its commit index follows the leader's only as far as its log is verified against that
+L1  A follower acknowledges only entries that it has verified against the leader's log and saved.
+L2  A follower's commit index follows the leader's only as far as its log is verified against that
     leader's.
-L3  It truncates only at a real conflict, and never at or below its commit index. A truncated
-    configuration no longer counts.
-L4  A leader commits by counting only entries of its own term.
-L5  The index to which a follower is known to match only grows within a term. A follower that
-    has less than it acknowledged has lost data, and no longer counts.
-L6  A refusal says where the logs may meet, so that at most one probe is needed for each term.
-L7  Each follower is sent one message at a time (probe), a window of them (replicate), or a
-    snapshot.
-L8  A server counts its own entries once they are saved. A leader may send before.
-L9  A write is known by index and term. Its caller hears that it is applied, that another entry
-    stands in its place for good, or that nobody knows.
-L10  What is not committed is bounded in bytes; past the bound writes are refused at once.
+L3  A follower truncates its log only at a real conflict, and never at or below its commit index. A
+    truncated configuration no longer applies.
+L4  A leader commits only entries of its own term by counting replicas.
+L5  A follower's match index only grows within a term. A follower that has less than it acknowledged
+    has lost data, and is quarantined: it no longer counts towards a majority.
+L6  A refusal includes a hint where the logs may match, so that at most one probe is needed for each
+    term.
+L7  A leader sends each follower one message at a time (probe), a window of messages (replicate), or
+    a snapshot.
+L8  A server counts its own entries only once they are saved. A leader may send them before that.
+L9  A write is identified by its index and term. Its caller learns that it was applied, that another
+    entry has permanently replaced it, or that its outcome is unknown.
+L10  The total size of uncommitted entries is limited. Beyond the limit, writes are refused
+    immediately.
 """
 
 from __future__ import annotations
@@ -39,12 +41,12 @@ from raft.core.configuration import Configuration
 from raft.core.messages import Entries, Run
 
 RUN_BYTES = 65536
-"""Runs of one term are joined up to this size, so that messages can be cut between them."""
+"""Runs of one term are merged only up to this size, so that messages can be split between runs."""
 
 
 @define
 class Log:
-    """Runs of entries from `first_index` on, behind an entry of `prev_term` (0 for none)."""
+    """Runs of entries from `first_index` on. `prev_term` is the preceding entry's term, or 0."""
 
     first_index: int = 1
     prev_term: int = 0
@@ -57,9 +59,9 @@ class Log:
     """Invariant: `_totals[i]` sums the bytes of all runs ever added, up to run i."""
     _base_bytes: int = 0
     configurations: list[tuple[int, Configuration]] = Factory(lambda: [(0, Configuration())])
-    """(index, configuration), oldest first. The first is that of the log's beginning."""
+    """(index, configuration), oldest first. The first was in force at the start of the log."""
     _unsaved: deque[tuple[int, int]] = Factory(deque)
-    """(ticket, last index once it is saved), in order of tickets."""
+    """(ticket, the last index that its save makes durable), in the order of the tickets."""
 
     def __attrs_post_init__(self) -> None:
         """Begin without entries."""
@@ -83,7 +85,7 @@ class Log:
 
     @property
     def configuration(self) -> Configuration:
-        """The latest configuration, committed or not: it counts from its append [RULES M1]."""
+        """The latest configuration, which takes effect even before it is committed [RULES M1]."""
         return self.configurations[-1][1]
 
     @property
@@ -110,15 +112,15 @@ class Log:
         return self._terms[bisect_right(self._ends, index)]
 
     def matches(self, index: int, term: int) -> bool:
-        """Tell whether entry `index` is there, with that term."""
+        """Return whether the log holds entry `index` with that term."""
         return self.first_index - 1 <= index <= self.last_index and self.term_at(index) == term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Tell whether a log with this last entry is at least as up to date (5.4.1)."""
+        """Return whether a log with this last entry is at least as up to date (5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def size_bytes(self, start: int, end: int) -> int:
-        """Estimate the bytes of entries [start, end): exact at the borders of runs."""
+        """Estimate the size of entries [start, end). It is exact at the boundaries of runs."""
         return self._bytes_below(end) - self._bytes_below(start)
 
     @property
@@ -138,7 +140,7 @@ class Log:
     def start_within(self, end: int, size_bytes: int) -> int:
         """Return the start of the longest tail of entries below `end` within `size_bytes`.
 
-        It begins at a border of runs, so it may be shorter by nearly a run.
+        The tail begins at a run boundary, so it may be shorter than possible by almost one run.
         """
         at = bisect_left(self._totals, self._bytes_below(end) - size_bytes)
         if self._bytes_below(end) - self._base_bytes <= size_bytes:
@@ -161,8 +163,8 @@ class Log:
     def first_difference(self, entries: Entries) -> int:
         """Return the first index of `entries` that is missing here or has another term.
 
-        `entries.end` when all of them are here. Compacted entries are committed, and so the
-        same.
+        The result is `entries.end` if all of them are present. Compacted entries are committed, so
+        they count as matching.
         """
         index = max(entries.start, self.first_index)
         for run in entries.runs:
@@ -190,7 +192,7 @@ class Log:
         self.last_index = min(self.last_index, start - 1)
         at = bisect_right(self._ends, start)
         if start > (self._ends[at - 1] if at else self.first_index):
-            # A run that the entries before it share.
+            # `start` is inside a run, so keep the part of that run before it.
             self._ends[at], self._totals[at] = start, below
             at += 1
         del self._ends[at:], self._terms[at:], self._totals[at:]
@@ -213,8 +215,8 @@ class Log:
     def restart_after(self, index: int, term: int, agreed_index: int) -> None:
         """Forget everything: the log begins after the snapshot's last entry (`index`, `term`).
 
-        Until the snapshot's mark is saved, no more is on disk than was up to `agreed_index`:
-        saved entries above it may be others than those the snapshot covers.
+        Until the snapshot is recorded on disk, only the entries up to `agreed_index` count as
+        saved, because saved entries above it may differ from those that the snapshot covers.
         """
         self._ends.clear()
         self._terms.clear()
@@ -224,19 +226,20 @@ class Log:
         self._unsaved = deque((ticket, min(last, agreed_index)) for ticket, last in self._unsaved)
 
     def await_save(self, ticket: int) -> None:
-        """Note that the log as it stands will be durable once `ticket` is."""
+        """Record that the current log will be durable once save `ticket` is."""
         self._unsaved.append((ticket, self.last_index))
 
     def saved(self, ticket: int) -> None:
-        """Note that saves up to `ticket` are durable."""
+        """Record that all saves up to `ticket` are durable."""
         while self._unsaved and self._unsaved[0][0] <= ticket:
             self.saved_index = self._unsaved.popleft()[1]
 
     def cut(self, start: int, max_bytes: int, max_entries: int) -> Entries:
-        """Return the entries from `start` on that fit one message: at least one if any is there.
+        """Return the entries from `start` on that fit in one message: at least one, if any exist.
 
-        Cut between runs. Cut within a run if `max_entries` asks for it, or if the run alone is
-        too large (a proposal of many commands is one run): there by the mean size.
+        The range normally ends between runs. It ends within a run if `max_entries` requires that,
+        or if the first run alone is too large, as a proposal of many commands can be. The mean
+        entry size then determines the end.
         """
         limit = min(self.last_index + 1, start + max_entries)
         runs: list[Run] = []
@@ -258,8 +261,9 @@ class Log:
     def last_of_term_at_most(self, index: int, term: int) -> tuple[int, int]:
         """Return (index, term) of the last entry at or below `index` with a term at most `term`.
 
-        Both sides search so when logs differ [RULES L6]: it skips a whole term at a time. If
-        nothing is found the answer is the log's beginning, which is committed.
+        Leader and follower both use this search when their logs differ [RULES L6]; it skips a whole
+        term at a time. If nothing is found, it returns the entry before the log's first, which is
+        committed.
         """
         index = min(index, self.last_index)
         while index >= self.first_index and self.term_at(index) > term:

@@ -1,6 +1,6 @@
-"""Edits of a cluster's members: from the present ones and the wanted ones to the future ones.
+"""Functions that compute a new member list from the current one and a requested change.
 
-Pure functions, for the node and for its clients. Addresses that are not given stay as they are.
+They are pure, and both nodes and clients use them. Addresses that are not given are unchanged.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def merged(members: Members, given: Iterable[Member]) -> Members:
 
 
 def exactly(members: Members, given: Iterable[Member]) -> Members:
-    """Return the members `given` and no others; what they leave open stays as in `members`."""
+    """Return only the members `given`, with their empty fields filled in from `members`."""
     known = {member.id: member for member in members}
     return tuple(
         _updated(known[member.id], member) if member.id in known else member for member in given
@@ -33,10 +33,10 @@ def exactly(members: Members, given: Iterable[Member]) -> Members:
 
 
 def with_learner(members: Members, learner: Member) -> Members:
-    """Return `members` with one more that gets the log and never votes.
+    """Return `members` with `learner` added as a non-voting member.
 
     Raises:
-        BadConfiguration: it is a voter, and would quietly lose its vote.
+        BadConfiguration: it is already a voter, and would silently lose its vote.
     """
     if any(member.id == learner.id and member.voter for member in members):
         raise BadConfiguration(f"{learner.id!r} is a voter already")
@@ -47,7 +47,7 @@ def promoted(members: Members, id: str) -> Members:
     """Return `members` with `id` as a voter.
 
     Raises:
-        NotFound: it is no member.
+        NotFound: `id` is not a member.
     """
     return merged(members, [evolve(_found(members, id), voter=True)])
 
@@ -56,24 +56,24 @@ def without(members: Members, id: str) -> Members:
     """Return `members` without `id`.
 
     Raises:
-        NotFound: it is no member.
+        NotFound: `id` is not a member.
     """
     gone = _found(members, id)
     return tuple(member for member in members if member is not gone)
 
 
 def replaced(members: Members, old: str, new: Member) -> Members:
-    """Return `members` with `new` in the place of `old`: it votes if `old` did.
+    """Return `members` with `old` replaced by `new`, which is a voter if `old` was.
 
     Raises:
-        NotFound: `old` is no member.
+        NotFound: `old` is not a member.
         BadConfiguration: `new` has the same id.
     """
     gone = _found(members, old)
     if new.id == old:
         raise BadConfiguration(
-            f"{old!r} cannot replace itself: an id comes back only after it was removed; "
-            "remove it, then add it, or give the new server another id"
+            f"{old!r} cannot replace itself: an id can be reused only after its removal; "
+            "remove it and then add it, or give the new node another id"
         )
     return merged(without(members, old), [evolve(new, voter=gone.voter)])
 

@@ -1,33 +1,35 @@
-"""Changes of the configuration (dissertation chapter 4) [RULES M1-M7].
+"""Membership changes (dissertation chapter 4) [RULES M1-M7].
 
-A caller names all future members. The way there is decided here, one entry at a time, and
-stands in the log (`Configuration.target`), so that a new leader goes on where the old one was:
+A caller lists all future members. This module decides the steps towards them, one entry at a time.
+The goal is stored in the log (`Configuration.target`), so that a new leader continues where the old
+one stopped:
 
-1. newcomers become learners and catch up; if one cannot, the change ends where it began;
-2. then one step if one vote is won or lost, or else a joint configuration;
-3. once a joint configuration is committed, the target alone.
+1. New voters (*newcomers*) join as learners and catch up. If one cannot, the change is rolled back.
+2. If at most one voter is added or removed, the target is appended; otherwise a joint
+   configuration.
+3. Once a joint configuration is committed, the target is appended.
 
-No server gains or loses a vote but in 2 and 3, and never without a majority of the future
-voters, seen alive: an appended configuration counts at once, and without them nothing can be
-committed after it, not even the way back.
+A server gains or loses its vote only in steps 2 and 3, and only while a majority of the future
+voters is known to be alive. An appended configuration takes effect immediately, so without that
+majority nothing after it could be committed, not even a rollback.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules, in which T is the minimum election timeout:
 
-M1  A configuration counts from the moment at which it is appended.
-M2  A new one is appended only when the one before is committed, and an entry of the leader's
-    own term.
-M3  Changes by one voter take one step. All others go through a joint configuration, which any
-    leader completes.
-M4  A request names the configuration that it was computed from.
-M5  A newcomer catches up as a learner before it votes.
-M6  A leader that is removed hands over once the change is committed. A removed server is told
-    so.
-M7  A server is its id and the incarnation of its data directory. An id comes back only with a
-    new one, through the log.
-M8  A cluster is founded once, by servers without any state.
+M1  A configuration takes effect as soon as it is appended.
+M2  A leader appends a new configuration only after the previous one, and an entry of its own term,
+    are committed.
+M3  A change of one voter takes one step. All other changes of voters go through a joint
+    configuration, which any leader completes.
+M4  A request for a change names the configuration from which it was computed.
+M5  A new voter catches up as a learner before it gets its vote.
+M6  A leader that is removed transfers its leadership once the change is committed. A removed server
+    is informed of its removal.
+M7  A server is identified by its id and the incarnation of its data directory. An id is reused only
+    with a new incarnation, by a change in the log.
+M8  A cluster is bootstrapped once, by servers that have no state.
 M9  A server that lost its data does not vote under its old incarnation.
-M10  A leader that hands over takes no writes, brings the target up to date, and goes on after T
-    if that fails.
+M10  During a leadership transfer, the leader accepts no writes and brings the target up to date. It
+    resumes after T if the transfer fails.
 M11  A change of voters begins only while a majority of the new voters answers, unless it is
     forced.
 """
@@ -50,15 +52,15 @@ if TYPE_CHECKING:
     from raft.core.server import Server
 
 CATCH_UP_ROUNDS = 10
-"""A newcomer is given up after this number of rounds that were too long [D 4.2.1]."""
+"""A newcomer is given up after this many catch-up rounds that took too long [D 4.2.1]."""
 
 
 def may_change(server: Server) -> bool:
-    """Tell whether a new configuration may be appended [RULES M2].
+    """Return whether a new configuration may be appended [RULES M2].
 
-    Only a leader that has committed an entry of its own term may, and only when the
-    latest configuration is committed. During a transfer of leadership nothing is appended:
-    the target must have the whole log [RULES M10].
+    This requires a leader that has committed an entry of its own term, and that the latest
+    configuration is committed. Nothing is appended during a leadership transfer, because the
+    transfer target must have the whole log [RULES M10].
     """
     return (
         isinstance(server.state, Leader)
@@ -69,10 +71,10 @@ def may_change(server: Server) -> bool:
 
 
 def pin(server: Server, event: PinIncarnations) -> None:
-    """Write into the configuration with which data directory each member was first heard.
+    """Record in the configuration the incarnation with which each member was first seen.
 
-    Nothing else changes, and no majority does. A pinned member that comes back with
-    another directory is not the same server [RULES M7, M9].
+    Nothing else changes, so the majorities stay the same. A pinned member that returns with another
+    data directory counts as a different server [RULES M7, M9].
     """
     if not may_change(server):
         return
@@ -91,11 +93,11 @@ def pin(server: Server, event: PinIncarnations) -> None:
         server.append_configuration(after)
 
 
-def knows_who_lives(server: Server) -> bool:
-    """Tell whether each voter has answered this leader, or has had the time to.
+def knows_voter_liveness(server: Server) -> bool:
+    """Return whether each voter has answered this leader, or has had enough time to answer.
 
-    A new leader has heard only the servers that elected it. A change that is asked for at once
-    would be refused because of voters that are merely about to answer.
+    A new leader has heard only from the servers that elected it. A change that is requested
+    immediately would be refused because of voters that are merely about to answer.
     """
     leader = server.state
     return isinstance(leader, Leader) and (
@@ -108,7 +110,7 @@ def knows_who_lives(server: Server) -> bool:
 
 
 def change(server: Server, event: ChangeConfiguration) -> None:
-    """Begin to make `event.members` the cluster, or say why not."""
+    """Begin to change the member list to `event.members`, or reject the request."""
     reason = _refusal(server, event)
     if reason is not None:
         server.pending.rejected.append(Rejected(event.request, reason))
@@ -130,7 +132,7 @@ def _refusal(server: Server, event: ChangeConfiguration) -> Refusal | None:
     if not may_change(server) or configuration.is_joint or configuration.target:
         return Refusal.CHANGE_IN_PROGRESS
     if not server.is_voter:
-        # The leader is about to hand over, and cannot let itself catch up.
+        # This leader was removed and is about to step down; it cannot lead its own catch-up.
         return Refusal.TRANSFER_IN_PROGRESS
     if event.expected_index not in (None, server.log.configuration_index):
         return Refusal.OTHER_CONFIGURATION
@@ -145,15 +147,15 @@ def _refusal(server: Server, event: ChangeConfiguration) -> Refusal | None:
 
 
 def _is_other(known: Member | None, wanted: Member) -> bool:
-    """Tell whether a member would become another server under its old id [RULES M7].
+    """Return whether `wanted` reuses a member's id with a different incarnation [RULES M7].
 
-    It must be removed first, and join again: votes and entries of the old one are lost.
+    Such a server has lost the member's votes and entries, so it must be removed and join again.
     """
     return known is not None and wanted.incarnation not in ("", known.incarnation)
 
 
 def _still_pinned(server: Server, members: tuple[Member, ...]) -> tuple[Member, ...]:
-    """Return `members` with the pinned incarnation of each that is known [RULES M7]."""
+    """Return `members` with the pinned incarnations of existing members filled in [RULES M7]."""
     known = {member.id: member.incarnation for member in server.configuration.members}
     return tuple(
         evolve(member, incarnation=member.incarnation or known.get(member.id, ""))
@@ -175,21 +177,22 @@ def _silent(server: Server, leader: Leader, voters: set[str]) -> set[str]:
 
 
 def _is_alive(server: Server, leader: Leader, voters: set[str]) -> bool:
-    """Tell whether a majority of `voters` lives; a server that is no member yet counts as alive."""
+    """Return whether a majority of `voters` is alive, assuming that non-members are."""
     return len(voters - _silent(server, leader, voters)) > len(voters) // 2
 
 
 def _with_learners(heading: Configuration) -> Configuration:
-    """Return the present members, with the target's new ones as learners [RULES M5]."""
+    """Return the current members, plus the target's new members as learners [RULES M5]."""
     today = {member.id for member in heading.members}
     joining = tuple(evolve(m, voter=False) for m in heading.target if m.id not in today)
     return Configuration(heading.members + joining, target=heading.target)
 
 
 def _towards(heading: Configuration) -> Configuration:
-    """Return the next step to the target: the whole of it, or the joint one before it.
+    """Return the next configuration: the target itself, or a joint one that leads to it.
 
-    One voter more or less may go in one step: any two majorities still meet [D 4.2].
+    One voter can be added or removed in a single step, because any old majority then overlaps any
+    new one [D 4.2].
     """
     final = Configuration(heading.target)
     if len(final.voters ^ heading.voters) <= 1:
@@ -200,7 +203,7 @@ def _towards(heading: Configuration) -> Configuration:
 
 
 def advance(server: Server) -> None:
-    """Go on with a change under way, whichever leader began it [RULES M3, M5, M6]."""
+    """Continue a membership change in progress, whichever leader began it [RULES M3, M5, M6]."""
     leader = server.state
     if not isinstance(leader, Leader):
         return
@@ -210,19 +213,20 @@ def advance(server: Server) -> None:
     if configuration.is_joint:
         if may_change(server):
             final = Configuration(configuration.target or configuration.members)
-            _go_on(server, leader, final)
+            _append_next_step(server, leader, final)
     elif configuration.target:
-        _follow_newcomers(server, leader)
+        _track_newcomers(server, leader)
         if may_change(server):
             _end_catching_up(server, leader)
     elif not server.is_voter and may_change(server):
         _leave(server, leader)
 
 
-def _go_on(server: Server, leader: Leader, configuration: Configuration) -> int:
-    """Append the next `configuration` of the change under way, and return its index.
+def _append_next_step(server: Server, leader: Leader, configuration: Configuration) -> int:
+    """Append the next `configuration` of the change in progress, and return its index.
 
-    Entries that wait may have the majority that the change asks for (sc-C7).
+    Uncommitted entries may already have a majority in the new configuration, so the commit index is
+    recomputed (sc-C7).
     """
     leader.catching_up.clear()
     leader.blocked_since = math.inf
@@ -231,19 +235,20 @@ def _go_on(server: Server, leader: Leader, configuration: Configuration) -> int:
     return index
 
 
-def _follow_newcomers(server: Server, leader: Leader) -> None:
+def _track_newcomers(server: Server, leader: Leader) -> None:
     for newcomer in server.configuration.newcomers:
         catching_up = leader.catching_up.setdefault(
             newcomer, CatchUp(server.log.last_index, server.now, server.now)
         )
-        _follow_rounds(server, catching_up, leader.progress[newcomer])
+        _track_rounds(server, catching_up, leader.progress[newcomer])
 
 
-def _follow_rounds(server: Server, catching_up: CatchUp, progress: Progress) -> None:
-    """End the round if the newcomer has all of it, and begin the next [D 4.2.1].
+def _track_rounds(server: Server, catching_up: CatchUp, progress: Progress) -> None:
+    """End a catch-up round if the newcomer has all its entries, and begin the next [D 4.2.1].
 
-    The newcomer is ready if its last round and this one are short. A snapshot on its way moves
-    no index: contact is then all that is known of the newcomer.
+    The newcomer is ready if its last round and the current one are shorter than an election
+    timeout. Its match index does not advance while a snapshot is in flight, so any contact counts
+    as progress then.
     """
     now = server.now
     if progress.match_index > catching_up.match_index:
@@ -261,15 +266,15 @@ def _follow_rounds(server: Server, catching_up: CatchUp, progress: Progress) -> 
 
 
 def transfer_failed(leader: Leader, peer: str) -> None:
-    """Count a failed snapshot as a round too long: it could fail for ever [RULES M5]."""
+    """Count a failed snapshot transfer as a slow round, as it could fail for ever [RULES M5]."""
     if peer in leader.catching_up:
         leader.catching_up[peer].long_rounds += 1
 
 
 def _end_catching_up(server: Server, leader: Leader) -> None:
-    """Let the newcomers vote once they can, or give the change up [RULES M5]."""
+    """Promote the newcomers once they have caught up, or abandon the change [RULES M5]."""
     for newcomer, catching_up in leader.catching_up.items():
-        reason = _why_hopeless(server, catching_up)
+        reason = _reason_to_give_up(server, catching_up)
         if reason is not None:
             _abandon(server, leader, newcomer, reason)
             return
@@ -280,17 +285,17 @@ def _end_catching_up(server: Server, leader: Leader) -> None:
     voters = {member.id for member in configuration.target if member.voter}
     silent = _silent(server, leader, voters)
     if not silent.intersection(leader.catching_up) and _is_alive(server, leader, voters):
-        _go_on(server, leader, _towards(configuration))
+        _append_next_step(server, leader, _towards(configuration))
         return
     leader.blocked_since = min(leader.blocked_since, server.now)
-    patience_seconds = server.options.join_timeout_seconds
-    if server.now - leader.blocked_since >= patience_seconds:
-        reason = f"too few of the voters that are to be were heard for {patience_seconds:g} s"
+    timeout_seconds = server.options.join_timeout_seconds
+    if server.now - leader.blocked_since >= timeout_seconds:
+        reason = f"too few of the future voters were reachable for {timeout_seconds:g} s"
         _abandon(server, leader, min(silent), reason)
 
 
 def unfit(server: Server, event: Unfit) -> None:
-    """Give up the change because of a newcomer that must not vote, even if it keeps up."""
+    """Abandon the change because a newcomer must not become a voter, even if it keeps up."""
     leader = server.state
     if (
         isinstance(leader, Leader)
@@ -300,41 +305,42 @@ def unfit(server: Server, event: Unfit) -> None:
         _abandon(server, leader, event.server, event.reason)
 
 
-def _why_hopeless(server: Server, catching_up: CatchUp) -> str | None:
-    """Return why a newcomer will not catch up, or None if it may."""
-    patience_seconds = server.options.join_timeout_seconds
-    if server.now - catching_up.moved_at >= patience_seconds:
-        return f"it was not heard, or took in nothing, for {patience_seconds:g} s"
+def _reason_to_give_up(server: Server, catching_up: CatchUp) -> str | None:
+    """Return the reason to give up on a newcomer, or None if it may still catch up."""
+    timeout_seconds = server.options.join_timeout_seconds
+    if server.now - catching_up.moved_at >= timeout_seconds:
+        return f"it was unreachable, or made no progress, for {timeout_seconds:g} s"
     if catching_up.long_rounds >= CATCH_UP_ROUNDS:
         return f"it did not keep up in {CATCH_UP_ROUNDS} rounds"
     return None
 
 
 def _abandon(server: Server, leader: Leader, culprit: str, reason: str) -> None:
-    """Go back to the configuration before the change: no vote has changed yet.
+    """Roll back to the configuration before the change. No voter has changed yet.
 
-    A newcomer leaves again. If the log cannot tell which members are new, all stay, as
-    learners: that costs no server its vote, and to remove a member by mistake could cost data.
+    Newcomers are removed again. If the log no longer shows which members are new, they all stay as
+    learners. That takes no server's vote away, whereas removing a member by mistake could lose
+    data.
     """
     members, before = server.configuration.members, _before_change(server)
     if before is not None:
         members = tuple(member for member in members if before.member(member.id))
-    index = _go_on(server, leader, Configuration(members))
+    index = _append_next_step(server, leader, Configuration(members))
     server.pending.changes.append(ChangeAbandoned(culprit, reason, index))
 
 
 def _before_change(server: Server) -> Configuration | None:
-    """Return the last configuration before the change under way; None if it is compacted away."""
+    """Return the last configuration before the current change, or None if it was compacted."""
     known = (configuration for _, configuration in reversed(server.log.configurations))
     return next((each for each in known if each.members and not each.target), None)
 
 
 def _forget_departed(server: Server, leader: Leader) -> None:
-    """Stop sending to a removed server once it knows, or has had its time [RULES M6]."""
+    """Stop replicating to a removed server once it knows of its removal or times out [RULES M6]."""
     for peer, departure in list(leader.departing.items()):
         progress = leader.progress[peer]
         if not departure.sequence and server.commit_index >= departure.index:
-            # Every message after the removal carries the commit index.
+            # Every message from here on carries a commit index that covers the removal.
             departure.sequence = leader.sequence + 1
         knows = (
             departure.sequence
@@ -346,10 +352,10 @@ def _forget_departed(server: Server, leader: Leader) -> None:
 
 
 def forget_departing(leader: Leader, peer: str) -> bool:
-    """Send no more to `peer` if it was removed; it is empty, so it has nothing to unlearn.
+    """Stop replicating to `peer`, whose log is empty, if it was removed; return whether it was.
 
-    It may be another server by now, under the old id. With the log it would get configurations
-    in which it votes, from before incarnations were pinned [RULES M7, M9].
+    It may by now be a different server with the old id. The log would give it configurations from
+    before incarnations were pinned, in which it is a voter [RULES M7, M9].
     """
     if leader.departing.pop(peer, None) is None:
         return False
@@ -358,7 +364,7 @@ def forget_departing(leader: Leader, peer: str) -> bool:
 
 
 def _leave(server: Server, leader: Leader) -> None:
-    """A leader outside the committed configuration hands over, then steps down [RULES M6]."""
+    """Transfer the leadership of a leader that is no longer a voter, then step down [RULES M6]."""
     if leader.is_leaving:
         server.become_follower(None)
     else:

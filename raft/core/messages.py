@@ -1,9 +1,9 @@
-"""Figure 2's RPCs and their results, PreVote, TimeoutNow, KeepAlive and ReadIndex, as values.
+"""The messages between servers: Figure 2's RPCs, PreVote, TimeoutNow, KeepAlive and ReadIndex.
 
-All are one way: a result is a message of its own, tied to its request by the term and, if a
-leader asked, by the leader's `sequence`. A message does not name its sender: the transport
-knows that better than the message could. Entries are never in here, only their *range*
-(`Entries`): their bytes wait in the node.
+All messages are one-way. A result is a message of its own, which is matched to its request by the
+term and, for a leader's request, by the leader's `sequence`. A message does not name its sender,
+because the transport knows that more reliably. Messages hold only the *range* of their entries
+(`Entries`), and the node keeps the bytes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raft.core.values import value
 class Run:
     """Consecutive entries of one term, up to but not including `end`.
 
-    `size_bytes` sums their records. A run starts where the one before ends.
+    `size_bytes` is the total size of their records. A run starts where the previous one ends.
     """
 
     end: int
@@ -26,11 +26,11 @@ class Run:
 
 @value
 class Entries:
-    """What the protocol must know of the entries from `start` on; not their payloads.
+    """The metadata of the entries from `start` on, without their payloads.
 
-    `arrival` is the number the node gave to the records that wait beside the message,
-    on a receiver; 0 on a sender. `configurations` holds (index, configuration) of the
-    entries that are configurations, in order.
+    On the receiver, `arrival` is the number under which the node holds the entries' records. On the
+    sender it is 0. `configurations` holds (index, configuration) for each configuration entry, in
+    order.
     """
 
     start: int
@@ -51,7 +51,7 @@ class Entries:
 
 @value
 class PreVote:
-    """Would you vote for me in `term`? Changes nothing on either side [D 9.6]."""
+    """Asks whether the receiver would vote for the sender in `term`. Changes no state [D 9.6]."""
 
     term: int
     last_log_index: int
@@ -70,8 +70,8 @@ class PreVoteResult:
 class RequestVote:
     """Invoked by candidates to gather votes (section 5.2).
 
-    `leadership_transfer` says that the old leader itself asked for this election: it
-    is then no disruption [D 4.2.3].
+    `leadership_transfer` means that the old leader asked for this election, so voters do not refuse
+    it as a disruption [D 4.2.3].
     """
 
     term: int
@@ -92,8 +92,8 @@ class RequestVoteResult:
 class AppendEntries:
     """Invoked by the leader to replicate entries (5.3); also the heartbeat (5.2).
 
-    `sequence` numbers the leader's messages within its term: results echo the highest
-    one seen, which confirms reads and tells late answers from new ones.
+    `sequence` numbers the leader's messages within its term. Results echo the highest one seen,
+    which confirms reads and distinguishes late answers from new ones.
     """
 
     term: int
@@ -106,19 +106,21 @@ class AppendEntries:
 
 @value
 class AppendEntriesResult:
-    """The follower's answer; `match_index` is saved on its disk [RULES L1].
+    """The follower's answer. On success, its log is saved up to `match_index` [RULES L1].
 
-    On success `last_log_index` is how far the follower matches, saved or not: a leader
-    that has sent more in an earlier message knows that it was lost.
-    A message of an earlier term is refused with `sequence` 0: it does not count as answered.
-    On a refusal `match_index` is the prev_log_index that was refused,
-    (`hint_index`, `hint_term`) is the follower's last entry of a term not above the
-    one asked for [RULES L6], and `last_log_index` is the follower's own last: if it is
-    below what the follower acknowledged, its disk went back [RULES L5].
-    `promise_seconds` is how long the follower refuses other candidates after hearing this
-    leader: its own election timeout, or 0 without leader leases. `repairing`, in a refusal, says
-    that the follower's log was damaged, that it knows how far it was, and that it fetches the lost
-    part again [RULES D1].
+    On success, `last_log_index` is the index up to which the follower's log matches, saved or not.
+    If the leader sent more than that in an earlier message, it knows that the message was lost.
+
+    On a refusal, `match_index` is the refused `prev_log_index`, and (`hint_index`, `hint_term`) is
+    the follower's last entry with a term no higher than the requested one [RULES L6].
+    `last_log_index` is the end of the follower's log; if it is below what the follower has
+    acknowledged, the follower has lost data [RULES L5]. `repairing` means that the follower's log
+    was damaged, and that it knows how far the log reached and is fetching the lost part again
+    [RULES D1]. A message from an earlier term is refused with `sequence` 0, so that it does not
+    count as answered.
+
+    `promise_seconds` is how long the follower refuses other candidates after hearing from this
+    leader: its own election timeout, or 0 without leader leases.
     """
 
     term: int
@@ -134,10 +136,10 @@ class AppendEntriesResult:
 
 @value
 class InstallSnapshot:
-    """One chunk of the leader's snapshot (section 7) was received and counts as contact.
+    """One chunk of the leader's snapshot (section 7). It also counts as contact with the leader.
 
-    The node moves the bytes; the core sees which snapshot it is and, by `done`, that
-    the last chunk is safely on this server's disk with a good checksum.
+    The node transfers the bytes, and the core sees only which snapshot it is. `done` means that the
+    last chunk is durable on this server's disk and that the checksum is correct.
     """
 
     term: int
@@ -151,10 +153,10 @@ class InstallSnapshot:
 
 @value
 class InstallSnapshotResult:
-    """The follower's term, and how far it matches once the snapshot is installed.
+    """The follower's term, and its match index once the snapshot is installed.
 
-    `offset_bytes` is how much of the snapshot has arrived without a gap: the node's
-    window. The core does not look at it.
+    `offset_bytes` is how much of the snapshot has arrived without a gap. The node uses it for flow
+    control, and the core ignores it.
     """
 
     term: int
@@ -173,7 +175,7 @@ class TimeoutNow:
 
 @value
 class KeepAlive:
-    """The sender is alive in `term`, as its leader if it `leads`; nothing more [RULES E10]."""
+    """Shows only that the sender is alive in `term`, as its leader if `leads` [RULES E10]."""
 
     term: int
     leads: bool
@@ -181,7 +183,7 @@ class KeepAlive:
 
 @value
 class ReadIndex:
-    """A follower asks its leader how far it must have applied to serve a read [D 6.4]."""
+    """A follower asks its leader which index it must have applied to serve a read [D 6.4]."""
 
     term: int
     request: int
@@ -189,7 +191,7 @@ class ReadIndex:
 
 @value
 class ReadIndexResult:
-    """The read index for `request`; None when the leader cannot tell: ask again."""
+    """The read index for `request`, or None if the receiver is not the leader; retry then."""
 
     term: int
     request: int

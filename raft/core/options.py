@@ -1,4 +1,4 @@
-"""Settings of the protocol, apart from `server` so that reading a file does not import the core."""
+"""The protocol's settings, separate from `server` so that loading them does not import the core."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from attrs import frozen
 
 @frozen
 class Options:
-    """The protocol's settings; the same on every server but for good reason.
+    """The protocol's settings, which should normally be the same on every server.
 
-    Election timeouts are drawn from [election_timeout_seconds, twice that).
-    `clock_drift_bound` is how many times faster one server's clock may run than another's, at
-    least 1 and the same on every server; 0 means that no server serves reads by lease.
+    Election timeouts are drawn between `election_timeout_seconds` and twice that.
+    `clock_drift_bound` is the largest factor by which one server's clock may run faster than
+    another's. It must be at least 1 and the same on every server, or 0 to turn leader leases off.
     """
 
     heartbeat_seconds: float = 0.06
@@ -24,16 +24,18 @@ class Options:
     max_inflight_bytes: int = 8 * 1024 * 1024
     max_uncommitted_bytes: int = 64 * 1024 * 1024
     disk_timeout_seconds: float = 2.0
-    """A leader whose disk does nothing for so long steps down: its heartbeats would keep the others
-    from electing a server that can write."""
+    """A leader steps down if its disk completes no save for this long.
+
+    Otherwise its heartbeats would keep the others from electing a server that can write.
+    """
     join_timeout_seconds: float = 30.0
     clock_drift_bound: float = 0.0
     pre_vote: bool = True
     check_quorum: bool = True
     busy_timeout_seconds: float = 10.0
-    """How long a server sends keepalives during one call of a state machine; 0 for not at all."""
+    """How long a server sends keepalives during one state machine call; 0 turns them off."""
 
     @cached_property
     def promise_seconds(self) -> float:
-        """How long after hearing a leader a server elects no other, even if that one is down."""
+        """How long after hearing a leader a server refuses to elect another, even after a crash."""
         return self.election_timeout_seconds if self.clock_drift_bound else 0.0

@@ -1,29 +1,29 @@
-"""The short way for the ordinary event: what TCP stacks call header prediction.
+"""The core's fast path for events in the steady state, like header prediction in TCP.
 
-Nearly every event just continues what is going on. `step` takes such an event without asking every
-chapter of the protocol. If anything is unusual it changes nothing and returns None, and the event
-goes to `Server.step`.
+Nearly every event only continues the steady state. `step` handles such an event without running
+each module of the protocol. If any condition below is not met, it changes nothing and returns None,
+and the event goes to `Server.step`.
 
-    ordinary is                                        because otherwise
+    the fast path requires that                        because otherwise
     on every server
       term and vote are saved                          messages wait for the disk (E1)
       the latest configuration is reported committed   a commit must be reported (M1)
-      no repair, no election is due                    a save or the time changes the role (D1, E9)
-    on a follower with no read passed on (R8), after the founding (M8)
+      no repair or election is due                     a save or the time changes the role (D1, E9)
+    on a follower with no forwarded read (R8), after the bootstrap (M8)
       its leader continues its log, within one term    it refuses or truncates (L3, L6)
       no configuration is among the entries            the members change (M1)
       a save is done
-    on a leader with a commit in its term (L4, R1) and a working disk, while no member comes, goes
+    on a leader with a commit in its term (L4, R1) and a working disk, while no member joins, leaves
     or takes over (M3, M6, M10), and no read waits for the next round (R4)
-      commands that fit into one message and window    they are cut, kept back or refused (L7, L10)
+      the commands fit into one message and window     they are split, held or refused (L7, L10)
       a save is done
-      a yes from a follower that was sent everything   it sends more, or probes (L5, L7)
-      one read of its own, with no round under way     reads wait, or a lease decides (R4, R9)
+      an up-to-date follower acknowledges              it sends more, or probes (L5, L7)
+      one local read arrives with no round in flight   reads wait, or a lease decides (R4, R9)
       the heartbeat is due, and a quorum is heard      it steps down (E7)
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules:
 
-O1  The fast path leaves the same state and the same outputs as the general path.
+O1  The fast path produces the same state and the same outputs as the general path.
 """
 
 from __future__ import annotations
@@ -43,28 +43,28 @@ if TYPE_CHECKING:
     from raft.core.server import Server
 
 Effects = tuple[Save | None, tuple[Send, ...], tuple[Accepted, ...], tuple[ReadConfirmed, ...]]
-"""The fields of `Outputs` that an ordinary event can fill."""
+"""The fields of `Outputs` that the fast path can fill."""
 
 _NOTHING: Final[Effects] = (None, (), (), ())
 _REPLICATE: Final = Pace.REPLICATE
 
 
 def step(server: Server, event: Event | None, now: float) -> Outputs | None:
-    """Do as `server.step` would with this one event, or with none; return None if it is unusual."""
+    """Handle at most one event as `Server.step` would; return None if it needs the general path."""
     state, log, before = server.state, server.log, server.now
     if (
         not before <= now < server.election_deadline
         or server.hard_state_ticket > server.saved_ticket
-        or server.told_configuration < log.configurations[-1][0]
+        or server.reported_configuration < log.configurations[-1][0]
         or server.lost != (0, 0)
         or (type(event) is Saved and not server.saved_ticket < event.ticket == server.last_ticket)
     ):
         return None
     server.now, effects = now, None
     if type(state) is Follower:
-        effects, deadline = _follow(server, state, event), server.election_deadline
+        effects, deadline = _step_follower(server, state, event), server.election_deadline
     elif type(state) is Leader:
-        effects, deadline = _lead(server, state, event), state.heartbeat_deadline
+        effects, deadline = _step_leader(server, state, event), state.heartbeat_deadline
     if effects is None:
         server.now = before
         return None
@@ -75,7 +75,7 @@ def step(server: Server, event: Event | None, now: float) -> Outputs | None:
 
 
 def is_at_rest(server: Server) -> bool:
-    """Tell whether this server leads others, and waits for no answer of theirs."""
+    """Return whether this server leads other voters and has no write or read in flight."""
     state, log = server.state, server.log
     return (
         type(state) is Leader
@@ -88,7 +88,7 @@ def is_at_rest(server: Server) -> bool:
 # The follower's side: see `replication.receive_entries` and `acknowledge_saved`.
 
 
-def _follow(server: Server, follower: Follower, event: Event | None) -> Effects | None:
+def _step_follower(server: Server, follower: Follower, event: Event | None) -> Effects | None:
     log, leader, now = server.log, follower.leader, server.now
     if leader is None or server.asked_leader or now < server.founding_until:
         return None
@@ -133,7 +133,7 @@ def _append(server: Server, entry: Proposed | Replicated, term: int, size_bytes:
 # The leader's side: see `replication.propose`, `receive_result` and `advance`, and `reads.advance`.
 
 
-def _lead(server: Server, leader: Leader, event: Event | None) -> Effects | None:
+def _step_leader(server: Server, leader: Leader, event: Event | None) -> Effects | None:
     configuration = server.log.configurations[-1][1]
     if (
         server.commit_index < leader.first_index
@@ -178,14 +178,14 @@ def _propose(server: Server, leader: Leader, proposal: Propose) -> Effects | Non
         log.size_bytes(commit + 1, start) + size_bytes > options.max_uncommitted_bytes
     ):
         return None
-    # The log estimates sizes within a run, so the estimate may be as large as a run.
+    # The log only estimates sizes within a run, so the estimate may be as large as a whole run.
     if count != 1 and (
         count > options.max_append_entries or max(size_bytes, RUN_BYTES) > options.max_append_bytes
     ):
         return None
     receivers = []
     for peer, progress in leader.progress.items():
-        # A follower that is dead or slow takes nothing, and makes nothing unusual.
+        # A dead or slow follower with a full window is skipped, without leaving the fast path.
         if replication.may_send(server, progress):
             if progress.next_index != start:
                 return None
@@ -232,7 +232,7 @@ def _take_result(
 
 
 def _commit(server: Server, leader: Leader) -> None:
-    """Commit what a majority has saved: above the commit index all is of this term [RULES L4]."""
+    """Commit what a majority has saved. All uncommitted entries are of this term [RULES L4]."""
     agreed = _agreed(server, leader, "match_index", server.log.saved_index)
     server.commit_index = max(server.commit_index, int(agreed))
 

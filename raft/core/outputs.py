@@ -1,7 +1,7 @@
-"""All that comes out of the core: one frozen value for each step.
+"""The outputs of the core: one immutable `Outputs` value for each step.
 
-The fields of `Outputs` stand in the order in which the node carries them out, with one
-exception: messages that need not wait for the save leave before it [D 10.2.1].
+The fields of `Outputs` are listed in the order in which the node carries them out, with one
+exception: messages that need not wait for the save are sent before it [D 10.2.1].
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raft.core.values import value
 
 
 class Role(Enum):
-    """What a server is at the moment (Figure 4; a pre-candidate only asks)."""
+    """A server's current role (Figure 4). A pre-candidate is collecting pre-votes."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -27,7 +27,7 @@ class Role(Enum):
 
 
 class Refusal(Enum):
-    """Why a proposal, read, transfer or bootstrap was refused: definitely nothing was done."""
+    """Why a proposal, read, transfer or bootstrap was refused. The request had no effect."""
 
     NOT_LEADER = "not leader"
     NO_LEADER = "no leader"
@@ -44,7 +44,7 @@ class Refusal(Enum):
 
 @value
 class HardState:
-    """Figure 2's persistent state but for the log."""
+    """The persistent state of Figure 2, except for the log."""
 
     current_term: int = 0
     voted_for: str | None = None
@@ -62,7 +62,7 @@ class Proposed:
 
 @value
 class Replicated:
-    """Entries [start, end) stand in the records that arrived under number `arrival`."""
+    """Entries [start, end) are in the received records that the node holds as `arrival`."""
 
     start: int
     end: int
@@ -104,8 +104,8 @@ def cut(entry: Append, end: int) -> Append | None:
 class Save:
     """One save, to be written in this order: hard state, truncation, entries.
 
-    `truncate_from` removes the entries from that index on. A save is answered by
-    `Saved(ticket)` (or a later ticket) once all of it is durable.
+    `truncate_from` removes the entries from that index on. The node reports `Saved(ticket)`, or a
+    later ticket, once the whole save is durable.
     """
 
     ticket: int
@@ -125,9 +125,9 @@ class Send:
 
 @value
 class Accepted:
-    """The proposal `request` is entries [start, end) of `term`; not yet committed.
+    """The proposal `request` was appended as entries [start, end) of `term`, not yet committed.
 
-    Of a change of the configuration it is the first of its entries.
+    For a membership change, the range is the first of its entries.
     """
 
     request: int
@@ -148,8 +148,8 @@ class Rejected:
 class ReadConfirmed:
     """Read `request` may be answered once everything up to `index` is applied.
 
-    If that is before `valid_until` (monotonic seconds): a lease ends. A clock must be read
-    immediately before the answer.
+    The confirmation expires at `valid_until` (monotonic seconds) if it is based on a leader lease.
+    The node must check the clock immediately before it answers.
     """
 
     request: int
@@ -159,7 +159,7 @@ class ReadConfirmed:
 
 @value
 class RoleChanged:
-    """The server has another role, term, vote or known leader than before the step."""
+    """The server's role, term or known leader has changed during the step."""
 
     role: Role
     term: int
@@ -168,9 +168,10 @@ class RoleChanged:
 
 @value
 class TransferEnded:
-    """The transfer of leadership was given up, or refused, for `reason`.
+    """A leadership transfer was refused for `reason`, or has ended.
 
-    A leader that steps down also gives it up, with `reason` None: as a rule for the target.
+    `reason` is None if the transfer was abandoned or the leader stepped down. A step-down usually
+    means that the transfer target has taken over.
     """
 
     reason: Refusal | None
@@ -179,7 +180,7 @@ class TransferEnded:
 
 @value
 class StartSnapshot:
-    """Send `peer` the newest snapshot: the log no longer holds what it needs next."""
+    """Send the newest snapshot to `peer`, whose next entry is no longer in the log."""
 
     peer: str
     sequence: int
@@ -201,7 +202,7 @@ class RestoreSnapshot:
 
 @value
 class Quarantined:
-    """`peer` acknowledged `match_index` and has lost it: its disk went back [RULES L5]."""
+    """`peer` has lost entries that it had acknowledged, up to `match_index` [RULES L5]."""
 
     peer: str
     match_index: int
@@ -210,7 +211,7 @@ class Quarantined:
 
 @value
 class LogRepaired:
-    """The damaged log is saved up to `index`, as far as it was: the server may campaign again."""
+    """The damaged log is restored and saved up to `index`, so the server may campaign again."""
 
     index: int
 
@@ -225,10 +226,10 @@ class ConfigurationCommitted:
 
 @value
 class ChangeAbandoned:
-    """A change of the configuration is given up, because of `server`, for `reason`.
+    """A membership change is being abandoned because of `server`, for `reason`.
 
-    Entry `index` takes it back. Once that is committed, which `ConfigurationCommitted` tells,
-    the change is given up for good; until then another leader may lack the entry, and go on.
+    Entry `index` rolls the change back. The rollback is final once `ConfigurationCommitted` reports
+    that entry. Until then, a new leader may lack the entry and continue the change.
     """
 
     server: str
@@ -238,7 +239,7 @@ class ChangeAbandoned:
 
 @value
 class Compacted:
-    """The log starts after `index`; storage may drop what it holds up to there."""
+    """The log now starts after `index`, so storage may delete the entries up to there."""
 
     index: int
 
@@ -260,16 +261,17 @@ class Outputs:
 
     Attributes:
         restore: replace the state by this snapshot before anything else.
-        save: hand this to storage.
+        save: pass this to storage.
         send: send those with `after` 0 now, the others once that ticket is saved.
-        accepted: proposals and changes of the configuration that now stand in the log.
+        accepted: proposals and membership changes that were appended to the log.
         rejected: proposals, changes and reads that were refused, definitely without effect.
-        lost: requests of reads that were pending and now fail; safe to retry.
+        lost: pending reads that have failed, and are safe to retry.
         confirmed: reads that may be answered once their index is applied.
-        apply_end: entries below this index may be applied: committed and saved here.
+        apply_end: entries below this index may be applied, since they are committed and saved
+            locally.
         commit_index: the highest index known to be committed.
         start_snapshots: snapshot transfers to begin.
-        changes: what observers may want to know, in order.
+        changes: notifications for observers, in order.
         next_deadline: call step again by then, even without events (monotonic seconds).
     """
 

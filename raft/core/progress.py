@@ -1,4 +1,4 @@
-"""What a leader knows of one follower, and how fast it may send to it [RULES L5, L7]."""
+"""A leader's record of one follower's progress, and flow control for it [RULES L5, L7]."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from attrs import Factory, define
 class Pace(Enum):
     """How the leader sends to a follower.
 
-    PROBE: one message in flight, until the logs are known to match somewhere.
-    REPLICATE: a window of messages, sent ahead of their answers.
-    SNAPSHOT: no entries; a snapshot is on its way.
-    QUARANTINED: nothing; the follower lost what it had acknowledged.
+    PROBE: one message in flight, until a point is found at which the logs match. REPLICATE: a
+    window of messages is sent without waiting for answers. SNAPSHOT: no entries are sent, because a
+    snapshot is in flight. QUARANTINED: nothing is sent, because the follower has lost entries that
+    it had acknowledged.
     """
 
     PROBE = "probe"
@@ -28,7 +28,7 @@ class Pace(Enum):
 class Progress:
     """One follower, as the leader of one term sees it.
 
-    Invariant: next_index > match_index; match_index only grows but for a quarantine.
+    Invariants: next_index > match_index, and match_index only grows, except on quarantine.
     """
 
     next_index: int
@@ -36,17 +36,17 @@ class Progress:
     match_index: int = 0
     pace: Pace = Pace.PROBE
     paused: bool = False
-    """In PROBE: the one message is in flight."""
+    """In PROBE: whether the one allowed message is in flight."""
     acked_sequence: int = 0
     match_sequence: int = 0
-    """The leader's sequence when match_index was learnt: later refusals know of that match."""
+    """The leader's sequence when `match_index` last rose. Later messages must find that match."""
     append_sequence: int = 0
     """The sequence of the last message that carried entries."""
     first_sequence: int = 0
-    """Answers to messages before this one come from an earlier server with the same id."""
+    """Answers with a lower sequence are ignored: they may be from a predecessor with this id."""
     promise_seconds: float = 0.0
     answered_since: float = -math.inf
-    """It answered a message that was sent at this time or later: a lease counts from here."""
+    """The follower has answered a message sent at or after this time. Leases count from it."""
     keepalive_at: float = -math.inf
     """When its last keepalive arrived. Unlike `heard_at`, it only postpones a step-down."""
     snapshot_index: int = 0
@@ -60,7 +60,7 @@ class Progress:
 
     @property
     def has_answered(self) -> bool:
-        """Whether it has answered in this term: `heard_at` begins with the benefit of doubt."""
+        """Whether the follower has answered in this term. `heard_at` is set even before it has."""
         return self.acked_sequence > 0
 
     @property
@@ -69,12 +69,12 @@ class Progress:
         return max(self.heard_at, self.keepalive_at)
 
     def heard(self, now: float, sequence: int) -> None:
-        """Note an answer of the current term, a refusal included."""
+        """Record an answer of the current term, including a refusal."""
         self.heard_at = max(self.heard_at, now)
         self.acked_sequence = max(self.acked_sequence, sequence)
 
     def sent(self, end: int, size_bytes: int, sequence: int) -> None:
-        """Note that entries up to `end` are on their way."""
+        """Record that the entries up to `end` are in flight."""
         self.append_sequence = sequence
         if self.pace is Pace.PROBE:
             self.paused = True
@@ -84,7 +84,7 @@ class Progress:
         self.inflight_bytes += size_bytes
 
     def matched(self, index: int, sequence: int) -> None:
-        """Note that the follower has saved everything up to `index`."""
+        """Record that the follower has saved everything up to `index`."""
         while self._inflight and self._inflight[0][0] <= index + 1:
             self.inflight_bytes -= self._inflight.popleft()[1]
         if index > self.match_index:
@@ -92,21 +92,21 @@ class Progress:
             self.next_index = max(self.next_index, index + 1)
 
     def probe(self, next_index: int) -> None:
-        """Go back to one message at a time, from `next_index` on (or after the match)."""
+        """Switch to PROBE, starting at `next_index` but never at or below the match index."""
         self._change(Pace.PROBE)
         self.next_index = max(next_index, self.match_index + 1)
 
     def replicate(self, received_index: int) -> None:
-        """The logs match up to `received_index`, saved or not: send ahead from there."""
+        """Switch to REPLICATE after `received_index`, up to which the logs match, saved or not."""
         self._change(Pace.REPLICATE)
         self.next_index = max(self.match_index, received_index) + 1
 
     def send_snapshot(self) -> None:
-        """The log no longer holds what the follower needs."""
+        """Switch to SNAPSHOT, because the log no longer holds what the follower needs."""
         self._change(Pace.SNAPSHOT)
 
     def quarantine(self) -> None:
-        """The follower's disk went back: count none of its answers [RULES L5]."""
+        """Ignore the follower from now on, because it has lost acknowledged entries [RULES L5]."""
         self._change(Pace.QUARANTINED)
         self.match_index = 0
 

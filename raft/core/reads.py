@@ -1,27 +1,27 @@
 """Linearizable reads by ReadIndex (dissertation 6.4) [RULES R1-R9].
 
-One round of messages, sent after the reads arrived, serves all of them. While it is under
-way, new reads wait for the next round. A follower asks its leader.
+One round of heartbeats confirms all reads that arrived before it was sent. While a round is in
+flight, new reads wait for the next one. A follower asks its leader for the read index.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules, in which T is the minimum election timeout:
 
-R1  A leader serves no linearizable read before an entry of its own term is committed; it
-    appends one at once.
-R2  A read is answered from a state that has everything that was committed when the read
-    arrived.
-R3  That this server still leads is confirmed by a quorum's answers to messages sent after the
+R1  A leader serves no linearizable read before an entry of its own term is committed. It appends
+    such an entry as soon as it is elected.
+R2  A read is answered from a state that includes everything that was committed when the read
+    arrived. That commit index is the read index.
+R3  A leader confirms that it still leads by a quorum's answers to messages that it sent after the
     read arrived.
 R4  One round of messages confirms all reads that arrived before it.
-R5  The state has applied everything up to there, and no command partly.
-R6  When the leader steps down its open reads fail, safe to repeat.
-R7  A voter that is alone needs no round.
-R8  A follower asks its leader how far it must be, and forgets the question when the leader
-    changes.
-R9  A lease counts from the moment when a round was sent that a quorum answered, for the
-    shortest T that the voters promised, divided by the drift of clocks. There is none at the
-    start of a term, nor after the leader has asked another to take over. Off by default.
-R10  A local read tells its index and age. With a least index it waits, or is refused, until
-    that is applied.
+R5  A read is answered only when the state has applied everything up to the read index, and never
+    from a partly applied command.
+R6  When a leader steps down, its pending reads fail, and are safe to retry.
+R7  A leader that is the only voter needs no round.
+R8  A follower asks its leader for the read index, and drops the request when the leader changes.
+R9  A leader lease starts when a round that a quorum answered was sent. It lasts for the shortest T
+    that the voters promised, divided by the clock drift bound. There is no lease at the start of a
+    term, nor after the leader has asked another server to take over. Leases are off by default.
+R10  A local read reports the index and age of its state. With a minimum index, it waits until that
+    index is applied, or is refused.
 R11  While no write is in flight, a round for the leader's own reads goes only to the voters that
     confirmed the previous round first. If one of them fails, the next heartbeat confirms it.
 """
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 
 def ask(server: Server, read: Read) -> None:
-    """Take a read that this node asks."""
+    """Handle a read from this node: confirm it by lease, queue it, or ask the leader."""
     leader = server.state
     if isinstance(leader, Leader):
         until = lease_end(server, leader) if read.lease else -math.inf
@@ -57,14 +57,14 @@ def ask(server: Server, read: Read) -> None:
     elif server.leader_id is None:
         server.pending.rejected.append(Rejected(read.request, Refusal.NO_LEADER))
     else:
-        # The number on the wire is never that of an earlier start or question (sc-D3).
+        # The request number is never one that was used before, even before a restart (sc-D3).
         server.next_request += 1
         server.asked_leader[server.next_request] = ForwardedRead(read.request, server.now)
         server.send(server.leader_id, ReadIndex(server.current_term, server.next_request))
 
 
 def ask_again(server: Server) -> None:
-    """Repeat the questions that the leader should have answered long ago [RULES R8]."""
+    """Resend the ReadIndex requests that are unanswered after an election timeout [RULES R8]."""
     if server.leader_id is None:
         return
     for number, request in server.asked_leader.items():
@@ -77,10 +77,10 @@ def ask_again(server: Server) -> None:
 
 
 def note_beat(server: Server, leader: Leader) -> None:
-    """Remember when a heartbeat was sent: an answer to it, or to a later one, extends a lease."""
+    """Record when a heartbeat was sent. An answer to it or to a later one extends the lease."""
     if not server.options.clock_drift_bound:
         return
-    # Rounds of reads may beat a thousand times a second; a part of them is enough.
+    # Read rounds may send a thousand heartbeats per second, so only a sample is recorded.
     spacing = server.options.heartbeat_seconds / 4
     if not leader.beats or server.now - leader.beats[-1][1] >= spacing:
         leader.beats.append((leader.sequence + 1, server.now))
@@ -89,7 +89,7 @@ def note_beat(server: Server, leader: Leader) -> None:
 
 
 def note_answer(leader: Leader, progress: Progress) -> None:
-    """Learn from an answer since when, at least, the follower has been hearing this leader."""
+    """Set `answered_since` to the send time of the newest heartbeat that the answer covers."""
     for sequence, sent_at in reversed(leader.beats):
         if sequence <= progress.acked_sequence:
             progress.answered_since = sent_at
@@ -97,11 +97,11 @@ def note_answer(leader: Leader, progress: Progress) -> None:
 
 
 def lease_end(server: Server, leader: Leader) -> float:
-    """Return until when no other leader can have been elected, by this server's clock.
+    """Return when the leader lease ends: until then, no other leader can have been elected.
 
-    It counts from when the round that a quorum answered was *sent*, for the shortest time for
-    which the voters promised to hear no other candidate, divided by the drift of clocks.
-    There is none at the start of a term, nor after a TimeoutNow.
+    The lease starts when the round that a quorum answered was *sent*, by this server's clock. It
+    lasts for the shortest time for which the voters promised to refuse other candidates, divided by
+    the clock drift bound. There is no lease at the start of a term, nor after a TimeoutNow.
     """
     bound = server.options.clock_drift_bound
     if (
@@ -128,7 +128,7 @@ def lease_end(server: Server, leader: Leader) -> float:
 
 
 def answer_read_index(server: Server, sender: str, request: ReadIndex) -> None:
-    """Take a follower's read; a server that does not lead this term says so at once."""
+    """Queue a follower's read, or refuse it immediately unless this server leads its term."""
     if isinstance(server.state, Leader) and request.term == server.current_term:
         server.state.waiting_reads.append(ReadOrigin(request.request, sender))
     else:
@@ -136,7 +136,7 @@ def answer_read_index(server: Server, sender: str, request: ReadIndex) -> None:
 
 
 def receive_read_index(server: Server, result: ReadIndexResult) -> None:
-    """Pass the leader's answer on; drop it if its caller has given up [RULES R8]."""
+    """Report the leader's answer to a forwarded read, unless it was cancelled [RULES R8]."""
     request = server.asked_leader.pop(result.request, None)
     if request is None:
         return
@@ -147,7 +147,7 @@ def receive_read_index(server: Server, result: ReadIndexResult) -> None:
 
 
 def cancel(server: Server, requests: Sequence[int]) -> None:
-    """Forget the reads of callers that have given up."""
+    """Forget the reads whose callers no longer wait for them."""
     gone = set(requests)
     server.asked_leader = {
         number: request
@@ -166,7 +166,7 @@ def _without(origins: list[ReadOrigin], gone: set[int]) -> list[ReadOrigin]:
 
 
 def fail_all(server: Server) -> None:
-    """Fail all open reads: the role or the leader changes [RULES R6]."""
+    """Fail all pending reads, because the role or the leader is changing [RULES R6]."""
     server.pending.lost += [request.request for request in server.asked_leader.values()]
     server.asked_leader = {}
     leader = server.state
@@ -197,7 +197,8 @@ def begin_round(server: Server, leader: Leader, origins: list[ReadOrigin]) -> No
     """Ask a quorum to confirm that this server still leads [RULES R3, R11]."""
     # Only answers to messages that are sent after this point count [RULES R3].
     leader.round = ReadRound(leader.sequence + 1, server.commit_index, origins)
-    # A follower that is reading learns the commit index from the round's message.
+    # If a follower is reading, the round goes to everyone, since it carries the commit index that
+    # the follower needs.
     is_own = len(origins) == 1 and origins[0].peer is None
     is_quiet = server.commit_index == server.log.last_index
     replication.heartbeat(server, leader, leader.read_quorum if is_own and is_quiet else ())
@@ -213,7 +214,7 @@ def remember_quorum(server: Server, leader: Leader, sequence: int) -> None:
 
 
 def _end_round(server: Server, leader: Leader) -> None:
-    """Answer the round's reads if a quorum of voters (of both halves) still follows."""
+    """Confirm the round's reads if a quorum of voters (in both halves) has answered it."""
     if leader.round is None or _confirmed_sequence(server, leader) < leader.round.sequence:
         return
     finished, leader.round = leader.round, None

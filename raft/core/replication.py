@@ -1,7 +1,8 @@
 """Log replication and commitment (5.3, 5.4.2, dissertation 10.2.1) [RULES L1-L10, E7].
 
-A leader sends before its own disk is done and counts itself only when it is. A follower
-acknowledges what is saved. Entries commit by counting only in the leader's own term.
+A leader sends entries in parallel with its own disk write, and counts itself towards the majority
+only once that write is done. A follower acknowledges only what it has saved. Only entries of the
+leader's own term are committed by counting replicas.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ if TYPE_CHECKING:
     from raft.core.server import Server
 
 IDLE_HEARTBEATS = 8
-"""After this number of heartbeats without an entry a cluster is idle."""
+"""A cluster counts as idle after this many heartbeats without a new entry."""
 IDLE_FACTOR = 5 / 3
-"""How many times longer the pauses between its heartbeats are."""
+"""The factor by which an idle cluster's heartbeat interval is longer."""
 
 
 def become_leader(server: Server, asked_at: float) -> None:
@@ -48,15 +49,15 @@ def become_leader(server: Server, asked_at: float) -> None:
     )
     server.state = leader
     server.election_deadline = math.inf
-    _follow_removed(server, leader)
+    _track_removed(server, leader)
     follow_configuration(server, leader)
     server.append_no_op()
 
 
-def _follow_removed(server: Server, leader: Leader) -> None:
-    """Begin with the members before a configuration that may not be committed [RULES M6].
+def _track_removed(server: Server, leader: Leader) -> None:
+    """Also track the previous members if the latest configuration is not committed [RULES M6].
 
-    A server that it removed may not have heard so from the leader that appended it.
+    A server that this configuration removes may not have received it from the previous leader.
     """
     log = server.log
     if log.configuration_index > server.commit_index:
@@ -65,10 +66,10 @@ def _follow_removed(server: Server, leader: Leader) -> None:
 
 
 def follow_configuration(server: Server, leader: Leader) -> None:
-    """Keep progress for the members of the latest configuration, and for removed servers.
+    """Track the progress of the latest configuration's members, and of removed servers.
 
-    A removed server is sent the entry that removes it before it is forgotten [RULES M6]. If it
-    comes back, it may have an empty directory: its earlier answers do not count.
+    A removed server is sent the entry that removes it before it is forgotten [RULES M6]. If it is
+    added again, it may have an empty data directory, so its earlier answers do not count.
     """
     peers, index = server.peers, server.log.configuration_index
     deadline = server.now + server.options.join_timeout_seconds
@@ -77,14 +78,15 @@ def follow_configuration(server: Server, leader: Leader) -> None:
     for peer in peers:
         comes_back = leader.departing.pop(peer, None) is not None
         if comes_back or peer not in leader.progress:
-            # A leader's own configuration is the first entry to try: it leaves at once.
+            # If this leader appended the configuration, start with that entry, which can be sent
+            # immediately.
             begin = index if index >= leader.first_index else server.log.last_index + 1
             first = leader.sequence + 1 if leader.sequence else 0
             leader.progress[peer] = Progress(begin, server.now, first_sequence=first)
 
 
 def propose(server: Server, proposal: Propose) -> None:
-    """Append commands if this server leads, is not handing over and has room [RULES L10]."""
+    """Append commands, unless this server is not a leader that can accept them [RULES L10]."""
     reason = _refusal(server, proposal.size_bytes)
     if reason is not None:
         server.pending.rejected.append(Rejected(proposal.request, reason))
@@ -101,7 +103,7 @@ def _refusal(server: Server, size_bytes: int) -> Refusal | None:
     if server.state.transfer or server.state.is_leaving:
         return Refusal.TRANSFER_IN_PROGRESS
     if any(each.reason is Refusal.OVERLOADED for each in server.pending.rejected):
-        # Commands of one turn are appended in their order: a smaller one must not pass.
+        # The commands of one turn must keep their order, so a smaller one must not overtake.
         return Refusal.OVERLOADED
     uncommitted = server.log.size_bytes(server.commit_index + 1, server.log.last_index + 1)
     if uncommitted and uncommitted + size_bytes > server.options.max_uncommitted_bytes:
@@ -113,10 +115,10 @@ def _refusal(server: Server, size_bytes: int) -> Refusal | None:
 
 
 def receive_entries(server: Server, sender: str, request: AppendEntries) -> None:
-    """Take in the entries that the leader of this term sent; refuse what does not fit (5.3).
+    """Append the entries from this term's leader, or refuse them if the logs differ (5.3).
 
-    A message with entries is answered once, after their save, and a heartbeat at once: so a disk
-    may hang without the leader losing contact.
+    A message with entries is answered once, after they are saved. A heartbeat is answered
+    immediately, so that a hung disk does not make the leader lose contact.
     """
     if request.term < server.current_term:
         _refuse(server, sender, request)
@@ -143,7 +145,7 @@ def receive_entries(server: Server, sender: str, request: AppendEntries) -> None
 def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
     """Follow `sender`, the leader of the current term, and reset the timer.
 
-    The timeout is drawn once for each leader [RULES E9]: its later messages are the hot path.
+    The timeout is drawn only once for each leader [RULES E9], to keep later messages cheap.
     """
     follower, now = server.state, server.now
     if (
@@ -151,7 +153,7 @@ def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
         and follower.leader == sender
         and now >= server.founding_until
     ):
-        # The other effects of a leader's first message are there already.
+        # This leader's first message has already done the rest.
         server.heard_at, server.election_deadline = now, now + server.patience_seconds
         follower.sequence = max(follower.sequence, sequence)
         return follower
@@ -183,11 +185,11 @@ def _append_new(server: Server, entries: Entries) -> None:
 
 
 def _refuse(server: Server, sender: str, request: AppendEntries) -> None:
-    """Answer no, with the last entry here of a term not above the one asked for [RULES L6].
+    """Refuse, with a hint: the last local entry of at most the requested term [RULES L6].
 
-    Sequences belong to their term. One of an earlier term is not echoed: the sender may
-    lead this term too, and would take it for an answer to a message of this term. Such answers
-    confirm reads and tell of lost disks.
+    A sequence number from an earlier term is not echoed. The sender may lead the current term too,
+    and would mistake the refusal for an answer to a message of this term, which could wrongly
+    confirm a read or indicate lost data.
     """
     hint_index, hint_term = server.log.last_of_term_at_most(
         request.prev_log_index, request.prev_log_term
@@ -207,10 +209,10 @@ def _refuse(server: Server, sender: str, request: AppendEntries) -> None:
 
 
 def _acknowledge(server: Server, leader: str, follower: Follower, sequence: int) -> None:
-    """Answer yes, for at most what is verified and saved [RULES L1].
+    """Acknowledge the entries that are both verified and saved [RULES L1].
 
-    Every answer tells all of that, a heartbeat's too: an earlier answer may be lost, and
-    nothing else would tell the leader if no new entries come.
+    Every answer reports the full match, even the answer to a heartbeat. An earlier answer may have
+    been lost, and without new entries nothing else would inform the leader.
     """
     result = AppendEntriesResult(
         term=server.current_term,
@@ -223,12 +225,12 @@ def _acknowledge(server: Server, leader: str, follower: Follower, sequence: int)
     server.send(leader, result)
 
 
-def judge_repair(server: Server) -> None:
-    """End the repair of a damaged log once it is saved as far as it was [RULES D1].
+def finish_repair(server: Server) -> None:
+    """End the repair of a damaged log once the saved log has regained what was lost [RULES D1].
 
-    The order of elections decides. If the log ends with an entry of a later term, it holds all
-    that was committed before that term; if the term is the same and the index no lower, it holds
-    all that was lost.
+    The logs are compared as in an election. A log that ends in a later term holds everything that
+    was committed before that term. A log that ends in the same term, at an index no lower, holds
+    everything that was lost.
     """
     log = server.log
     if not server.is_repairing or log.saved_index < log.first_index - 1:
@@ -240,7 +242,7 @@ def judge_repair(server: Server) -> None:
 
 
 def acknowledge_saved(server: Server) -> None:
-    """After a save: send the answer that waited for it, with all that is saved."""
+    """After a save, send the acknowledgement that was waiting for it."""
     follower = server.state
     if isinstance(follower, Follower) and follower.leader and follower.owes_acknowledgement:
         follower.owes_acknowledgement = server.log.saved_index < follower.verified_index
@@ -251,7 +253,7 @@ def acknowledge_saved(server: Server) -> None:
 
 
 def receive_result(server: Server, sender: str, result: AppendEntriesResult) -> None:
-    """Learn from a follower's answer how far it matches, or where to try next [RULES L5]."""
+    """Update a follower's match index from its answer, or choose the next probe [RULES L5]."""
     found = answering(server, sender, result.term, result.sequence)
     if found is None:
         return
@@ -281,16 +283,17 @@ def receive_result(server: Server, sender: str, result: AppendEntriesResult) -> 
 
 
 def _search(server: Server, progress: Progress, result: AppendEntriesResult) -> None:
-    """Probe where the logs may meet, by the follower's hint: a term at a time [RULES L6]."""
+    """Choose the next probe from the follower's hint, skipping a term at a time [RULES L6]."""
     index, _ = server.log.last_of_term_at_most(result.hint_index, result.hint_term)
     progress.probe(min(index + 1, result.match_index))
 
 
 def _forget_match(server: Server, leader: Leader, peer: str, result: AppendEntriesResult) -> None:
-    """Forget how far a member matched: it says that it repairs a damaged log [RULES D1].
+    """Reset the progress of a member that reports that it is repairing its log [RULES D1].
 
-    The member knows what it has lost, and votes by it, so it need not be quarantined [RULES L5].
-    Answers to earlier messages may be from before the damage: they do not count.
+    The member knows what it has lost, and takes that into account when it votes, so it need not be
+    quarantined [RULES L5]. Answers to earlier messages are ignored, since they may predate the
+    damage.
     """
     progress = Progress(result.match_index, server.now, first_sequence=leader.sequence + 1)
     _search(server, progress, result)
@@ -300,7 +303,7 @@ def _forget_match(server: Server, leader: Leader, peer: str, result: AppendEntri
 def answering(
     server: Server, sender: str, term: int, sequence: int
 ) -> tuple[Leader, Progress] | None:
-    """Return what this leader knows of a member that answers in its term, noting the contact."""
+    """Record an answer as contact; return the leader and progress, or None to ignore it."""
     leader = server.state
     if not isinstance(leader, Leader) or term != server.current_term:
         return None
@@ -317,7 +320,8 @@ def _advance_match(
 ) -> None:
     if max(result.match_index, result.last_log_index) > server.log.last_index:
         raise InvariantViolated(
-            f"a follower matches {result.last_log_index}, the log ends at {server.log.last_index}"
+            f"a follower acknowledged entry {result.last_log_index}, "
+            f"but the leader's log ends at {server.log.last_index}"
         )
     probed, received = progress.next_index, result.last_log_index
     progress.matched(result.match_index, leader.sequence)
@@ -325,22 +329,22 @@ def _advance_match(
         if received >= probed or probed > server.log.last_index:
             progress.replicate(received)
         elif result.sequence > progress.append_sequence:
-            # The probe is lost, or the follower had no room for it: send one more message.
-            # A window would only be lost too.
+            # The probe was lost, or the follower had no space for it. Send just one more message,
+            # because a whole window would be lost too.
             progress.paused = False
     elif progress.pace is Pace.SNAPSHOT:
         if progress.match_index >= progress.snapshot_index:
             progress.replicate(received)
     elif result.sequence > progress.append_sequence and received < progress.next_index - 1:
-        # It answered a message sent after the entries and has not seen them: they are lost.
+        # The follower answered a later message without having seen the entries, so they were lost.
         progress.probe(received + 1)
 
 
 def unreachable(server: Server, peer: str) -> None:
-    """What was in flight to `peer` may be lost: go back to one message at a time [RULES L7].
+    """Switch `peer` to probing, because the messages in flight to it may be lost [RULES L7].
 
-    A probe in flight stays so until a heartbeat is answered: another one would meet the same
-    broken connection, again and again.
+    A probe that is already in flight is not repeated until a heartbeat is answered. Otherwise
+    probes would be sent into the same broken connection in a loop.
     """
     progress = server.state.progress.get(peer) if isinstance(server.state, Leader) else None
     if progress is not None and progress.pace is Pace.REPLICATE:
@@ -348,7 +352,7 @@ def unreachable(server: Server, peer: str) -> None:
 
 
 def quorum_contact(server: Server, leader: Leader) -> float:
-    """Return since when (at least) a quorum has answered: the time of its oldest last answer."""
+    """Return the latest time since which a quorum has answered."""
     heard_at = {server.id: server.now}
     for peer, progress in leader.progress.items():
         heard_at[peer] = -math.inf if progress.pace is Pace.QUARANTINED else progress.heard_at
@@ -356,23 +360,23 @@ def quorum_contact(server: Server, leader: Leader) -> float:
 
 
 def has_quorum(server: Server, leader: Leader) -> bool:
-    """Tell whether a quorum has answered within an election timeout [RULES E7].
+    """Return whether a quorum has answered within an election timeout [RULES E7].
 
-    The first answers have longer, by the time that the votes took. Otherwise there would be no
-    leader if messages take longer than the timeout. Keepalives count too [RULES E10]. No lease
-    rests on this [RULES R9].
+    For a new leader's first answers, the timeout is extended by the duration of its election.
+    Otherwise no leader could last if messages took longer than the timeout. Keepalives count too
+    [RULES E10]. Leader leases do not depend on this function [RULES R9].
     """
-    contact, patience = quorum_contact(server, leader), server.options.election_timeout_seconds
+    contact, timeout = quorum_contact(server, leader), server.options.election_timeout_seconds
     if contact <= leader.elected_at:
-        patience += leader.elected_at - leader.asked_at
-    return server.now - contact < patience or keepalives.postpones_step_down(server, leader)
+        timeout += leader.elected_at - leader.asked_at
+    return server.now - contact < timeout or keepalives.postpones_step_down(server, leader)
 
 
-def judge_deadlines(server: Server) -> None:
-    """Step down without a working disk, or at a heartbeat without a quorum [RULES E7]; else beat.
+def check_deadlines(server: Server) -> None:
+    """Step down if the disk hangs or the quorum is lost [RULES E7]; else send a due heartbeat.
 
-    The rounds of reads move the heartbeat on, so the disk is judged at every step. Only a
-    quorum's answers end these rounds, so they need no judgement of the quorum.
+    Read rounds postpone the heartbeat, so the disk is checked at every step. The quorum is checked
+    only when a heartbeat is due, because a read round itself ends only when a quorum answers.
     """
     leader = server.state
     if not isinstance(leader, Leader):
@@ -392,9 +396,9 @@ def judge_deadlines(server: Server) -> None:
 def heartbeat(server: Server, leader: Leader, only: tuple[str, ...] = ()) -> None:
     """Send an empty AppendEntries to every member, or `only` to some of them.
 
-    To a follower that is probed it repeats the probe, so a lost probe costs one interval.
-    To others it names the last known match, which is always accepted, even if many entries are
-    on their way; the answer tells what was received.
+    For a follower in PROBE, the heartbeat repeats the probe, so a lost probe costs one interval.
+    For the others it names the last known match, which is always accepted, even with many entries
+    in flight. The answer reports what the follower has received.
     """
     if not only:
         leader.heartbeat_deadline = server.now + _heartbeat_seconds(server, leader)
@@ -412,10 +416,10 @@ def heartbeat(server: Server, leader: Leader, only: tuple[str, ...] = ()) -> Non
 
 
 def _heartbeat_seconds(server: Server, leader: Leader) -> float:
-    """Return the time until the next heartbeat: an idle cluster wakes up less often.
+    """Return the time until the next heartbeat, which is longer in an idle cluster.
 
-    It is idle if every member has had the whole log for a while, and has answered the last
-    heartbeat. An election timeout still holds three heartbeats.
+    The cluster is idle if every member has had the whole log for a while and has answered the last
+    heartbeat. Even then, there are three heartbeats per election timeout.
     """
     options, count = server.options, len(leader.progress)
     for progress in leader.progress.values():
@@ -442,7 +446,7 @@ def advance(server: Server) -> None:
 
 
 def replicate(server: Server) -> None:
-    """Send each follower what it may be sent: at the end of a step, so one turn is one message."""
+    """Send new entries to each follower. This runs last in a step, to batch a turn's entries."""
     leader = server.state
     if isinstance(leader, Leader):
         cuts: dict[int, Entries] = {}
@@ -455,14 +459,15 @@ def replicate(server: Server) -> None:
 def _replicate_to(
     server: Server, leader: Leader, peer: str, progress: Progress, cuts: dict[int, Entries]
 ) -> None:
-    """Send what fits the window; `cuts` keeps what this step has cut for others, by its start."""
+    """Fill a follower's window. `cuts` caches this step's entry ranges by their start index."""
     options = server.options
     while progress.next_index <= server.log.last_index and may_send(server, progress):
         prev_index = progress.next_index - 1
-        # An empty node gets the snapshot: its code may be too new to replay the entries before it.
+        # An empty node gets the snapshot, because its code may be too new to replay the old
+        # entries.
         is_empty = not prev_index and server.snapshot_index and peer not in leader.departing
         if is_empty or prev_index < server.log.first_index - 1:
-            # A removed server needs no state to learn that it was removed.
+            # A removed server needs no snapshot to learn that it was removed.
             if peer not in leader.departing:
                 snapshots.start(server, leader, peer, progress)
             return
@@ -476,7 +481,7 @@ def _replicate_to(
 
 
 def may_send(server: Server, progress: Progress) -> bool:
-    """Tell whether a follower may be sent one more message with entries [RULES L7]."""
+    """Return whether a follower may be sent one more message with entries [RULES L7]."""
     if progress.pace is Pace.PROBE:
         return not progress.paused
     return (

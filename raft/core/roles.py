@@ -1,4 +1,4 @@
-"""What each role keeps, and nothing that outlives the role."""
+"""The volatile state of each role, which is discarded when the role changes."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ from raft.core.values import value
 
 @define
 class Follower:
-    """Answers. `verified_index` is how far the log matches that of `leader` (of this term).
+    """A follower. Its log is known to match that of this term's `leader` up to `verified_index`.
 
-    Within a term what is verified stays so, because the leader's log only grows.
+    Within a term, verified entries stay verified, because the leader's log only grows.
     """
 
     leader: str | None = None
     verified_index: int = 0
     sequence: int = 0
-    """The highest sequence seen of that leader; acknowledgements echo it."""
+    """The highest sequence number seen from that leader. Acknowledgements echo it."""
     owes_acknowledgement: bool = False
-    """Entries were taken in whose save is not done: the answer follows it [RULES L1]."""
+    """Whether received entries are still being saved, and must be acknowledged then [RULES L1]."""
 
 
 @define
 class PreCandidate:
-    """Asks whether an election would succeed; term and vote stay as they are."""
+    """A server that asks whether it would win an election, without changing its term or vote."""
 
     granted: set[str]
 
 
 @define
 class Candidate:
-    """Gathers votes. Its own counts once it is saved, like anyone's [RULES E1]."""
+    """A server that collects votes. Its own vote counts only once it is saved [RULES E1]."""
 
     asked_at: float = -math.inf
-    """When it asked for them."""
+    """The time at which it requested the votes."""
     granted: set[str] = Factory(set)
 
 
@@ -52,7 +52,7 @@ class ReadOrigin:
 
 @define
 class ForwardedRead:
-    """A read that a follower passed on to its leader, and when it last asked."""
+    """A read that a follower forwarded to its leader, and the time of the last attempt."""
 
     request: int
     asked_at: float
@@ -69,7 +69,7 @@ class ReadRound:
 
 @define
 class LeadershipTransfer:
-    """A leadership transfer under way [RULES M10]."""
+    """A leadership transfer in progress [RULES M10]."""
 
     target: str
     deadline: float
@@ -79,10 +79,10 @@ class LeadershipTransfer:
 
 @define
 class Departure:
-    """A server was removed by entry `index`, which it should get, and know to be committed.
+    """A removed server that has yet to learn that its removal, entry `index`, is committed.
 
-    Messages of the leader from `sequence` on tell so; 0 while the entry is not committed. It
-    has until `deadline` (monotonic seconds).
+    The leader's messages from `sequence` on carry that commit; it is 0 while the entry is not
+    committed. The leader stops trying at `deadline` (monotonic seconds).
     """
 
     index: int
@@ -92,15 +92,16 @@ class Departure:
 
 @define
 class CatchUp:
-    """How a newcomer catches up, in rounds: each ends where the log ended when it began [D 4.2.1].
+    """The progress of a future voter that is catching up in rounds [D 4.2.1].
 
-    The first ends at the entry that made it a learner, or after it.
+    Each round ends at the index that was the end of the log when the round began. The first round
+    includes the entry that added the server as a learner.
     """
 
     round_end: int
     round_started: float
     moved_at: float
-    """When it last came nearer, or had all entries (monotonic seconds)."""
+    """When the server last made progress or had all entries (monotonic seconds)."""
     match_index: int = 0
     long_rounds: int = 0
     is_ready: bool = False
@@ -108,7 +109,7 @@ class CatchUp:
 
 @define
 class Leader:
-    """Figure 2's volatile state on leaders, and the reads, per term."""
+    """A leader's volatile state for one term: that of Figure 2, and the pending reads."""
 
     progress: dict[str, Progress]
     first_index: int
@@ -116,24 +117,24 @@ class Leader:
     heartbeat_deadline: float
     elected_at: float = -math.inf
     asked_at: float = -math.inf
-    """When it asked for the votes that elected it: its first answers may take as long."""
+    """When it requested its votes. The election's duration extends the first quorum check."""
     grace_until: float = -math.inf
-    """Until when it reads the answers that arrived during its slow call [RULES E11]."""
+    """The end of the grace period in which it reads answers after a slow call [RULES E11]."""
     sequence: int = 0
-    """The number of the last message sent; grows with each within the term."""
+    """The sequence number of the last message sent in this term."""
     waiting_reads: list[ReadOrigin] = Factory(list)
     round: ReadRound | None = None
     read_quorum: tuple[str, ...] = ()
-    """The voters that confirmed a round first since the last heartbeat to all [RULES R11]."""
+    """The voters that first confirmed a read round since the last full heartbeat [RULES R11]."""
     beats: deque[tuple[int, float]] = Factory(deque)
-    """(first sequence, time) of heartbeats that may still be answered: for leases only."""
+    """(first sequence, send time) of the heartbeats that may still be answered, for leases."""
     lease_given_up: bool = False
-    """A TimeoutNow was sent in this term: it may still arrive [RULES R9]."""
+    """Whether a TimeoutNow was sent in this term, which rules out a lease [RULES R9]."""
     transfer: LeadershipTransfer | None = None
     catching_up: dict[str, CatchUp] = Factory(dict)
     blocked_since: float = math.inf
-    """Since when all newcomers have caught up, but too few of the future voters are heard."""
+    """Since when the newcomers have been ready while too few future voters were reachable."""
     departing: dict[str, Departure] = Factory(dict)
-    """Removed servers that must still hear of their removal."""
+    """The removed servers that have yet to learn of their removal."""
     is_leaving: bool = False
-    """It is no voter of the committed configuration and hands over [RULES M6]."""
+    """Whether it is transferring the leadership because it is no longer a voter [RULES M6]."""

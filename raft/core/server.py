@@ -1,11 +1,12 @@
-"""One Raft server: Figure 2's state, the one door `step`, and the verbs that change state.
+"""One Raft server: the state of Figure 2, the entry point `step`, and the state transitions.
 
-The modules beside this one decide (elections, replication, reads, transfer, snapshots);
-only the verbs here change what the server is: `adopt_term`, `vote_for`, `become_...`,
-`append`, `truncate`, `commit_to`, `send`. `PendingOutputs` gathers what a step does, which
-leaves as one `Outputs`. `fast_step` takes an ordinary event to the same end: see `ordinary`.
+The neighbouring modules make the decisions (elections, replication, reads, transfer, snapshots),
+and change the server's basic state through the methods here: `adopt_term`, `vote_for`,
+`become_follower`, `append`, `truncate`, `commit_to` and `send`. `PendingOutputs` collects the
+effects of a step, which are returned as one `Outputs`. `fast_step` is an equivalent fast path for
+the steady state; see `ordinary`.
 
-It has a little more than 500 lines, so that every verb stands in one place.
+The module exceeds 500 lines so that all state transitions are in one place.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from raft.errors import InvariantViolated, LogLost
 
 @define
 class PendingOutputs:
-    """What the present step has done so far. One object serves all steps."""
+    """The effects of the current step so far. One instance is reused for all steps."""
 
     log_end: int
     """The end of the log when the step began: later entries are in `append`."""
@@ -59,7 +60,7 @@ class PendingOutputs:
     changes: list[out.Change] = Factory(list)
 
     def begin(self, log_end: int) -> None:
-        """Forget the step before; lists that are empty stay."""
+        """Clear the previous step's effects, reusing the lists that are already empty."""
         self.log_end, self.ticket, self.hard_state = log_end, 0, False
         self.truncate_from = self.restore = None
         if self.append:
@@ -94,9 +95,9 @@ _ROLES: dict[type[State], out.Role] = {
 
 @define
 class Server:
-    """Figure 2's state and what the other chapters add to it.
+    """One Raft server: the state of Figure 2, and that of the dissertation's extensions.
 
-    Invariants: current_term never falls and is at least the term of the last entry;
+    Invariants: current_term never decreases and is at least the term of the last entry;
     snapshot_index <= commit_index <= log.last_index; apply_end only grows.
     """
 
@@ -115,38 +116,38 @@ class Server:
     """When a leader of the current term was last heard."""
     election_deadline: float = math.inf
     patience_seconds: float = 0.0
-    """How long its leader may be silent; drawn again for each leader [RULES E9]."""
+    """The current election timeout, which is drawn again for each leader [RULES E9]."""
     failed_elections: int = 0
     crashed_leader: str = ""
     """The leader of the current term, while it is believed to be down [RULES E12]."""
     incarnation: str = ""
-    """The random name of its data directory; empty if nothing checks that."""
+    """The random id of the server's data directory, or empty if it is not checked."""
     excluded_index: int = 0
-    """A committed configuration without this server, as a member says; 0 once a leader is heard."""
-    told_excluded_index: int = 0
-    """The same, told while a leader was heard; 0 once it was judged."""
+    """The index of a committed configuration that reportedly lacks this server, or 0."""
+    pending_excluded_index: int = 0
+    """Such an index that was reported while a leader was heard, and is not evaluated yet."""
     standing: ev.Standing = ev.Standing.FREE
-    """What others have said of a server without a history; see `raft.core.founding`."""
+    """What peers have reported about a server without a history; see `raft.core.founding`."""
     founding_until: float = -math.inf
-    """Until when other first members may object to this founder."""
+    """The time until which other initial members may object to this server's bootstrap."""
     founders: frozenset[str] = frozenset()
-    """Founders by an order; a server that knows no members may elect one of them."""
+    """The servers that were asked to bootstrap. A server that knows no members may elect them."""
     last_ticket: int = 0
     saved_ticket: int = 0
     hard_state_ticket: int = 0
     unsaved_since: float = math.inf
-    """Since when no save was completed although one waits; infinity if none waits."""
-    told_configuration: int = 0
+    """Since when a save has been pending without any completing; infinity if none is pending."""
+    reported_configuration: int = 0
     """The index of the last configuration that was reported as committed."""
     started_at: float = -math.inf
     lost: tuple[int, int] = (0, 0)
     """(term, index) of the last entry that a damaged log had, while it is being repaired.
 
-    Until the log is saved as far again, by the order of elections, this server does not campaign,
-    and votes as though it still had that entry [RULES D1].
+    Until the saved log is at least as up to date again, this server does not campaign, and votes as
+    though it still had that entry [RULES D1].
     """
     asked_leader: dict[int, ForwardedRead] = Factory(dict)
-    """Reads that this follower passed on, by their number on the wire."""
+    """The reads that this follower has forwarded, by their request number on the wire."""
     next_request: int = 0
     pending: PendingOutputs = field(default=Factory(lambda: PendingOutputs(1)), repr=False)
 
@@ -167,16 +168,16 @@ class Server:
         incarnation: str = "",
         lost: tuple[int, int] = (0, 0),
     ) -> Server:
-        """Return a follower with what storage recovered.
+        """Return a follower with the state that storage recovered.
 
         `snapshot` is (index, term, configuration, configuration index). The log begins at
-        `first_index`, at most one above the snapshot's index. `applied` is index and term of the
-        last entry that the machine has, which may be durable by itself: it was committed. `lost` is
-        term and index of the last entry that the log had before it was damaged, or zeros.
+        `first_index`, at most one above the snapshot's index. `applied` is the (index, term) of the
+        last entry that an on-disk state machine has applied, which must have been committed. `lost`
+        is the (term, index) of the last entry that the log had before it was damaged, or zeros.
 
         Raises:
-            InvariantViolated: what was recovered does not fit together.
-            LogLost: the machine has an entry that the log does not hold.
+            InvariantViolated: the recovered state is inconsistent.
+            LogLost: the state machine has applied an entry that the log does not hold.
         """
         log = Log(first_index, prev_term)
         server = cls(id, options, rng, now, log, started_at=now, incarnation=incarnation)
@@ -195,7 +196,7 @@ class Server:
         server.lost = lost if lost > (log.last_term, log.last_index) else (0, 0)
         server._check_recovered(snapshot[1] if snapshot else 0)
         server._resume_after(*applied)
-        # A number that no question of an earlier start can have carried (sc-D3).
+        # Start at a random number, so that no request from before the restart has it (sc-D3).
         server.next_request = rng.getrandbits(62)
         elections.reset_timer(server)
         return server
@@ -213,7 +214,7 @@ class Server:
             )
 
     def _resume_after(self, index: int, term: int) -> None:
-        """Take the entries up to `index` as committed: the machine has applied them."""
+        """Treat the entries up to `index` as committed, since the state machine applied them."""
         if index <= self.snapshot_index:
             return
         if not self.log.matches(index, term):
@@ -221,11 +222,11 @@ class Server:
         self.commit_to(index)
         self.apply_end = index + 1
 
-    # The server's facts, for the node.
+    # Properties that the node reads.
 
     @property
     def role(self) -> out.Role:
-        """What the server is at the moment."""
+        """The server's current role."""
         return _ROLES[type(self.state)]
 
     @property
@@ -250,10 +251,10 @@ class Server:
         return self._votes_in(self.configuration)
 
     def _votes_in(self, configuration: Configuration) -> bool:
-        """Tell whether `configuration` lets this very server vote, not an earlier one of its id.
+        """Return whether this server, and not a predecessor with its id, is a voter there.
 
-        A server that joins under an old id replays the configurations of its predecessor, and
-        lacks the entries and votes of that one [RULES M7, M9].
+        A server that joins under an old id replays the configurations of its predecessor, but lacks
+        that predecessor's entries and votes [RULES M7, M9].
         """
         member = configuration.member(self.id)
         known = member.incarnation if member else ""
@@ -264,8 +265,9 @@ class Server:
     def may_campaign(self) -> bool:
         """Whether this server may start elections [RULES E8].
 
-        Voters may. So may a server that lost its vote by a configuration that may not be committed:
-        others may lack that entry, and can elect no server against a log that has it [D 4.2.2].
+        Voters may. So may a server that lost its vote in a configuration that is not known to be
+        committed: the others may lack that entry, and then cannot get the vote of this server,
+        whose log is longer [D 4.2.2].
         """
         if self.excluded_index or self.is_repairing:
             return False
@@ -280,11 +282,11 @@ class Server:
 
     @property
     def is_repairing(self) -> bool:
-        """Whether the log was damaged, and the leader has not yet sent again what it held."""
+        """Whether the log was damaged, and the leader has not yet resent the lost entries."""
         return self.lost != (0, 0)
 
     def would_elect(self, last_index: int, last_term: int) -> bool:
-        """Tell whether this server may vote for a log with this last entry (5.4.1)."""
+        """Return whether this server may vote for a log with this last entry (5.4.1)."""
         return (
             self.log.is_up_to_date(last_index, last_term) and (last_term, last_index) >= self.lost
         )
@@ -295,7 +297,7 @@ class Server:
         return sorted(self.configuration.ids - {self.id})
 
     def match_index(self, peer: str) -> int:
-        """Return how far `peer` is known to hold the log; 0 unless this server leads."""
+        """Return the match index of `peer`, or 0 if this server is not the leader."""
         if not isinstance(self.state, Leader):
             return 0
         if peer == self.id:
@@ -311,13 +313,13 @@ class Server:
         moved = self.state.transfer
         return min(self.state.heartbeat_deadline, moved.deadline if moved else math.inf)
 
-    # The one way in.
+    # The entry point.
 
     def step(self, events: Sequence[ev.Event], now: float) -> out.Outputs:
-        """Take what happened until `now` (monotonic seconds) and say what to do.
+        """Process `events` at the time `now` (monotonic seconds); return what the node must do.
 
-        Events are taken in order, then deadlines are judged, then a leader commits and
-        sends. The same state, events and time give equal Outputs, always.
+        The events are processed in order, then deadlines are checked, and then a leader commits and
+        sends. The same state, events and time always give equal outputs.
         """
         self.now = now = max(self.now, now)
         self.pending.begin(self.log.last_index + 1)
@@ -327,7 +329,7 @@ class Server:
         if now >= self.election_deadline:
             elections.time_out(self)
         if isinstance(self.state, Leader):
-            replication.judge_deadlines(self)
+            replication.check_deadlines(self)
             replication.advance(self)
             membership.advance(self)
             reads.advance(self)
@@ -335,25 +337,25 @@ class Server:
             replication.replicate(self)
         elif self.asked_leader:
             reads.ask_again(self)
-        if self.told_configuration < self.log.configuration_index:
-            self._tell_configuration()
+        if self.reported_configuration < self.log.configuration_index:
+            self._report_configuration()
         if self.state is not state or self.current_term != term:
-            self._tell_role(state, term)
+            self._report_role(state, term)
         return self._outputs()
 
     fast_step = ordinary.step
 
-    def _tell_role(self, state: State, term: int) -> None:
-        """Report what the server is, unless it is the same as before: `state`, in `term`."""
+    def _report_role(self, state: State, term: int) -> None:
+        """Emit `RoleChanged` if the role, term or leader differs from `state` and `term`."""
         after = (self.role, self.current_term, self.leader_id)
         if after != (_ROLES[type(state)], term, self._leader_by(state)):
             self.pending.changes.append(out.RoleChanged(*after))
 
-    def _tell_configuration(self) -> None:
+    def _report_configuration(self) -> None:
         """Report each committed configuration once."""
         index, configuration = self.log.configuration_at(self.commit_index)
-        if index > self.told_configuration:
-            self.told_configuration = index
+        if index > self.reported_configuration:
+            self.reported_configuration = index
             self.pending.changes.append(out.ConfigurationCommitted(index, configuration))
 
     def _take(self, event: ev.Event) -> None:
@@ -373,7 +375,7 @@ class Server:
             case ev.Excluded():
                 elections.leave_elections(self, event.index)
             case ev.Founding():
-                founding.judge(self, event)
+                founding.update_standing(self, event)
             case ev.Bootstrap():
                 self._bootstrap(event.configuration)
             case ev.ChangeConfiguration():
@@ -396,10 +398,11 @@ class Server:
                 assert_never(event)
 
     def _receive(self, sender: str, message: ms.Message) -> None:
-        """Judge a message: may it raise the term at all, then its term, then its content.
+        """Adopt a message's term if it is newer, and dispatch the message.
 
-        A PreVote and its result never change the term. A RequestVote is first judged as a
-        disruption (4.2.3): after its term is adopted, the harm is done.
+        A PreVote never changes the term, and its result does so only if it is a refusal. A
+        RequestVote is first checked for being a disruption (4.2.3), because adopting its term would
+        already depose the leader.
         """
         match message:
             case ms.PreVote():
@@ -439,11 +442,13 @@ class Server:
 
     def _saved(self, ticket: int) -> None:
         if ticket > self.last_ticket:
-            raise InvariantViolated(f"save {ticket} is done but only {self.last_ticket} was asked")
+            raise InvariantViolated(
+                f"save {ticket} completed, but the last one issued is {self.last_ticket}"
+            )
         if ticket <= self.saved_ticket:
             return
         self.note_saved(ticket)
-        replication.judge_repair(self)
+        replication.finish_repair(self)
         elections.count_own_vote(self)
         replication.acknowledge_saved(self)
 
@@ -456,10 +461,10 @@ class Server:
         self._hard_state_changed()
         self.append_configuration(configuration)
 
-    # The verbs. Only these change the server's state.
+    # The state transitions.
 
     def adopt_term(self, term: int) -> None:
-        """Go to a newer term, as a follower without a leader or a vote [RULES E1]."""
+        """Move to a newer term, as a follower without a leader or a vote [RULES E1]."""
         if term <= self.current_term:
             raise InvariantViolated(f"term {term} adopted after {self.current_term}")
         self.current_term, self.voted_for = term, None
@@ -478,7 +483,7 @@ class Server:
             self._hard_state_changed()
 
     def become_follower(self, leader: str | None) -> Follower:
-        """Follow `leader`, or wait for one; the state of the old role ends here."""
+        """Follow `leader`, or wait for one if it is None. The old role's state is discarded."""
         if isinstance(self.state, Follower) and self.state.leader == leader:
             return self.state
         was_leading = isinstance(self.state, Leader)
@@ -489,12 +494,12 @@ class Server:
         return follower
 
     def leave_role(self) -> None:
-        """End what depends on the present role or leader: reads fail, safe to retry [RULES R6]."""
+        """Fail pending reads and end any transfer, as the role or leader changes [RULES R6]."""
         reads.fail_all(self)
         transfer.abandon(self)
 
     def append(self, end: int, size_bytes: int, entry: out.Append) -> None:
-        """Append entries of the current term up to `end`; `entry` names them."""
+        """Append entries of the current term up to `end`; `entry` describes them to the node."""
         self.log.append(end, self.current_term, size_bytes)
         self.pending.append.append(entry)
         self.log_changed()
@@ -505,7 +510,7 @@ class Server:
         self.append(index + 1, 64, out.NoOp(index, self.current_term))
 
     def append_configuration(self, configuration: Configuration) -> int:
-        """Append `configuration`, which counts at once [RULES M1]; return its index."""
+        """Append `configuration`, which takes effect at once [RULES M1]; return its index."""
         index = self.log.last_index + 1
         entry = out.Configured(index, self.current_term, configuration)
         listed = len(configuration.members) + len(configuration.target)
@@ -522,7 +527,7 @@ class Server:
             elections.reset_timer(self)
 
     def truncate(self, start: int) -> None:
-        """Remove the entries from `start` on: the leader's take their place [RULES L3]."""
+        """Remove the entries from `start` on, which conflict with the leader's [RULES L3]."""
         if start <= self.commit_index:
             raise InvariantViolated(
                 f"entry {start} conflicts with the leader's, but {self.commit_index} is committed"
@@ -540,13 +545,13 @@ class Server:
         self.commit_index = max(self.commit_index, index)
 
     def note_saved(self, ticket: int) -> None:
-        """Take all saves up to `ticket` as durable."""
+        """Record that all saves up to `ticket` are durable."""
         self.saved_ticket = ticket
         self.unsaved_since = math.inf if ticket == self.last_ticket else self.now
         self.log.saved(ticket)
 
     def log_changed(self) -> None:
-        """Make this step's save cover the log as it stands."""
+        """Make this step's save cover the current log."""
         self.log.await_save(self.need_ticket())
 
     def need_ticket(self) -> int:
@@ -562,7 +567,7 @@ class Server:
         self.hard_state_ticket = self.need_ticket()
 
     def send(self, receiver: str, message: ms.Message, after: int = 0) -> None:
-        """Send once `after`, and the term and vote that the message shows, are saved [RULES E1]."""
+        """Send `message` once ticket `after` and the current term and vote are saved [RULES E1]."""
         ticket = max(after, self.hard_state_ticket)
         if ticket <= self.saved_ticket:
             ticket = 0
@@ -580,7 +585,7 @@ class Server:
             )
         ready = min(self.commit_index, self.log.saved_index) + 1
         self.apply_end = max(self.apply_end, self.snapshot_index + 1, ready)
-        # By position: every step makes one, and by name that takes three times as long.
+        # Every step builds this value, and keyword arguments would take three times as long.
         return out.Outputs(
             pending.restore,
             save,

@@ -1,20 +1,22 @@
 """Log compaction and InstallSnapshot as the protocol sees them (section 7) [RULES N1, N5, N6].
 
-The node moves the bytes. This module decides which follower needs a snapshot, how an installed
-one changes the log, and when the log may be cut.
+The node transfers the bytes. This module decides which follower needs a snapshot, how an installed
+snapshot changes the log, and when the log may be compacted.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules:
 
-N1  A snapshot is written, synced, renamed, marked in the log, and only then is any log dropped.
-N2  It shows one moment of the state, while commands are applied.
-N3  It is taken by the log's size against its own, by entries, or on request; servers take
-    turns.
-N4  What a follower still needs stays in the log, up to a bound.
-N5  It travels in pieces that are checked, counted as contact, and resumed where they ended.
-N6  If the log holds the last entry of a received snapshot, the log goes on behind it; otherwise
-    the log begins after the snapshot.
-N7  After a start the newest whole snapshot counts, or the one before.
-N8  A restored backup is a new state after everything before it.
+N1  A snapshot is written, fsynced, renamed and recorded in the log before any of the log is
+    dropped.
+N2  A snapshot shows the state at one moment, although commands are applied while it is written.
+N3  A snapshot is triggered by the size of the log relative to the last snapshot, by the number of
+    entries, or by a request. Servers take turns.
+N4  Entries that a follower still needs stay in the log, up to a limit.
+N5  A snapshot is sent in chunks, which are checksummed and count as contact with the leader. An
+    interrupted transfer resumes where it stopped.
+N6  If the log holds the last entry of a received snapshot, the entries after it are kept. Otherwise
+    the log is discarded, and starts again after the snapshot.
+N7  At startup, a server uses its newest snapshot if that is intact, and otherwise the previous one.
+N8  A restored backup replaces the state at one log index, after all earlier entries.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ if TYPE_CHECKING:
 
 
 def saved(server: Server, event: SnapshotSaved) -> None:
-    """Cut the log that this server's own snapshot covers, but for `keep` entries."""
+    """Compact the log up to this server's own snapshot, except for the last `keep` entries."""
     if event.index >= server.apply_end:
         raise InvariantViolated(
             f"a snapshot up to {event.index}, but only entries below {server.apply_end} are applied"
@@ -47,7 +49,7 @@ def saved(server: Server, event: SnapshotSaved) -> None:
 
 
 def start(server: Server, leader: Leader, peer: str, progress: Progress) -> None:
-    """Begin to send `peer` the snapshot: its next entry is compacted away."""
+    """Begin to send the snapshot to `peer`, whose next entry is no longer in the log."""
     progress.send_snapshot()
     progress.snapshot_index = server.snapshot_index
     leader.sequence += 1
@@ -55,10 +57,10 @@ def start(server: Server, leader: Leader, peer: str, progress: Progress) -> None
 
 
 def sent(server: Server, event: SnapshotSent) -> None:
-    """The node's transfer ended: probe from where the follower should be now.
+    """Handle the end of a snapshot transfer by probing the follower's expected position.
 
-    After a failure it first waits to hear the follower: a transfer that fails at once would begin
-    again at once, in a circle [RULES N5].
+    After a failure, the leader first waits to hear from the follower. Otherwise a transfer that
+    fails immediately would be restarted in a tight loop [RULES N5].
     """
     leader = server.state
     if not isinstance(leader, Leader):
@@ -72,9 +74,9 @@ def sent(server: Server, event: SnapshotSent) -> None:
 
 
 def receive(server: Server, sender: str, request: InstallSnapshot) -> None:
-    """Hear the leader; once the whole snapshot is safe on disk, let it replace the state."""
+    """Count a chunk as contact with the leader, and install the snapshot once it is durable."""
     if request.term < server.current_term:
-        # The sequence is of another term, and so not echoed: see `replication`.
+        # A sequence number from an earlier term is not echoed; see `replication._refuse`.
         server.send(sender, InstallSnapshotResult(server.current_term, 0, sequence=0))
         return
     follower = replication.hear_leader(server, sender, request.sequence)
@@ -85,9 +87,9 @@ def receive(server: Server, sender: str, request: InstallSnapshot) -> None:
         return
     if index > server.commit_index:
         _install(server, request)
-        # Entries of this very step may have gone with the log that the snapshot replaced.
+        # Entries that were verified in this step may have been discarded with the old log.
         follower.verified_index = min(follower.verified_index, server.log.last_index)
-    # Committed entries are the same everywhere: an old offer gets the true match.
+    # Committed entries are the same everywhere, so even an outdated snapshot is a match.
     follower.verified_index = max(follower.verified_index, index)
     match = max(index, min(follower.verified_index, server.log.saved_index))
     result = InstallSnapshotResult(server.current_term, match, request.sequence, done=True)
@@ -95,7 +97,7 @@ def receive(server: Server, sender: str, request: InstallSnapshot) -> None:
 
 
 def _install(server: Server, request: InstallSnapshot) -> None:
-    """Keep the log after the snapshot if it holds its last entry, else empty it [RULES N6]."""
+    """Install a snapshot. The log after it is kept only if it holds its last entry [RULES N6]."""
     index, term = request.last_included_index, request.last_included_term
     pending, log = server.pending, server.log
     untouched = pending.truncate_from is None or pending.truncate_from > index
@@ -114,7 +116,7 @@ def _install(server: Server, request: InstallSnapshot) -> None:
 
 
 def receive_result(server: Server, sender: str, result: InstallSnapshotResult) -> None:
-    """Note the contact, and once the snapshot is installed go on with the log after it."""
+    """Record the contact, and resume replication once the follower has the snapshot."""
     found = replication.answering(server, sender, result.term, result.sequence)
     if found is None or not result.done:
         return

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def begin(server: Server, target: str | None, request: int = 0) -> None:
-    """Stop taking proposals and hand over, if this server leads and `target` votes."""
+    """Begin a leadership transfer, if this server is the leader and `target` is a voter."""
     leader = server.state
     if not isinstance(leader, Leader):
         reason = Refusal.NOT_LEADER if server.leader_id else Refusal.NO_LEADER
@@ -34,7 +34,7 @@ def begin(server: Server, target: str | None, request: int = 0) -> None:
 
 
 def _best_voter(server: Server, leader: Leader) -> str:
-    """Return the voter with the longest log, of these the last heard; empty without any other."""
+    """Return the other voter with the highest match index, then the latest contact, or ""."""
     voters = [peer for peer in leader.progress if peer in server.configuration.voters]
     return max(
         voters,
@@ -44,7 +44,7 @@ def _best_voter(server: Server, leader: Leader) -> str:
 
 
 def advance(server: Server) -> None:
-    """Tell the target to campaign once it has all entries; give up after an election timeout."""
+    """Send TimeoutNow once the target has all entries; give up after an election timeout."""
     leader = server.state
     if not isinstance(leader, Leader) or leader.transfer is None:
         return
@@ -60,7 +60,7 @@ def advance(server: Server) -> None:
 
 
 def abandon(server: Server) -> None:
-    """End a transfer that is under way; proposals are taken again."""
+    """End the transfer in progress, if any, so that proposals are accepted again."""
     if isinstance(server.state, Leader) and server.state.transfer is not None:
         ended = TransferEnded(None, server.state.transfer.request)
         server.state.transfer = None
@@ -68,10 +68,10 @@ def abandon(server: Server) -> None:
 
 
 def timeout_now(server: Server, sender: str, message: TimeoutNow) -> None:
-    """Campaign at once, without a pre-vote, because the leader of this term wishes it.
+    """Campaign immediately, without a pre-vote, at the request of this term's leader.
 
-    A server that does not vote by its own configuration never campaigns [RULES E8], nor one that
-    lacks what its log once held [RULES D1]. The leader of the term is no target of its own.
+    The request is ignored by a server that is not a voter in its own configuration [RULES E8], by
+    one that is repairing its log [RULES D1], and by the leader itself.
     """
     if (
         message.term == server.current_term

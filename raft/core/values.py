@@ -1,8 +1,8 @@
-"""`value`: the decorator of immutable values that are made by the million.
+"""The `value` decorator, for immutable classes that are instantiated very often.
 
-To make a frozen class of attrs takes three to seven times as long as another one, and a write
-makes some forty values. So type checkers hold these immutable, as `attrs.frozen` is, and at run
-time they are plain, hashable and slotted.
+Creating an instance of a frozen attrs class takes three to seven times as long as for a mutable
+one, and each write creates about forty values. So type checkers see these classes as
+`attrs.frozen`, while at run time they are ordinary slotted, hashable classes.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
 """The replica, which applies committed entries to the application's state machine.
 
-A `Replica` owns one machine. The node gives it the records of consecutive entries that are
-committed and saved, and gets back the encoded results that callers wait for. The machine sees each
-entry exactly once, and never sees the log, a clock or the network. All that a command may know
-besides its own content is in its `Context`, which is derived from the log.
+A `Replica` owns one state machine. The node passes it the records of consecutive entries that are
+committed and saved, and gets back the encoded results that callers wait for. The state machine sees
+each entry exactly once, and never sees the log, a clock or the network. Its only other input is the
+`Context`, which is derived from the log.
 
-`replica` has the class, and the other modules have its parts:
+The `replica` module has the class, and the other modules have its parts:
 
 - `sessions` remembers which commands of a client were executed, so that none runs twice.
-- `outcomes` decides what an exception of the machine means.
-- `durable` stores the replica's progress inside a machine that keeps its state on disk.
-- `versions` and `schemas` track which behaviour of the machine is in force.
+- `outcomes` decides what an exception from the state machine means.
+- `durable` stores the replica's progress inside an on-disk state machine.
+- `versions` and `schemas` track the state machine's active version and schema.
 - `restoration` collects the chunks of a backup from the log.
 """
 

@@ -12,10 +12,10 @@ from raft.replica.versions import SECTION as _VERSION_SECTION
 
 
 class IBackupCheckingStateMachine(Interface):
-    """A built-in machine whose snapshots are read by a library, which the members name `engine`."""
+    """A built-in state machine whose snapshots are read by a library, its `engine` (SQLite)."""
 
     def _checking(chunks: Iterator[bytes], doubtful: list[str]) -> Iterator[None]:
-        """Try a snapshot in steps, and leave the state as it is.
+        """Check in steps that a snapshot could be restored, without changing the state.
 
         The parts that an older engine may be unable to read are added to `doubtful`.
 
@@ -25,13 +25,13 @@ class IBackupCheckingStateMachine(Interface):
 
 
 def content_around(chunks: Iterable[bytes], version: int) -> Iterator[bytes]:
-    """Return the content of a backup that has nothing but a machine's `chunks`, of `version`."""
+    """Return backup content that holds only a state machine's `chunks` and its `version`."""
     header = Header(0, 0, sections=[_VERSION_SECTION])
     return wrap(header, chunks, [[msgspec.msgpack.encode(version)]])
 
 
 def machine_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Return the machine's part of a backup's content."""
+    """Return the state machine's part of a backup's content."""
     content = unwrap(chunks, known=None)
     for _ in content.header.sections:
         for _slice in content.section():

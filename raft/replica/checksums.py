@@ -1,6 +1,6 @@
-"""Checksums of a machine's whole state, by which nodes compare what no result has shown.
+"""Checksums of a state machine's whole state, to detect divergence that no result has shown.
 
-These interfaces are private: only built-in machines provide them.
+These interfaces are private: only built-in state machines provide them.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ It names a session of entry 0, which cannot exist, so that older releases apply 
 
 
 class IChecksumView(Interface):
-    """The state of a machine as of one entry, kept unchanged while commands go on.
+    """A state machine's state as of one entry, which later commands do not change.
 
-    It stays valid if the machine takes a snapshot, is restored or is closed.
+    It stays valid if the state machine takes a snapshot, is restored or is closed.
     """
 
     def checksum() -> int:
-        """Return an unsigned checksum of 64 bits. It is called once, in another thread.
+        """Return an unsigned 64-bit checksum. It is called once, in another thread.
 
         Equal states have equal checksums, whether they came from the log, a snapshot or a backup,
         and whatever the version of Python, if the `engine` is the same. The replica's notes are
         left out. The call releases the GIL often, and its memory does not grow with the state.
 
         Raises:
-            ChecksumAbandoned: it was interrupted or closed, or keeping the view cost too much.
+            ChecksumAbandoned: the view was interrupted or closed, or was too costly to keep.
             Exception: the state cannot be read.
         """
 
@@ -44,12 +44,12 @@ class IChecksumView(Interface):
 
 
 class IChecksummedStateMachine(Interface):
-    """A machine whose state can be compared between nodes."""
+    """A state machine whose state can be compared between nodes."""
 
     engine = Attribute("The library that executes commands, with its version: 'SQLite 3.40.1'.")
 
     def checksum_view() -> IChecksumView | None:
-        """Return a view of the state as of the last applied entry, or None if it cannot now.
+        """Return a view of the state as of the last applied entry, or None if none is possible now.
 
         It is called in the reactor's thread between two batches, and is cheap. The caller must
         close the view.
@@ -57,4 +57,4 @@ class IChecksummedStateMachine(Interface):
 
 
 class ChecksumAbandoned(Exception):
-    """A checksum was given up; this says nothing about the state."""
+    """The computation of a checksum was abandoned, which says nothing about the state."""

@@ -1,28 +1,27 @@
-"""The rolling digest: equal on all servers of a cluster that have applied the same entries.
+"""The rolling digest, which is equal on all nodes that have applied the same entries.
 
-Two servers that have applied the same entry must have the same digest there, or the machine of
-one of them has diverged: it looked at a clock, at chance, at the order of a set, or its memory is
-bad. The digest covers, in the order of the log, the result of every command or the code of its
-error (never an error's text), every session that ended, and, from one multiple of 256 entries to
-the next, the bytes of the entries themselves. Its cost is paid once for a run of entries: a command
-whose result is None adds nothing to that.
+If two nodes have different digests at the same entry, one of their state machines has diverged: it
+used a clock, random numbers or the order of a set, or its memory is faulty. The digest covers, in
+log order, the result or error code of every command (never an error's text), every session that
+ended, and, at each multiple of 256 entries, the bytes of the entries themselves. It is updated once
+per run of entries, and a command whose result is None adds no cost.
 
-The digest is 64 bits: the CRC-32 of all that was told, and the CRC-32 of the same bytes after each
-was put in another's place by a fixed table. The second does not follow from the first, for the
-table is not linear; both go on from any index with nothing but themselves in hand, so that they
-travel in snapshots and notes. The digest does not protect from a server that lies.
+The digest has 64 bits: the CRC-32 of the input stream, and the CRC-32 of the same stream after each
+byte was substituted through a fixed table. The second does not follow from the first, because the
+table is not linear. Both can be continued from their value alone, so they can be stored in
+snapshots and notes. The digest does not protect against a malicious node.
 
-The digest at each of the last entries is known (`at`): so the first entry at which two servers
+The digest at each recent entry can be recomputed (`at`), so that the first entry at which two nodes
 differ can be found.
 
-*Told* is a stream of MessagePack values, in turn the index of an entry and its outcome. An
-index may come several times, or not at all if an entry had no outcome.
+The input stream is a sequence of MessagePack values that alternate between an entry's index and its
+outcome. An index may appear several times, or not at all if the entry had no outcome.
 
-Format 2 tells for an entry:
+In format 2, the outcomes are represented as follows:
 
     boolean, integer, float   itself; an integer above 64 bits as b"int"; each NaN with the bits
                               7ff8000000000000
-    text or bytes up to 64    itself; text that is no Unicode as b"str"
+    string or bytes up to 64  itself; a string that is not valid Unicode as b"str"
     any other result          its MessagePack as bytes, in an order that does not depend on how a
                               dict or set was filled
     an error                  its code as bytes; b"COMMAND_ERROR:reason", b"COMMAND_FAILED:class"
@@ -31,15 +30,17 @@ Format 2 tells for an entry:
     effects                   before the result of a replicated class's command: the CRC-32 of the
                               keys and canonical bytes of all rows and fields that it has written
 
-Bytes longer than 64 are told as two checksums: their CRC-32, and that of the bytes replaced by the
-table. The table is all bytes in the order of their SHA-256.
+Bytes longer than 64 are represented by two checksums: their CRC-32, and the CRC-32 after
+substitution. The substitution table lists all byte values in the order of their SHA-256.
 
-While a class's schema of format 1 is in force, nodes of txraft 0.1 may be members, and they know no
-effects. Effects then go into a checksum of their own, which only this node's checkpoint has.
+While a replicated class has an active schema of format 1, members may run txraft 0.1, which does
+not record effects. Effects then go into a separate checksum, which is used only in this node's own
+checkpoint.
 
-The digest is 0 before the first entry, and its origin is 0. After a snapshot without a digest it is
-0 and its origin is the snapshot's last entry; it then begins with 0 again at each no-op, whose
-index is then its origin. Only digests with the same format and origin are compared.
+The *origin* is the index at which the digest started. Before the first entry, both are 0. After a
+snapshot without a digest, the digest is 0 and its origin is the snapshot's last entry. It then
+restarts from 0 at each no-op, whose index becomes the origin. Only digests with the same format and
+origin are compared.
 """
 
 from __future__ import annotations
@@ -58,21 +59,21 @@ from raft.errors import RaftError
 from raft.replica.error_facts import digest_text
 
 FORMAT: Final = 2
-"""The format of digests; servers send it, and only digests of the same format are compared."""
+"""The format number of digests. Nodes send it, and compare only digests of the same format."""
 EFFECTS_FORMAT: Final = 3
-"""The number under which a snapshot has the checksum of the effects that are not in the digest."""
+"""The key in a snapshot's `digests` for the checksum of effects that are not in the digest."""
 BLOCK_ENTRIES: Final = 256
-"""At each multiple of it the bytes of the entries themselves go into the digest.
+"""At each multiple of this index, the bytes of the entries themselves are added to the digest.
 
-Every record has its own checksum, so this only finds bad memory, and need not be done for each
+Every record has its own checksum, so this only detects faulty memory, and need not be done for each
 entry.
 """
 KEPT_BLOCKS: Final = 64
 KEPT_BYTES: Final = 32_768
-"""The most bytes that are kept of a block; a larger one has known digests at its ends alone."""
+"""The most stream bytes kept per block. In a larger block, `at` knows only the ends."""
 
 SHORT_BYTES: Final = 64
-"""The longest strings that are told as they are, like booleans and integers."""
+"""The longest strings that enter the stream unchanged, as booleans and integers do."""
 
 _ELSEWHERE: Final = bytes(sorted(range(256), key=lambda byte: sha256(bytes((byte,))).digest()))
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -84,14 +85,14 @@ Told = list[Any]
 
 
 def stream_of(told: Told) -> bytes:
-    """Return `told` as MessagePack values one after the other, without a header."""
+    """Encode `told` as consecutive MessagePack values, without an array header."""
     try:
         array = _encode(told)
     except ENCODE_ERRORS:
-        # A huge integer, or text that is no Unicode, is told by the name of its type.
+        # A huge integer, or a string that is not valid Unicode, is replaced by its type name.
         named = (each if _is_encodable(each) else type(each).__name__.encode() for each in told)
         array = _encode(list(named))
-    # The header's length depends on the number of values, and that on where a slice ended.
+    # Drop the header: it depends on the number of values, and so on where a slice ended.
     return array[1 if len(told) < 16 else 3 if len(told) < 65536 else 5 :]
 
 
@@ -104,7 +105,7 @@ def _is_encodable(value: object) -> bool:
 
 
 def folded(content: bytes) -> bytes:
-    """Return `content` if it is short, else 64 bits of checksums of it."""
+    """Return `content` if it is short, and otherwise a 64-bit checksum of it."""
     if len(content) <= SHORT_BYTES:
         return content
     return _PAIR.pack(crc32(content), crc32(content.translate(_ELSEWHERE)))
@@ -118,7 +119,7 @@ def _advanced(value: int, content: bytes) -> int:
 
 @define(eq=False)
 class _Block:
-    """The part of the stream after the entry `after`, where the digest was `value`."""
+    """The part of the input stream after entry `after`, at which the digest was `value`."""
 
     after: int
     value: int
@@ -126,7 +127,7 @@ class _Block:
     count: int = 0
     size_bytes: int = 0
     is_known: bool = True
-    """Whether `chunks` is all that was told; false if it was too much to keep."""
+    """Whether `chunks` holds the block's whole stream; false if it was too large to keep."""
 
     def add(self, chunk: bytes, count: int) -> None:
         self.size_bytes += len(chunk)
@@ -153,13 +154,13 @@ class Digest:
     """The digest of one replica.
 
     Attributes:
-        index: of the last entry that it covers.
-        value: the digest there, 64 bits.
-        records_crc: the CRC-32 of all entries' records up to there.
-        origin: 0 if it covers the log from its first entry on. Otherwise it began after this
-            entry, because the restored snapshot had no digest: such digests begin again at every
-            election, so that they can be compared after it.
-        told: the part of the stream that is not in the digest yet.
+        index: the index of the last entry that the digest covers.
+        value: the 64-bit digest at that entry.
+        records_crc: the CRC-32 of the records of all entries up to that one.
+        origin: 0 if the digest covers the log from its first entry. Otherwise the index at which it
+            started, because a restored snapshot had no digest. Such digests restart at every
+            election, so that they become comparable again.
+        told: the values of the input stream that are not yet included in `value`.
         local_effects: the CRC-32 of the effects that are not in the digest.
         local_origin: 0, or the last entry of the snapshot that had no such checksum.
     """
@@ -174,7 +175,7 @@ class Digest:
     _blocks: deque[_Block] = field(factory=lambda: deque([_Block(0, 0)], maxlen=KEPT_BLOCKS))
 
     def answered(self, index: int, content: bytes) -> None:
-        """Tell an encoded result; a boolean or an integer may go into `told` as it is instead."""
+        """Add an encoded result. Booleans and integers may instead be added to `told` directly."""
         self.told += (index, folded(content))
 
     def changed(self, index: int, effects: bytes, is_shared: bool) -> None:
@@ -185,13 +186,14 @@ class Digest:
             self.local_effects = crc32(effects, self.local_effects)
 
     def refused(self, index: int, error: RaftError) -> None:
-        """Tell the error of a command."""
+        """Add the error of a command."""
         self.told += (index, folded(digest_text(error)))
 
     def reach(self, index: int, records: bytes, start: int, end: int) -> None:
-        """Add the entries up to `index`, all of them told; their records are `records[start:end]`.
+        """Advance to `index`, all outcomes being added; the new records are `records[start:end]`.
 
-        Call it at every multiple of `BLOCK_ENTRIES` that is passed, and at any other index.
+        It must be called at every multiple of `BLOCK_ENTRIES`, and may be called at any other
+        index.
         """
         if index == self.index:
             return
@@ -211,27 +213,27 @@ class Digest:
             told.clear()
 
     def begin_term(self, index: int) -> None:
-        """Begin a leader's term at entry `index`: a digest without the whole log begins again.
+        """Handle the no-op at `index`, at which a digest with a nonzero origin restarts.
 
-        The entry itself is not told, since it is not reached yet.
+        The entry's own record is added later, by `reach`.
         """
         if self.origin:
             self.told.clear()
-            self._go_on(index, 0, index)
+            self._restart_at(index, 0, index)
 
     def resume(self, index: int, records_crc: int, value: int | None, origin: int = 0) -> None:
-        """Go on from entry `index`, as a snapshot or a machine's notes say.
+        """Resume from entry `index`, with the values from a snapshot or a state machine's notes.
 
-        With the `value` None the digest up to there is unknown.
+        A `value` of None means that the digest is unknown, so it restarts at `index`.
         """
         self.told.clear()
         self.index, self.records_crc = index, records_crc
         if value is None:
-            self._go_on(index, 0, index)
+            self._restart_at(index, 0, index)
         else:
-            self._go_on(index, value, origin)
+            self._restart_at(index, value, origin)
 
-    def _go_on(self, index: int, value: int, origin: int) -> None:
+    def _restart_at(self, index: int, value: int, origin: int) -> None:
         self.value, self.origin = value, origin
         self._blocks.clear()
         self._blocks.append(_Block(index, value))

@@ -1,19 +1,21 @@
-"""A machine that is durable by itself, and the facts that the replica keeps in it.
+"""The replica's metadata in an on-disk state machine.
 
-A machine in memory is made again from a snapshot and the log. One on a disk comes back with
-its state; the log would then be applied to it a second time. Therefore the machine also stores the
-replica's progress and sessions, in the same transaction as the commands' effects [RULES S5]: as
-*notes*, opaque keys and values, of which each transaction changes few.
+An in-memory state machine is rebuilt from a snapshot and the log. An on-disk state machine keeps
+its state across a restart, so the log must not be applied to it a second time. It therefore also
+stores the replica's progress and sessions, in the same transaction as the commands' effects
+[RULES S5]. They are stored as *notes*, opaque key-value pairs of which each transaction changes
+only a few.
 
-Notes, version 1: under `0` the replica's progress (a MessagePack array, with the version first);
-under `s` and a session's id the session without its results; under `r`, the id and a sequence
-number (8 bytes, big-endian) one result; under `k`, once there is one, the entries that were
-skipped (`raft.replica.skips`). Version 2 is written once the machine's version was raised:
-the version in force then stands at the end of the array. Version 3 is written while a backup is
-being restored: what is under way (id, index of the first piece, bytes) stands behind that.
-Version 4 is written once the cluster was recovered: what the log said of it stands behind all.
-Under `d` and the number of its format the digest of all that was applied: [index, digest, its
-origin]. A release that does not know of it lets it stand, so it counts at that index alone.
+The notes have these keys. `0` holds the replica's progress, as a MessagePack array that begins with
+its format version. `s` and a session id hold the session without its results. `r`, the id and a
+sequence number (8 bytes, big-endian) hold one result. `k` holds the skipped entries, once there are
+any (`raft.replica.skips`). `d` and the digest's format number hold [index, digest, origin]. A
+release that does not know this key leaves it unchanged, so it is valid only at that index.
+
+The progress is written in the lowest version that can express it. Version 2 adds the state
+machine's active version to the end of the array, once that is above 1. Version 3 adds the restore
+in progress (id, index of the first chunk, bytes so far), while a backup is being restored. Version
+4 adds the log's recovery record, once the cluster has been recovered.
 """
 
 from __future__ import annotations
@@ -53,24 +55,24 @@ _RECOVERED_VERSION: Final = 4
 
 
 class NeedsNewBatch(BaseException):
-    """A built-in machine on a disk can apply an entry only as the first one of a batch.
+    """Raised by a built-in on-disk state machine for an entry that must be first in its batch.
 
     The entry has changed nothing. The replica commits the batch, and applies the entry again. This
-    is no `Exception`, because it may pass through the code of a subclass.
+    is not an `Exception`, so that a subclass's code does not catch it.
     """
 
 
 class IPreviewingStateMachine(Interface):
-    """A built-in machine that sees each command before the `apply` of a subclass does."""
+    """A built-in state machine that sees each command before a subclass's `apply` does."""
 
     _needs_preview = Attribute("Whether a subclass has its own `apply`.")
 
     def _preview(command: Value, index: int) -> None:
-        """Prepare for the entry at `index`, or raise `NeedsNewBatch`; refuse nothing."""
+        """Prepare for the entry at `index`, or raise `NeedsNewBatch`. It must not refuse it."""
 
 
 class ReplicaProgress(msgspec.Struct, array_like=True, frozen=True):
-    """The progress of a replica, and the state that it keeps besides machine and sessions."""
+    """A replica's progress, and all of its state other than the state machine and the sessions."""
 
     version: int
     last_applied: int
@@ -109,10 +111,11 @@ _decode_result = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 
 @define(eq=False)
 class MachineNotes:
-    """The notes of one replica in its machine: the stored ones, and those to store.
+    """Reads and writes a replica's notes in its on-disk state machine.
 
-    Nothing is noted while commands are applied: the order of use tells which sessions were used
-    since the last commit, and a comparison tells which of their results are new.
+    Changes are not tracked while commands are applied. At each commit, the sessions' order of use
+    shows which were used since the last commit, and a comparison shows which of their results are
+    new.
     """
 
     machine: IOnDiskStateMachine
@@ -121,21 +124,21 @@ class MachineNotes:
     ended: list[bytes] = field(factory=list, init=False)
     """The ids of sessions that ended since the last commit."""
     _stored: dict[bytes, set[int]] = field(factory=dict, init=False)
-    """The numbers whose results are stored, by session."""
+    """The sequence numbers whose results are stored, by session id."""
     _skipped: frozenset[int] = field(default=frozenset(), init=False)
     """The skipped entries that are stored."""
     _order: int = field(default=0, init=False)
-    """The newest use of a session that is stored."""
+    """The `order` of the most recent session use that is stored."""
     _digest: tuple[int, int, int] | None = field(default=None, init=False)
-    """The digest that was found: an index, its value there, its origin."""
+    """The digest that was read at startup, as (index, value, origin)."""
     _is_begun: bool = field(default=False, init=False)
-    """Whether a batch is open. That of a gradual restore stays open over several turns."""
+    """Whether a batch is open. The batch of a gradual restore stays open over several turns."""
 
     def open(self, machine_version: int) -> ReplicaProgress | None:
-        """Open the machine, fill the sessions; return the progress, or None for a new machine.
+        """Open the state machine and load the sessions; return the progress, or None if it is new.
 
         Raises:
-            StateMachineFailed: it cannot be opened, or its notes cannot be read.
+            StateMachineFailed: the state machine cannot be opened, or its notes cannot be read.
         """
         try:
             notes = dict(self.machine.open())
@@ -149,9 +152,9 @@ class MachineNotes:
             known = _VERSION <= progress.version <= _RECOVERED_VERSION
             if not known or progress.machine_version > machine_version:
                 raise StateMachineFailed(
-                    f"the machine's state has notes of version {progress.version} and is of version"
-                    f" {progress.machine_version}; this release reads {_RECOVERED_VERSION} and"
-                    f" {machine_version}: upgrade it"
+                    f"the state on disk has metadata format {progress.version} and state machine"
+                    f" version {progress.machine_version}, but this release supports only up to"
+                    f" format {_RECOVERED_VERSION} and version {machine_version}: upgrade it"
                 )
             if (digest := notes.get(_DIGEST_KEY)) is not None:
                 self._digest = _decode_digest(digest)
@@ -173,7 +176,7 @@ class MachineNotes:
                 session = Session(key[1:], note.touched_us, note.low_mark, note.kept_from)
                 found[session.id] = note.order, session
         split = 1 + SESSION_ID_BYTES
-        # In the order of the numbers, as they came, even if the machine gives another order.
+        # Load the results in sequence order, whatever order the state machine returns them in.
         for key in sorted(key for key in notes if key[:1] == _RESULT):
             _, session = found[key[1:split]]
             result = _decode_result(notes[key])
@@ -181,18 +184,18 @@ class MachineNotes:
             session.size_bytes += len(result[1])
         ordered = sorted(found.values(), key=lambda each: each[0])
         self._stored = {session.id: set(session.results) for _, session in ordered}
-        # Uses are numbered on from the stored ones, so that the next use is the newest.
+        # Continue the numbering of uses above the stored ones, so that the next use is the newest.
         newest = max((order for order, _ in ordered), default=0)
         self.sessions.load((session for _, session in ordered), newest)
         self._order = self.sessions.newest_order
 
     def digest_at(self, index: int) -> tuple[int, int] | None:
-        """Return the digest's value and origin, if they were found for that index."""
+        """Return the stored digest's value and origin if it belongs to `index`, or else None."""
         found = self._digest
         return found[1:] if found is not None and found[0] == index else None
 
     def begin(self) -> None:
-        """Begin a batch, unless one is open; raise `StateMachineFailed` if the machine cannot."""
+        """Begin a batch unless one is open; raise `StateMachineFailed` if that fails."""
         if self._is_begun:
             return
         try:
@@ -202,17 +205,17 @@ class MachineNotes:
         self._is_begun = True
 
     def forget(self) -> None:
-        """The machine forgets its notes with its state, because it is being restored.
+        """Record that no notes are stored, because a restore deletes them with the old state.
 
-        The restored sessions count as used, so that the next commit notes them all.
+        The restored sessions count as used, so the next commit writes them all.
         """
         self._stored.clear()
         self._skipped = frozenset()
 
     def commit(self, progress: ReplicaProgress, digest: tuple[int, int]) -> None:
-        """End the batch: its effects and its notes become durable together, or not at all.
+        """End the batch, so that its effects and its notes become durable atomically.
 
-        `digest` is its value there, and its origin.
+        `digest` is the digest's value at the end of the batch, and its origin.
         """
         notes: dict[bytes, bytes | None] = {
             PROGRESS_KEY: _encode_progress(progress),
@@ -258,12 +261,12 @@ def progress_of(
     restoration: tuple[bytes, int, int] | None = None,
     recovery: RecoveryNote | None = None,
 ) -> ReplicaProgress:
-    """Return a replica's progress.
+    """Build a `ReplicaProgress` in the lowest format version that can express it.
 
-    `last` is index, term and time of the last entry applied; `digest` its two checksums, the
-    second of which is 0 (the digest's own note has taken its place);
-    `machine_versions` what the machine says of its state, and the version in force; `restoration`
-    the one under way; `recovery` the last one of the cluster.
+    `last` is the index, term and time of the last applied entry. `digest` is the checksum of the
+    records followed by 0, since the digest now has a note of its own. `machine_versions` is the
+    version of the state machine's state and the active version. `restoration` is the restore in
+    progress, and `recovery` is the cluster's last recovery.
     """
     members, configuration_index = configuration
     payload = encode_configuration(members)

@@ -1,8 +1,8 @@
-"""Code, facts and digest text of an error, read so that an application's subclass cannot fail.
+"""Reading an error's code, facts and digest text safely, even from a faulty subclass.
 
 A subclass of `CommandError` may skip its constructor, replace any attribute, or raise from a
-property. Whatever can be read is used as it is, because the digest text and the size of the facts
-are replicated state. What cannot be read is replaced in the same way on every server.
+property. Whatever can be read is used unchanged, because the digest text and the size of the facts
+are replicated state. What cannot be read is replaced in the same way on every node.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import msgspec
 from raft.errors import CommandError, CommandFailed, RaftError, Refused, SessionExpired, from_wire
 
 HOST_ERRORS: Final = (MemoryError, KeyboardInterrupt)
-"""Exceptions that can arise in any code on one host alone, and so say nothing about that code."""
+"""Exceptions that can arise in any code on a single host, and so say nothing about that code."""
 
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+>")
-"""The part of a default `repr` that differs between servers."""
+"""The memory address in a default `repr`, which differs between nodes."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -42,7 +42,7 @@ def encoded_error(error: RaftError) -> tuple[str, bytes]:
 
 
 def digest_text(error: RaftError) -> bytes:
-    """Return what stands for `error` in the digest: its code, and the machine's reason."""
+    """Return the bytes that represent `error` in the digest: its code and any reason."""
     text = _read(lambda: _declared_text(error))
     return f"{CommandError.code}:{_reason(error)}".encode() if text is None else text
 
@@ -77,7 +77,7 @@ def _declared_text(error: RaftError) -> bytes:
 
 
 def _refusal_code(error: RaftError, facts: bytes) -> str | None:
-    """Return the error's own code if a client takes it for a final refusal.
+    """Return the error's own code if a client would treat it as a final refusal, or else None.
 
     With any other code the client would report a success, or send the command again.
     """
@@ -89,7 +89,7 @@ def _refusal_code(error: RaftError, facts: bytes) -> str | None:
 def _readable_facts(error: Any) -> bytes:
     detail = _text(lambda: error.detail)
     if detail is None:
-        # An attrs class or a dataclass has its fields in the place of a detail.
+        # An attrs class or a dataclass has no detail, so its fields are used instead.
         detail = _text(lambda: ": ".join(map(str, error.args or vars(error).values())))
     return _encode({"reason": _reason(error), "detail": detail or ""})
 
@@ -99,6 +99,6 @@ def _reason(error: Any) -> str:
 
 
 def _text(read: Callable[[], object]) -> str | None:
-    """Return the value of `read` as valid Unicode, or None if it cannot be had."""
+    """Return the result of `read` as valid Unicode, or None if it raises."""
     content = _read(lambda: str.encode(str(read()), errors="backslashreplace"))
     return None if content is None else _ADDRESS.sub(">", content.decode())

@@ -1,4 +1,4 @@
-"""The application's machine: checked once, and given the facts that a command may know."""
+"""Validation of the application's state machine, and the `Context` that its commands get."""
 
 from __future__ import annotations
 
@@ -63,13 +63,14 @@ _LAST_DATE_US: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECO
 
 @define
 class CommandContext:
-    """The facts that a command may know: the one `raft.interfaces.Context`, used for each.
+    """The implementation of `raft.interfaces.Context`. One instance is reused for all commands.
 
     Attributes:
-        seed: the payload of the last no-op.
-        time_us: the cluster's time.
-        appended_us: the time in the entry's own record. It is behind `time_us` just after a backup
-            of a later time was restored, which must not move the date.
+        seed: the payload of the last no-op, which holds the random seed and the date offset.
+        time_us: the cluster time in microseconds.
+        appended_us: the time in the entry's own record, from which the date is computed. It lags
+            `time_us` just after the restore of a backup with a later cluster time, which must not
+            move the date.
     """
 
     seed: bytes
@@ -82,7 +83,7 @@ class CommandContext:
 
     @property
     def time(self) -> float:
-        """The cluster's time, in seconds."""
+        """The cluster time in seconds."""
         return self.time_us / 1_000_000
 
     @property
@@ -95,7 +96,7 @@ class CommandContext:
 
     @property
     def random(self) -> random.Random:
-        """A generator seeded from the cluster and the index, made when first asked for."""
+        """A generator that is seeded from `seed` and the entry's index on first use."""
         if self._drawn_for != self.index:
             digest = sha256(self.seed + self.index.to_bytes(8, "big")).digest()
             self._random.seed(int.from_bytes(digest, "big"))
@@ -103,7 +104,7 @@ class CommandContext:
         return self._random
 
     def rewind(self) -> None:
-        """Let `random` begin again, for an entry that is applied anew."""
+        """Reset `random`, for an entry that will be applied again."""
         self._drawn_for = -1
 
     def uuid(self) -> uuid.UUID:
@@ -117,7 +118,7 @@ def adapted(machine: object) -> Any:
 
 
 def verified_machine(machine: object) -> IStateMachine:
-    """Return `machine`, checked; raise `BadConfiguration` naming its class and what it lacks."""
+    """Return `machine` if it is a valid state machine; else raise `BadConfiguration` saying why."""
     if isinstance(machine, type):
         raise BadConfiguration(f"{_name(machine)} is a class; give an instance of it")
     name = _name(type(machine))
@@ -135,13 +136,13 @@ def verified_machine(machine: object) -> IStateMachine:
         for method in kind:
             if iscoroutinefunction(getattr(machine, method)):
                 raise BadConfiguration(
-                    f"{name} has an async {_method(method)}; it must answer when it returns"
+                    f"{name} has an async {_method(method)}; the methods must be synchronous"
                 )
     return IStateMachine(machine)
 
 
 def restores_gradually(machine: object) -> bool:
-    """Tell whether to call `restoring`: not if a subclass has replaced only `restore`."""
+    """Return whether to call `restoring`, which is wrong if a subclass overrides only `restore`."""
     if not IGradualStateMachine.providedBy(machine):
         return False
     members = (vars(kind).keys() & {"restore", "restoring"} for kind in type(machine).__mro__)
@@ -149,17 +150,17 @@ def restores_gradually(machine: object) -> bool:
 
 
 _taken: Final[dict[int, weakref.ref[object]]] = {}
-"""The machines that serve a replica, or hold the state of one: by their identity."""
+"""The state machines that a replica uses or has used, by `id()`."""
 
 
 def take(machine: object) -> None:
-    """Let `machine` serve one replica, and no other one.
+    """Claim `machine` for one replica.
 
-    Otherwise the log would be applied again to a machine in memory that holds its state. An object
-    that cannot be referred to weakly is not checked.
+    Otherwise a second replica would apply the log again to an in-memory state machine that already
+    holds the state. An object that does not support weak references is not checked.
 
     Raises:
-        BadConfiguration: it serves another one, or has done so.
+        BadConfiguration: another replica uses the state machine, or has used it.
     """
     key = id(machine)
     if key in _taken:
@@ -174,7 +175,7 @@ def take(machine: object) -> None:
 
 
 def give_back(machine: object) -> None:
-    """Let `machine` serve another replica: it is unchanged, or will find its state on a disk."""
+    """Release `machine` for another replica, as it is unchanged or keeps its state on disk."""
     _taken.pop(id(machine), None)
 
 

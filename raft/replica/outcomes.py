@@ -1,15 +1,16 @@
-"""The outcome of a command, encoded: the machine's results, and the meaning of its exceptions.
+"""Encoding of command outcomes: a state machine's results and its exceptions.
 
-The meaning of a machine's exception is decided here and nowhere else:
+This module alone decides what an exception from a state machine means:
 
-- `CommandError` is a result like any other;
-- MemoryError, RecursionError, OSError and everything that is no `Exception` are troubles of this
-  one machine: this node stops with `StateMachineFailed`, the others go on;
-- anything else is the same on every server, hence a result: `CommandFailed` with the
-  class name. A machine with `stop_on_error = True` stops the node instead, and so every node.
+- `CommandError` is a result like any other.
+- MemoryError, RecursionError, OSError and anything that is not an `Exception` are local faults.
+  This node stops with `StateMachineFailed`, and the others continue.
+- Any other exception is assumed to occur on every node, so it is a result: `CommandFailed` with the
+  class name. A state machine with `stop_on_error = True` stops the node instead, and therefore
+  every node.
 
-A result that cannot be encoded, whatever its own code raises, is `ResultDropped`: the command was
-applied.
+A result that cannot be encoded, whatever the exception, becomes `ResultDropped`, because the
+command was applied.
 """
 
 from __future__ import annotations
@@ -38,27 +39,27 @@ from raft.replica.error_facts import HOST_ERRORS, class_name
 from raft.replica.error_facts import encoded_error as encoded_error
 
 Result = tuple[str, bytes]
-"""An outcome, encoded: ("", the result) or (an error's code, its facts as a dict)."""
+"""An encoded outcome: ("", the encoded result) or (an error's code, its encoded facts)."""
 
 NOTHING: Final[Result] = ("", b"\xc0")
 """The result None."""
 
 LOCAL_ERRORS: Final = (MemoryError, RecursionError, OSError)
-"""Exceptions that tell of trouble with this computer, not with the command."""
+"""Exceptions that indicate a problem with this host, not with the command."""
 
 _LOGGED_LIMIT = 256
 _AS_A_RESULT: Final = " as a result"
 _UNFIT_DIGEST: Final = CommandFailed.code.encode()
-"""What the digest has for a result that cannot be encoded, as on the nodes of every release."""
+"""The digest's input for a result that cannot be encoded. It is the same in every release."""
 
 _log = Logger()
 
 
 class Outcomes:
-    """Encodes outcomes, and tells the digest of them.
+    """Encodes the outcomes of commands, and adds them to the digest.
 
     Attributes:
-        digest: of what the servers of a cluster must share.
+        digest: the rolling digest, which must be equal on all nodes.
         errors: the number of commands that ended with an error.
     """
 
@@ -85,7 +86,7 @@ class Outcomes:
     def _unencodable(self, result: object, cause: str) -> Result:
         name = class_name(result)
         self._log_once(name)(
-            "The machine returned a value of type {type} that cannot be encoded ({cause}); "
+            "The state machine returned a value of type {type} that cannot be encoded ({cause}); "
             "return plain values, or give the codec an encode_hook",
             type=name,
             cause=cause,
@@ -93,12 +94,12 @@ class Outcomes:
         return unencodable(result)
 
     def answered(self, result: Value, index: int, is_wanted: bool = True) -> Result:
-        """Tell the digest that entry `index` had `result`; return the outcome if it `is_wanted`."""
+        """Add the `result` of entry `index` to the digest; return its outcome if it `is_wanted`."""
         if type(result) is float:
             self.digest.told += (index, NAN if isnan(result) else result)
             return self.encoded(result) if is_wanted else NOTHING
         if (type(result) is str or type(result) is bytes) and len(result) <= SHORT_BYTES:
-            # Such a value cannot change after this.
+            # The value is immutable, so it can be encoded later.
             self.digest.told += (index, result)
             return self.encoded(result) if is_wanted else NOTHING
         try:
@@ -114,16 +115,16 @@ class Outcomes:
         return self.encoded(result) if is_wanted else NOTHING
 
     def refused(self, error: RaftError, index: int) -> Result:
-        """Return the outcome of entry `index`, which is `error`; count it, and tell the digest."""
+        """Count `error`, add it to the digest, and return it as the outcome of entry `index`."""
         self.errors += 1
         self.digest.refused(index, error)
         return encoded_error(error)
 
     def failed(self, error: BaseException, index: int, payload: bytes) -> Result:
-        """Return the outcome of a command at which the machine raised `error`.
+        """Return the outcome of a command for which the state machine raised `error`.
 
         Raises:
-            NodeFailed: the exception says that this node must stop.
+            NodeFailed: the exception is one that must stop this node.
         """
         # `isinstance` would ask the application's object for its `__class__`.
         kind = type(error)
@@ -141,7 +142,7 @@ class Outcomes:
             return self.refused(BadCommand("the command in the log cannot be decoded"), index)
         if self._stop_on_error or issubclass(kind, LOCAL_ERRORS) or not issubclass(kind, Exception):
             _log.error(
-                "The machine failed at entry {index}, this node stops: {exception} at {where}",
+                "The state machine failed at entry {index}: {exception} at {where}; stopping",
                 index=index,
                 exception=type(error).__name__,
                 where=where(error),
@@ -156,13 +157,13 @@ class Outcomes:
     def _remedy(self, error: BaseException, index: int) -> str:
         every = skip_remedy(index)
         if issubclass(type(error), MemoryError):
-            return f"the process is out of memory: give it more and start it again; {every}"
+            return f"the process is out of memory: give it more and restart it; {every}"
         if isinstance(error, LOCAL_ERRORS) or not isinstance(error, Exception):
-            return f"see to this computer and start the server again; {every}"
-        return f"the machine says stop_on_error; {every}"
+            return f"fix the problem on this host and restart the node; {every}"
+        return f"the state machine sets stop_on_error; {every}"
 
     def _is_unreadable(self, payload: bytes) -> bool:
-        # The hot path has one try for decoding and applying; this tells the two apart.
+        # The hot path decodes and applies in one `try`, so find out which of the two failed.
         try:
             self._codec.decode_long(payload)
         except DECODE_ERRORS:
@@ -170,21 +171,21 @@ class Outcomes:
         return False
 
     def log_unforeseen(self, error: BaseException, index: int) -> None:
-        """Log the place of an exception that is neither a `CommandError` nor local trouble.
+        """Log where an exception arose that is neither a `CommandError` nor a local fault.
 
-        Neither the exception's text nor the command: both may hold secrets. Each place is logged
-        once; a broken command may come a million times.
+        The exception's text and the command are left out, because both may hold secrets. Each
+        source line gets only one warning, because a faulty command may be sent a million times.
         """
         place = where(error)
         self._log_once(place)(
-            "The machine raised {exception} at entry {index}, in {where}; the command failed",
+            "The state machine raised {exception} at entry {index}, in {where}; the command failed",
             exception=class_name(error),
             index=index,
             where=place,
         )
 
     def _log_once(self, subject: str) -> Callable[..., None]:
-        """Return how to log `subject`: as a warning the first time, and then for debugging."""
+        """Return the log method for `subject`: warning the first time, and debug afterwards."""
         level = _log.debug if subject in self._logged else _log.warn
         if len(self._logged) < _LOGGED_LIMIT:
             self._logged.add(subject)
@@ -192,27 +193,29 @@ class Outcomes:
 
 
 def skip_remedy(index: int) -> str:
-    """Return what helps if no node gets past entry `index`."""
-    return f"if every server stops at it: run a release that can apply it, or raft skip {index}"
+    """Return the remedy to include in a message if no node can get past entry `index`."""
+    return (
+        f"if every node stops at this entry, run a release that can apply it, or raft skip {index}"
+    )
 
 
 def unencodable(result: object) -> Result:
     """Return the outcome of a command that was applied, and whose result cannot be encoded.
 
-    The facts are those of `CommandFailed`, which earlier releases answer: their size counts towards
-    a session's limit, and so must be the same on every server.
+    The facts are those of the `CommandFailed` that earlier releases return, because their size
+    counts towards a session's limit and so must be the same on every node.
     """
     _, facts = encoded_error(CommandFailed(class_name(result) + _AS_A_RESULT))
     return ResultDropped.code, facts
 
 
 def is_refusal(outcome: Result) -> bool:
-    """Tell whether `outcome` promises that the command has changed nothing."""
+    """Return whether `outcome` guarantees that the command has changed nothing."""
     return outcome[0] not in ("", ResultDropped.code)
 
 
 def repeated(kept: Result) -> Result:
-    """Return a session's kept outcome for a retry; an earlier release may have stored it."""
+    """Return a cached outcome for a retry, converting one that an earlier release stored."""
     code, facts = kept
     if code == CommandFailed.code and facts.endswith(_AS_A_RESULT.encode()):
         return ResultDropped.code, facts
@@ -220,15 +223,15 @@ def repeated(kept: Result) -> Result:
 
 
 def _stop_for_host_error(error: BaseException) -> None:
-    """Stop this node if `error` is its host's: the other servers have another outcome."""
+    """Stop this node if `error` is a fault of its host, since other nodes get another outcome."""
     if issubclass(type(error), HOST_ERRORS):
         raise StateMachineFailed(
-            f"{class_name(error)} while an outcome was encoded; see to this host and start the "
-            "node again"
+            f"{class_name(error)} while an outcome was encoded; fix the problem on this host and "
+            "restart the node"
         ) from error
 
 
 def where(error: BaseException) -> str:
-    """Return file and line of the machine's own frame that raised, without any text."""
+    """Return the file and line at which `error` was raised, without its possibly secret text."""
     frames = traceback.extract_tb(vars(BaseException)["__traceback__"].__get__(error))
     return f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "?"

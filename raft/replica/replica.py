@@ -1,6 +1,6 @@
-"""`Replica`: it applies committed entries to a state machine, and takes snapshots and queries.
+"""`Replica`, which applies committed entries to a state machine and serves snapshots and queries.
 
-The loop that applies entries runs for every write on every server, so it is written for speed. It
+The loop that applies entries runs for every write on every node, so it is written for speed. It
 does its bookkeeping once for each run of commands (`raft.replica.runs`), reuses one context for all
 commands, and encodes only the results that a caller waits for. The records' checksums were verified
 when they arrived.
@@ -103,7 +103,7 @@ from raft.runtime.clock import elapsed_seconds
 from raft.scanning import Steps
 
 SLICE_SECONDS: Final = 0.005
-"""The longest time of one call of `Replica.apply`, unless said otherwise."""
+"""The default duration of a *slice*, which is one call of `Replica.apply`."""
 
 # The sections of a snapshot that this release writes, with their versions.
 _SESSIONS_SECTION: Final = ("sessions", 1)
@@ -116,9 +116,9 @@ _log = Logger()
 
 _CHECK_EVERY: Final = 64
 _KIND_AT: Final = HEADER_BYTES - 1
-# A record's header after its checksum, which was verified long before.
+# Unpacks a record's header, skipping its checksum, which was verified earlier.
 _unpack_header = struct.Struct("<4xIQQQB").unpack_from
-# A record's header and a session command's in one; the first two fields of that are a session's id.
+# Unpacks a record's header together with the session id, sequence number and low mark after it.
 _unpack_session_record = struct.Struct("<4xIQQQB16sQQ").unpack_from
 _NOBODY: Final = (b"", 0, 0)
 _COMMAND_KINDS: Final = frozenset({Kind.COMMAND, Kind.SESSION_COMMAND})
@@ -128,16 +128,18 @@ _FACT_KINDS: Final = frozenset(
 _SESSION_KINDS: Final = frozenset({Kind.REGISTER, Kind.KEEP_ALIVE, Kind.CLOSE_SESSION})
 
 ANSWERS_BYTES: Final = 16 << 20
-"""After this number of bytes of answers, the queries that were asked together get no more."""
+"""Once a batch's answers reach this size, its remaining queries are refused with `LATER`."""
 ANSWERS_SECONDS: Final = 0.05
-"""Nor do they after this time: the node does nothing else meanwhile."""
-LATER: Final = encoded_error(Overloaded("the answers before this one were too much; ask again"))
+"""The same limit in time, because the node does nothing else while it answers a batch."""
+LATER: Final = encoded_error(
+    Overloaded("earlier queries in the batch used up its size or time limit; retry")
+)
 LONG: Final[Result] = ("LONG", b"")
-"""Stands in the place of an answer that must come from a read view; it is never sent."""
+"""A placeholder for an answer that must come from a read view. It is never sent to a client."""
 
 
 def _giving_up(view: Iterator[bytes] | None) -> Steps[None]:
-    """Let the machine free a former state in steps, if its snapshots can."""
+    """Let the state machine free an old snapshot in steps, if the snapshot has `give_up`."""
     if view is not None and (give_up := getattr(view, "give_up", None)) is not None:
         give_up()
         for _ in view:
@@ -145,7 +147,7 @@ def _giving_up(view: Iterator[bytes] | None) -> Steps[None]:
 
 
 def _unpack_last(records: Records, offset: int) -> tuple[Any, ...]:
-    """Unpack as `_unpack_session_record` does, if the rest is too short for a session's head."""
+    """Like `_unpack_session_record`, for a last record that is too short for a session header."""
     return *_unpack_header(records, offset), *_NOBODY
 
 
@@ -155,7 +157,8 @@ class Applied:
 
     Attributes:
         last_applied: the index of the last entry that is applied.
-        offset: the end of the applied records in the bytes given; hand over the rest again.
+        offset: the end of the applied records in the given bytes, where the next call must
+            continue.
         first_result: the index to which `results[0]` belongs.
         results: one outcome for each applied entry that was wanted, by index, without gaps.
     """
@@ -167,35 +170,36 @@ class Applied:
 
 
 class Replica:
-    """The state machine, the sessions and the other state that the log has produced so far.
+    """The state machine, the sessions and all other state that the log has produced so far.
 
-    It is not re-entrant: the machine must not call back into the replica.
+    It is not re-entrant: the state machine must not call back into the replica.
 
     Attributes:
-        machine: the application's.
-        versions: the machine's version in force; to be read only.
-        skips: entries that are not executed; tell it which ones to expect.
-        stops_on_error: whether every unforeseen exception of the machine stops the node.
-        restorations: of backups; give it the log to read.
-        sessions: the clients', as of the last entry applied; to be read only.
-        last_applied: Figure 2's; 0 before the first entry.
+        machine: the application's state machine.
+        versions: the state machine's active and supported versions; read-only.
+        skips: the entries that are not executed. The node announces upcoming ones with `expect`.
+        stops_on_error: whether every unexpected exception from the state machine stops the node.
+        restorations: the state of a backup's restore. The node must set its `read` function.
+        sessions: the client sessions as of the last applied entry; read-only.
+        last_applied: the index of the last applied entry, or 0.
         last_applied_term: the term of that entry.
-        last_time_us: the cluster's time as of that entry, in microseconds.
-        schemas: the machine again, if it has a schema; else None.
-        class_machine: the machine again, if it runs a replicated class; else None.
-        marked_index: the last entry that has asked for a checksum of the state, or 0.
-        quota: the machine again, if it has a quota; else None.
-        batching: the machine again, if it has a fast path for runs of commands; else None.
-        encoded: the machine again, if it keeps values encoded; else None.
-        is_restoring: whether `apply` has paused within a backup, so that the machine is between
-            two states and must not be called.
-        configuration: the members as of that entry.
+        last_time_us: the cluster time as of that entry, in microseconds.
+        schemas: the state machine if it has a schema, or else None.
+        class_machine: the state machine if it runs a replicated class, or else None.
+        marked_index: the index of the last entry that requested a checksum of the state, or 0.
+        quota: the state machine if it has a quota, or else None.
+        batching: the state machine if it has a fast path for runs of commands, or else None.
+        encoded: the state machine if it stores values in encoded form, or else None.
+        is_restoring: whether `apply` has paused while restoring a backup. The state machine is then
+            between two states and must not be called.
+        configuration: the members as of the last applied entry.
         configuration_index: the index of that configuration's entry.
-        recovery: the log's entry on a survivor of this cluster that went on alone, or None.
-        copied_index: of the last snapshot of another server that replaced the state, or 0.
-        revived_index: of the last entry applied here at which history was cut, or 0.
-        is_diverged: whether the state is known to differ from the cluster's: until the
-            node stops, nothing is applied or answered.
+        recovery: the record of the cluster's last recovery from a single survivor, or None.
+        copied_index: the index of the last snapshot from another node that replaced the state, or
+            0.
+        revived_index: the index of the last restore or recovery that this node applied, or 0.
+        is_diverged: whether the state is known to differ from the cluster's. If so, nothing is
+            applied or answered until the node stops.
     """
 
     def __init__(
@@ -207,18 +211,19 @@ class Replica:
         clock: Callable[[], float] = elapsed_seconds,
         slice_seconds: float = SLICE_SECONDS,
     ) -> None:
-        """Check the machine and begin before the first entry.
+        """Validate the state machine, and start before the first entry.
 
         Args:
             machine: provides `raft.interfaces.IStateMachine`, in its initial state.
-            codec: of the application's commands and results.
-            seed: the same on every server: the source of `Context.random`, with the
-                index, until the first no-op of the log brings a better one.
-            clock: monotonic seconds.
-            slice_seconds: the longest time of one `apply`.
+            codec: the codec of the application's commands and results.
+            seed: the seed of `Context.random` until the log's first no-op replaces it. It must be
+                the same on every node.
+            clock: returns the monotonic time in seconds.
+            slice_seconds: the default time limit of one call of `apply`.
 
         Raises:
-            BadConfiguration: the machine is none; names its class and what it lacks.
+            BadConfiguration: `machine` is not a valid state machine; the message says what it
+                lacks.
         """
         self.machine = machine = verified_machine(adapted(machine))
         self.schemas: ISchemaStateMachine | None = ISchemaStateMachine(machine, None)
@@ -264,17 +269,17 @@ class Replica:
 
     @property
     def is_durable(self) -> bool:
-        """Whether the machine is durable by itself."""
+        """Whether the state machine keeps its own state on disk."""
         return self._notes is not None
 
     @property
     def machine_version(self) -> int:
-        """The version of the machine's state: the version in force, if it has any."""
+        """The version of the state, which is the active version if the machine is versioned."""
         return self.versions.active if self.versions.has_any else self._machine_version
 
     @property
     def _readable_version(self) -> int:
-        """The latest version of a state that the machine can take."""
+        """The newest version of a state that the state machine can restore."""
         return self.versions.newest if self.versions.has_any else max(1, self._machine_version)
 
     @property
@@ -284,22 +289,22 @@ class Replica:
 
     @property
     def digest(self) -> int:
-        """A checksum (64 bits) of every record applied, every outcome, and the sessions.
+        """A 64-bit checksum of every applied record, every outcome, and the sessions.
 
-        Servers with the same `last_applied` have the same digest, or one of them has
-        diverged (or has a digest of another `origin`, see `raft.replica.digest`). Of the sessions
-        it covers each end. Of the machine's state it covers what a replicated class has written.
+        Nodes with the same `last_applied` have the same digest, unless one has diverged or their
+        digests have different origins (see `raft.replica.digest`). It covers the end of each
+        session, but of the state machine's state only what a replicated class has written.
         """
         digest = self._outcomes.digest
         return digest.value ^ (digest.records_crc << 32 | digest.records_crc)
 
     @property
     def rolling(self) -> Digest:
-        """The digest that is compared with other servers; to be read only."""
+        """The rolling digest that is compared with other nodes; read-only."""
         return self._outcomes.digest
 
     def checkpoint(self) -> Checkpoint | None:
-        """Return what a replay up to the last applied entry must lead to, if that is known."""
+        """Return the digests that a replay up to the last applied entry must produce, if known."""
         is_unsettled = self._failure is not None or self.is_restoring or self.is_diverged
         if is_unsettled or self.is_durable or not self.last_applied:
             return None
@@ -317,14 +322,14 @@ class Replica:
             self._notes.ended.append(session)
 
     def open(self) -> None:
-        """Go on from the state of a machine that is durable by itself; others begin empty.
+        """Resume from the stored state of an on-disk state machine. Others start empty.
 
-        Call it once, before anything is applied or restored. Do not apply or restore what storage
-        has up to `last_applied` again.
+        Call it once, before anything is applied or restored. Afterwards, do not apply or restore
+        anything up to `last_applied` again.
 
         Raises:
-            BadConfiguration: the machine serves another replica, or holds the state of one.
-            StateMachineFailed: the machine's state cannot be opened or read.
+            BadConfiguration: another replica uses the state machine, or has used it.
+            StateMachineFailed: the state machine's state cannot be opened or read.
         """
         take(self.machine)
         self._is_open = True
@@ -345,7 +350,7 @@ class Replica:
                 self.restorations.current = Restoration(*progress.restoration)
 
     def close(self) -> None:
-        """Close a machine that is durable by itself. Call nothing after that but `open`."""
+        """Close an on-disk state machine. Only `open` may be called afterwards."""
         if self._notes is not None:
             self._notes.machine.close()
         if self._is_open and (self.is_durable or not self.last_applied):
@@ -371,22 +376,23 @@ class Replica:
     # Snapshots.
 
     def snapshot(self) -> tuple[SnapshotMeta, Iterator[bytes]]:
-        """Return the meta of a snapshot of this moment, and its chunks.
+        """Return the metadata and the chunks of a snapshot of the current state.
 
-        Cheap; the work is done while chunks are taken, a few milliseconds each, and `apply`
-        may go on between them. Chunks have at most 1 MiB; an empty one is only a pause.
-        Raises `RestoreInProgress` while a backup is being restored, and `NotFound` before the
-        first switch to a version that the machine can.
-        Exceptions of the machine pass through, here and while chunks are taken: the
-        snapshot has then failed, the node has not [sc-S13]. Close the iterator if it is
-        given up.
+        The call is cheap. The work is done as the chunks are consumed, a few milliseconds each, and
+        `apply` may be called between them. A chunk has at most 1 MiB, and an empty one is only a
+        chance to pause. Close the iterator if the snapshot is abandoned.
+
+        Raises `RestoreInProgress` while a backup is being restored, and `NotFound` until the log
+        has switched to a version that the state machine supports. Exceptions from the state machine
+        propagate, both here and while chunks are consumed; they fail the snapshot but not the node
+        [sc-S13].
         """
         if self._failure is not None:
             raise self._failure
         self.restorations.check_none()
         if self.versions.is_behind:
-            # Nothing has changed the machine yet, and it could not take this snapshot in again.
-            raise NotFound("the machine is not of a version yet that it can")
+            # The state is still empty, and the state machine could not restore this snapshot.
+            raise NotFound("the log has not reached a supported state machine version yet")
         meta = SnapshotMeta(
             index=self.last_applied,
             term=self.last_applied_term,
@@ -422,37 +428,40 @@ class Replica:
         return meta, wrap(header, chunks, sections)
 
     def restore(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> None:
-        """Replace everything by the snapshot whose `snapshot` gave `meta` and `chunks`.
+        """Replace the whole state with the snapshot for which `snapshot` gave `meta` and `chunks`.
 
-        Blocks until the machine has taken it all.
+        Blocks until the state machine has consumed all chunks.
 
         Raises:
-            StateMachineFailed: the snapshot is of another machine or a later release, or
-                the machine refused it. The state may be half replaced: this node stops.
-            InvariantViolated: the snapshot is older than what is applied already.
-            RaftError: an error that the chunks raise while they are read.
+            StateMachineFailed: the snapshot is from another state machine or a later release, or
+                the state machine refused it. The state may be partly replaced, so this node stops.
+            InvariantViolated: the snapshot is older than the last applied entry.
+            RaftError: reading the chunks failed with this error.
         """
         for _ in self.restoring(meta, chunks):
             pass
 
     def restoring(self, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[None]:
-        """Do what `restore` does, in steps if the machine is gradual.
+        """Restore like `restore`, but in steps if the state machine supports that.
 
-        The first step refuses a snapshot of another machine. Until the last one nothing can be
-        applied, queried or taken. If the iterator is given up another one must follow.
+        The first step refuses a snapshot of another state machine. Until the last step, the replica
+        cannot apply, answer queries or take snapshots. If the iterator is abandoned, another
+        restore must follow.
         """
         if meta.index < self.last_applied:
             raise InvariantViolated(
                 f"a snapshot up to {meta.index} would undo entries up to {self.last_applied}"
             )
         self._work.drop()
-        self._failure = StateMachineFailed("a snapshot is not restored to its end")
+        self._failure = StateMachineFailed("a snapshot was only partly restored")
         if self._notes is not None:
             self._notes.begin()
-        content = yield from self._taking_in(meta, chunks, f"the snapshot up to {meta.index}")
+        content = yield from self._loading_snapshot(
+            meta, chunks, f"the snapshot up to {meta.index}"
+        )
         self.restorations.current = None
         self.last_applied = meta.index
-        self.skips.go_on_behind(meta.index)
+        self.skips.resume_after(meta.index)
         self.last_applied_term = meta.term
         self.last_time_us = meta.time_us
         self.configuration = meta.configuration
@@ -469,14 +478,14 @@ class Replica:
         digest.resume(index, header.records_crc, value, origin)
         digest.local_effects, digest.local_origin = header.digests.get(EFFECTS_FORMAT, (0, index))
 
-    def _taking_in(
+    def _loading_snapshot(
         self,
         meta: SnapshotMeta | BackupMeta,
         chunks: Iterable[bytes],
         what: str,
         machine_only: bool = False,
     ) -> Generator[None, None, Content]:
-        """Take the state of a snapshot, or the machine's alone; return the content around it."""
+        """Restore a snapshot, or only its state machine's part; return its parsed `Content`."""
         try:
             self._check_origin(meta, what)
             content = unwrap(iter(chunks), _KNOWN_SECTIONS)
@@ -510,7 +519,7 @@ class Replica:
         }
         for section in content.header.sections:
             restores.pop(section)(content.section())
-        # A part without a section is as it was in the beginning.
+        # A part for which the snapshot has no section is reset to its initial state.
         for restore in restores.values():
             restore(())
 
@@ -522,13 +531,13 @@ class Replica:
             raise StateMachineFailed(f"the snapshot cannot be read: {error}") from error
 
     def check_snapshot(self, meta: SnapshotMeta) -> None:
-        """Raise `StateMachineFailed` if a snapshot is of another machine or a later version."""
+        """Raise `StateMachineFailed` for a snapshot of another state machine or a later version."""
         self._check_origin(meta, f"the snapshot up to {meta.index}")
 
     def _check_origin(self, meta: SnapshotMeta | BackupMeta, what: str) -> None:
         if meta.machine and self._machine_name and meta.machine != self._machine_name:
             raise StateMachineFailed(
-                f"{what} is of the machine {meta.machine!r}, this node runs"
+                f"{what} is of the state machine {meta.machine!r}, but this node runs"
                 f" {self._machine_name!r}: check the node's configuration"
             )
         if meta.machine_version > self._readable_version:
@@ -540,16 +549,18 @@ class Replica:
     # Backups [RULES N8].
 
     def _taking_backup(self, meta: BackupMeta, chunks: Iterator[bytes]) -> Steps[None]:
-        """Give the machine a backup's state, on every server at this place of the log [RULES N8].
+        """Restore a backup into the state machine, as every node does at this entry [RULES N8].
 
-        All sessions end: what their clients have sent is not in this state, or may not be. The
-        cluster's time never falls behind what the machine has seen. Both states are in memory for a
-        moment, so that a backup which the machine refuses changes nothing.
+        All sessions end, because the backup's state may lack their clients' commands. The cluster
+        time never falls behind the time that the backup has seen. Both states are briefly in
+        memory, so that a backup that the state machine refuses changes nothing.
         """
         active, before = self.versions.active, self._view_before()
         self.is_restoring = True
         try:
-            yield from self._taking_in(meta, chunks, f"the backup of entry {meta.index}", True)
+            yield from self._loading_snapshot(
+                meta, chunks, f"the backup of entry {meta.index}", True
+            )
             yield from _giving_up(before)
         except StateMachineFailed as failure:
             cause = failure.__cause__
@@ -559,8 +570,8 @@ class Replica:
                 raise StateMachineFailed(
                     f"the restore at entry {index} failed: {reason}; {skip_remedy(index)}"
                 ) from failure
-            # What the machine raises at these bytes it raises on every server: a result, as of a
-            # command. The state must be as if nothing had been tried.
+            # The state machine raises the same exception for these bytes on every node, so it is a
+            # result, as for a command. Put the previous state back.
             self.versions.resume(active, "the state before the backup")
             yield from self._filling_machine(before)
             raise BadBackup(f"the machine refused it: {type(cause).__name__}") from failure
@@ -574,7 +585,7 @@ class Replica:
         self.revived_index = self.last_applied + 1
 
     def _revive(self, index: int, term: int, time_us: int) -> None:
-        """Tell a machine that wants to know: history was cut at this entry."""
+        """Notify an `IRevivedStateMachine` that a restore or recovery happened at this entry."""
         if not IRevivedStateMachine.providedBy(self.machine):
             return
         context = self._context
@@ -588,47 +599,49 @@ class Replica:
             ) from error
 
     def _view_before(self) -> Iterator[bytes] | None:
-        """Return the machine's present state, if a machine in memory can give it."""
+        """Return a snapshot of an in-memory state machine for a rollback, or else None."""
         if self._notes is not None:
             return None
         try:
             return iter(self.machine.snapshot())
         except Exception:
-            # One is being read already, for example. Should the machine refuse the backup too, this
-            # node stops, and comes here again after its restart, when none is.
+            # For example, another snapshot is being read. If the state machine then refuses the
+            # backup, this node stops, and retries after its restart, when no snapshot is open.
             return None
 
     def check_backup(self, meta: BackupMeta) -> None:
-        """Raise `BadBackup` if this machine could not take a backup with this `meta`."""
+        """Raise `BadBackup` if the state machine could not restore a backup with this `meta`."""
         if meta.machine != self._machine_name:
             raise BadBackup(
-                f"it is of the machine {meta.machine!r}, this cluster runs {self._machine_name!r}"
+                f"it is of the state machine {meta.machine!r}, "
+                f"but this cluster runs {self._machine_name!r}"
             )
-        # A machine without versions may say 0, and means the first.
+        # An unversioned state machine may report 0, which means version 1.
         version, oldest = max(1, meta.machine_version), self.versions.oldest
         if not oldest <= version <= self._readable_version:
             raise BadBackup(
-                f"it is of version {version} of the machine, this node can read {oldest} to "
-                f"{self._readable_version}: run a release that can read both"
+                f"it is of version {version} of the machine, this node supports {oldest} to "
+                f"{self._readable_version}: run a release that supports the backup's version too"
             )
 
     # Applying entries.
 
     _slice_first = 0
-    """The first entry of the call of `apply` that is under way."""
+    """The index of the first entry in the current call of `apply`."""
     _slice_ends = False
-    """Whether that call ends after the entry just applied."""
+    """Whether that call must return after the entry that was just applied."""
 
     @property
     def applying_index(self) -> int:
-        """The entry that `apply` is at. Another thread may ask while it runs."""
+        """The index of the entry that is being applied. Other threads may read it."""
         # The hot paths advance `last_applied` only at the end of a run of commands.
         return max(self._context.index, self.last_applied, self._slice_first)
 
     def check_log(self, records: Iterable[Record], skipped: Collection[int]) -> None:
-        """Raise `BadConfiguration` if the schemas show that the machine cannot go on from here.
+        """Raise `BadConfiguration` if the log's schemas show that this code cannot replay it.
 
-        `records` are the stored entries that follow, and `skipped` those that the log skips.
+        `records` are the stored entries after `last_applied`, and `skipped` are the indexes that
+        the log skips.
         """
         if self.schemas is not None:
             last = schemas.check_log(self.schemas, records, skipped)
@@ -636,7 +649,7 @@ class Replica:
                 self.class_machine.check_start(last)
 
     def end_slice(self) -> None:
-        """Let `apply` return after the entry that it is at. Another thread may call this."""
+        """Make `apply` return after the current entry. Another thread may call this."""
         self._slice_ends = True
 
     def apply(
@@ -648,21 +661,22 @@ class Replica:
         deadline: float | None = None,
         may_pause: bool = False,
     ) -> Applied:
-        """Apply the entries in `records` from byte `offset` on, all that fit in a slice.
+        """Apply the entries in `records` from byte `offset` on, until the time slice ends.
 
-        The first one must be entry `last_applied + 1`. Results are encoded for indexes in
-        [want_from, want_end) only; entries that are no commands have the result None.
-        Stops at `deadline` (by the clock given at construction; a slice from the call on
-        by default), but never before the first entry. The clock is read after 1, 2, 4, ... and
-        then every 64 entries; a node's watchdog calls `end_slice` if those take long. With
-        `may_pause` it can also stop within a wide command or a backup: call it again with the same
-        entry then.
+        The first one must be entry `last_applied + 1`. Results are encoded only for indexes in
+        [want_from, want_end); entries that are not commands have the result None.
+
+        The call stops at `deadline`, by the replica's clock, but never before the first entry. The
+        default deadline is one slice from now. The clock is read after 1, 2, 4, ... and then every
+        64 entries; the node's watchdog calls `end_slice` if those take long. With `may_pause`, the
+        call can also stop within a wide command or a backup, and must then be repeated with the
+        same entry.
 
         Raises:
-            InvariantViolated: the records are not the next ones, or of an unknown
-                kind, which is never skipped: this node stops.
-            StateMachineFailed: the machine failed on this node. The entry did not count,
-                yet the machine may have changed: this node stops.
+            InvariantViolated: the records are not the next ones, or are of an unknown kind, which
+                must never be skipped. This node stops.
+            StateMachineFailed: the state machine failed on this node. The entry does not count as
+                applied, but the state may have changed, so this node stops.
         """
         if self._failure is not None:
             raise self._failure
@@ -679,7 +693,7 @@ class Replica:
                 notes.begin()
             while offset < end:
                 following = self.last_applied + 1
-                # No run goes past the end of a block of the digest.
+                # A run must not cross the end of a digest block.
                 stop = following + min(step, -following % BLOCK_ENTRIES + 1)
                 if following < self.skips.next < stop:
                     stop = self.skips.next
@@ -696,7 +710,7 @@ class Replica:
                 if self._slice_ends or (offset < end and self._clock() >= deadline):
                     break
             digest.reach(self.last_applied, records, begun, offset)
-            # Within a backup the batch stays open, so that the earlier state stays durable.
+            # While a backup is restored, the batch stays open so that the old state stays durable.
             if notes is not None and not self.is_restoring:
                 self._commit(notes)
         except NodeFailed as failure:
@@ -717,8 +731,9 @@ class Replica:
                 if kind in _COMMAND_KINDS:
                     if self.versions.is_behind:
                         self.versions.refuse_command(self.last_applied + 1)
-                    # Small commands are copied, long ones read in place. If a command may refer to
-                    # its bytes it gets a copy: it would keep all other commands too.
+                    # Small commands are copied, and long ones are read in place. A command that may
+                    # keep a reference to its bytes always gets a copy, or it would keep the whole
+                    # buffer alive.
                     is_viewed = length >= VIEWED_BYTES and self.codec.keeps_nothing
                     source = memoryview(records) if is_viewed else records
                     if length > WIDE_BYTES:
@@ -739,11 +754,13 @@ class Replica:
         return offset
 
     def _payload(self, records: Records, offset: int) -> memoryview:
-        """Return the payload of the record at `offset`, which must be the next one, and whole."""
+        """Return the payload of the record at `offset`, which must be the next one and complete."""
         length, index, _, _, _ = _unpack_header(records, offset)
         start, following = offset + HEADER_BYTES, self.last_applied + 1
         if index != following or start + length > len(records):
-            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+            raise InvariantViolated(
+                f"expected entry {following}, got {index} or a truncated record"
+            )
         return memoryview(records)[start : start + length]
 
     def _apply_long(self, records: Records, offset: int, results: list[Result] | None) -> int:
@@ -754,7 +771,7 @@ class Replica:
         stop, machine, work = self.last_applied + 2, self.encoded, self._work
         if not is_wide(payload):
             return apply(records, offset, stop, results)
-        # The clock is not read after every command, and this one takes long enough.
+        # This command is slow, and the clock is not read after every command, so end the slice.
         self._slice_ends = True
         with collector_paused():
             if machine is None or not self.codec.keeps_nothing:
@@ -770,8 +787,8 @@ class Replica:
                 work.drop()
 
     def _apply_restore(self, records: bytes, offset: int, results: list[Result] | None) -> int:
-        """Apply an entry of a restoration. This may pause before or within the entry."""
-        # It may replace the whole state: it shares a batch with nothing else.
+        """Apply a RESTORE entry. This may pause before or within the entry."""
+        # The entry may replace the whole state, so it gets a batch of its own.
         self._slice_ends, index = True, self.last_applied + 1
         if index > self._slice_first:
             return offset
@@ -793,7 +810,9 @@ class Replica:
         start = offset + HEADER_BYTES
         after: int = start + length
         if index != (following := self.last_applied + 1) or after > len(records):
-            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+            raise InvariantViolated(
+                f"expected entry {following}, got {index} or a truncated record"
+            )
         now_us = time_us if time_us > self.last_time_us else self.last_time_us
         context = self._context
         context.term, context.time_us, context.appended_us = term, now_us, time_us
@@ -812,16 +831,19 @@ class Replica:
     def _apply_session_commands(
         self, records: Records, offset: int, stop: int, results: list[Result] | None
     ) -> int:
-        """Apply the command of a session at `offset`, and if it is new the rest of its run."""
+        """Apply the session command at `offset` and, if it is new, the rest of its run."""
         start = offset + SESSION_COMMAND_AT
         unpack = _unpack_session_record if start <= len(records) else _unpack_last
         length, index, term, time_us, _, named, sequence, low_mark = unpack(records, offset)
         after: int = offset + HEADER_BYTES + length
         if index != (following := self.last_applied + 1) or after > len(records):
-            raise InvariantViolated(f"entry {index} to be applied, not {following}, or cut")
+            raise InvariantViolated(
+                f"expected entry {following}, got {index} or a truncated record"
+            )
         now_us = time_us if time_us > self.last_time_us else self.last_time_us
         if self._notes and index > self._slice_first and self.sessions.would_expire(now_us):
-            # After `NeedsNewBatch`, expiries of this entry would be in the previous one's digest.
+            # Start a new batch first. If this entry raised `NeedsNewBatch` after expiring sessions,
+            # the expiries would end up in the previous entry's digest.
             self._slice_ends = True
             return offset
         session = self._touch(named if start <= after else b"", now_us, index)
@@ -859,10 +881,10 @@ class Replica:
     def _execute(
         self, index: int, commands: list[Records], found: list[Result], is_wanted: bool = True
     ) -> None:
-        """Let the machine apply commands from entry `index` on, until the slice ends.
+        """Apply `commands`, the first of which is entry `index`, until the slice ends.
 
-        It adds an outcome to `found` for each; only if it `is_wanted` is it the true one. The hot
-        path: a cost that can be paid once for a run is not paid here.
+        One outcome per command is added to `found`; it may be a placeholder unless `is_wanted`.
+        This is the hot path, so work that can be done once per run does not belong here.
         """
         context, outcomes, add = self._context, self._outcomes, found.append
         decode = self._decode
@@ -919,21 +941,21 @@ class Replica:
             raise InvariantViolated(f"an unknown part of the run at {index} is applied") from error
 
     def _touch(self, session: bytes, now_us: int, index: int) -> Session | None:
-        """Use a session at an entry; return it, or None if it has ended."""
+        """Mark a session as used at entry `index`; return it, or None if it has ended."""
         found = self.sessions.touch(session, now_us)
         if self._ended:
-            self._tell_ended(index)
+            self._digest_ended_sessions(index)
         return found
 
-    def _tell_ended(self, index: int) -> None:
+    def _digest_ended_sessions(self, index: int) -> None:
         for ended in self._ended:
             self._outcomes.digest.answered(index, ended)
         self._ended.clear()
 
     def _pass_by(self, records: bytes, offset: int, _: int, results: list[Result] | None) -> int:
-        """Go past an entry that the log skips; return the offset after it.
+        """Process an entry that the log skips; return the offset after it.
 
-        In a session its number is used up, and every copy of it is answered like that.
+        A skipped session command uses up its sequence number, and every retry gets the same error.
         """
         index, kind = self.last_applied + 1, records[offset + _KIND_AT]
         if kind == Kind.SESSION_COMMAND:
@@ -941,14 +963,14 @@ class Replica:
         elif kind in SKIPPABLE:
             offset = self._apply_skipped(records, offset, results)
         else:
-            # An entry of another kind is applied on every server, even if the log names it.
+            # Other kinds of entries cannot be skipped, so every node applies them regardless.
             offset = self._apply_run(records, offset, index + 1, results)
         if self.last_applied == index:
             self.skips.pass_by(index)
         return offset
 
     def _apply_skipped(self, records: bytes, offset: int, results: list[Result] | None) -> int:
-        """Apply an entry outside a session without calling the machine."""
+        """Process a skipped entry that is not a session command, without executing it."""
         length, index, term, time_us, kind = _unpack_header(records, offset)
         payload = bytes(self._payload(records, offset))
         if kind == Kind.COMMAND:
@@ -969,7 +991,7 @@ class Replica:
         return offset + HEADER_BYTES + int(length)
 
     def _pauses_timer(self, payload: bytes) -> bool:
-        """Tell a machine with timers of a skipped command; return whether it was a timer's."""
+        """Report a skipped command to a machine with timers; return whether it was a timer's."""
         machine = ITimerMachine(self.machine, None)
         try:
             return machine is not None and machine.skipped(self._decode(payload), self._context)
@@ -977,21 +999,21 @@ class Replica:
             return False
 
     def _advance(self, following: int, term: int, time_us: int) -> None:
-        """Note that entries below `following` are applied, the last one of `term` at `time_us`."""
+        """Record that entries below `following` are applied, the last with `term` and `time_us`."""
         if following > self.last_applied + 1:
             self.last_applied = following - 1
             self.last_applied_term = term
             self.last_time_us = time_us
 
     def _apply_other(self, records: bytes, offset: int, results: list[Result] | None) -> int:
-        """Apply an entry that is no command; stop if this release cannot read it."""
+        """Apply an entry that is not a command; stop the node if this release cannot read it."""
         length, index, term, time_us, kind = _unpack_header(records, offset)
         payload, now_us = bytes(self._payload(records, offset)), max(time_us, self.last_time_us)
         offset += HEADER_BYTES + length
         outcome = NOTHING
         if kind == Kind.NO_OP:
-            # A leader begins its term with a number that nobody could guess: the source of random
-            # values, the same on every server. The date comes with it.
+            # A leader's no-op carries an unpredictable seed for `Context.random`, which is then the
+            # same on every node. It also carries the date.
             self._context.seed = payload or self._context.seed
             self.restorations.current = None
             self._outcomes.digest.begin_term(index)
@@ -1019,25 +1041,28 @@ class Replica:
 
     def _apply_to_sessions(self, kind: int, index: int, now_us: int, payload: bytes) -> Result:
         if kind == Kind.KEEP_ALIVE and payload == MARKER:
-            # The node takes a view of the state as of this very entry.
+            # End the slice, so that the node can take a view of the state at exactly this entry.
             self.marked_index, self._slice_ends = index, True
         try:
             answer = self.sessions.apply(kind, index, now_us, payload)
         except BadRecord:
-            # The entry is the same on every server, and so is this outcome.
+            # The entry is the same on every node, and so is this outcome.
             return self._outcomes.refused(BadCommand("the entry names no sessions"), index)
         self._outcomes.digest.answered(index, answer)
-        self._tell_ended(index)
+        self._digest_ended_sessions(index)
         return "", answer
 
     def _enter(self, index: int, term: int, now_us: int, appended_us: int) -> None:
-        """Let the context be that of an entry which is no ordinary command."""
+        """Set up the context for an entry that is not an ordinary command."""
         context = self._context
         context.index, context.term = index, term
         context.time_us, context.appended_us = now_us, appended_us
 
     def _learn(self, kind: int, index: int, payload: bytes) -> Result:
-        """Take in a fact of the cluster: it was checked before it was appended."""
+        """Apply a configuration, version, schema, quota or recovery entry.
+
+        The entry was validated before it was appended.
+        """
         try:
             if kind == Kind.CONFIGURATION:
                 self.configuration = decode_configuration(payload)
@@ -1076,14 +1101,15 @@ class Replica:
         return ILongQueryStateMachine(self.machine).quick_query if has_views else None
 
     def read_view(self) -> IReadView | None:
-        """Return a view of the current state, for the queries that `answers` called LONG."""
+        """Return a view of the current state, for queries that `answers` returned as `LONG`."""
         return ILongQueryStateMachine(self.machine).read_view()
 
     def query(self, payload: bytes) -> Result:
         """Answer a query from the current state.
 
-        A query changes nothing, so no exception of the machine stops the node: any other than
-        `CommandError` becomes `CommandFailed` with the class name. Limits are checked.
+        A query changes nothing, so an exception from the state machine does not stop the node. Any
+        exception other than `CommandError` becomes `CommandFailed` with the class name. The codec's
+        limits are checked.
         """
         if self._failure is not None:
             raise self._failure
@@ -1092,11 +1118,11 @@ class Replica:
     def answers(
         self, payloads: Sequence[bytes], may_work: bool = True, only_quick: bool = False
     ) -> list[Result] | None:
-        """Answer queries as `query` does, from one state; None if the machine needs another turn.
+        """Answer queries from one state; return None if preparing them needs another turn.
 
-        Without `may_work` it prepares nothing for that: this turn had enough to do.
-        After `ANSWERS_BYTES` of answers, or `ANSWERS_SECONDS`, the other queries are
-        refused, to be asked again. With `only_quick`, an answer may be `LONG`.
+        If `may_work` is false, this turn has no time left, and the state machine does no
+        preparation. After `ANSWERS_BYTES` of answers or `ANSWERS_SECONDS`, the remaining queries
+        are refused, to be retried. With `only_quick`, an answer may be `LONG`.
         """
         if self._failure is not None:
             raise self._failure
@@ -1144,7 +1170,7 @@ class Replica:
         return self.query_outcome(answer)
 
     def query_outcome(self, answer: Value | BaseException) -> Result:
-        """Return the outcome of a query from what the machine returned or raised."""
+        """Return the outcome of a query from what the state machine returned or raised."""
         try:
             if isinstance(answer, CommandError):
                 return encoded_error(answer)

@@ -1,21 +1,21 @@
-"""Bringing a backup back: it travels through the log, so that all servers take it at one place.
+"""Restoring a backup through the log, so that all nodes restore it at the same index.
 
-The leader appends the backup as entries of one kind: pieces in order, then an end that names size
-and digest of all of them. A replica keeps no piece: at the end it reads them once more from its
-log, checks the digest, and only then lets the machine take them. The outcome of each entry depends
-on the log alone, so either every server takes the backup or none does:
+The leader appends the backup as RESTORE entries: the chunks in order, then an end entry with their
+total size and digest. A replica keeps no chunks in memory. At the end entry it reads them again
+from its log, checks the digest, and only then passes them to the state machine. The outcome of each
+entry depends only on the log, so either every node restores the backup or none does:
 
-- a piece counts only if it follows the piece before without a gap; one at
-  offset 0 begins a restoration, and ends any other;
-- a new term ends a restoration (a leader's no-op), and so does an entry that gives it up;
-- an end whose size or digest is not that of the pieces changes nothing.
+- A chunk counts only if it follows the previous one without a gap. A chunk at offset 0 begins a
+  restore, and cancels any other.
+- A new term (a leader's no-op) cancels a restore, and so does a give-up entry.
+- An end entry whose size or digest does not match the chunks changes nothing.
 
-While a restoration is under way no snapshot is taken, so the log never begins between its first
-piece and its end: a server that applies the end has the pieces. Payloads are MessagePack arrays:
+No snapshot is taken while a restore is in progress, so the log is never compacted between its first
+chunk and its end, and a node that applies the end has all chunks. Payloads are MessagePack arrays:
 
-    [0, id, offset, piece]         id: 16 random bytes
-    [1, id, size, digest, meta]    SHA-256 of meta and all pieces; meta as in a backup file
-    [2, id]                        given up
+    [0, id, offset, chunk]         id: 16 random bytes
+    [1, id, size, digest, meta]    SHA-256 of meta and all chunks; meta as in a backup file
+    [2, id]                        the restore is cancelled
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from raft.replica.outcomes import NOTHING, Outcomes, Result
 from raft.scanning import Steps
 
 CHUNK_BYTES: Final = 256 * 1024
-"""The most bytes of a backup that one entry carries."""
+"""The maximum number of a backup's bytes in one entry."""
 ID_BYTES: Final = 16
 READ_BYTES: Final = 1 << 20
 
@@ -54,7 +54,7 @@ _Piece = Annotated[bytes, msgspec.Meta(min_length=1, max_length=1 << 20)]
 
 
 class Piece(msgspec.Struct, array_like=True, frozen=True, tag=0):
-    """Bytes of the backup's content, from `offset` on."""
+    """A chunk of the backup's content, from `offset` on."""
 
     id: _Id
     offset: _Size
@@ -62,7 +62,7 @@ class Piece(msgspec.Struct, array_like=True, frozen=True, tag=0):
 
 
 class End(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The end of the pieces: the size and digest that they must have together."""
+    """The end of the backup, with the total size and digest that the chunks must have."""
 
     id: _Id
     size_bytes: _Size
@@ -71,7 +71,7 @@ class End(msgspec.Struct, array_like=True, frozen=True, tag=1):
 
 
 class GiveUp(msgspec.Struct, array_like=True, frozen=True, tag=2):
-    """The restoration is given up."""
+    """Cancels the restore."""
 
     id: _Id
 
@@ -97,7 +97,7 @@ def _step(payload: bytes) -> Step | None:
 
 @frozen
 class Restoration:
-    """The restoration under way: its id, the index of its first piece, the bytes so far."""
+    """A restore in progress: its id, the index of its first chunk, and the bytes so far."""
 
     id: bytes
     first_index: int
@@ -110,11 +110,11 @@ def _no_log(start: int, end: int, _: int) -> tuple[int, bytes]:
 
 @define(eq=False)
 class RestorationState:
-    """The restorations of a replica: part of the replicated state.
+    """Tracks the restore of a backup. This is part of the replicated state.
 
     Attributes:
-        outcomes: encodes refusals, and keeps the digest of them.
-        current: the one under way, or None.
+        outcomes: encodes refusals, and adds them to the digest.
+        current: the restore in progress, or None.
         read: reads the log.
     """
 
@@ -123,7 +123,7 @@ class RestorationState:
     read: ReadEntries = field(default=_no_log)
 
     def check_none(self) -> None:
-        """Raise `RestoreInProgress` if a restoration is under way: no snapshot may be taken."""
+        """Raise `RestoreInProgress` during a restore, when no snapshot may be taken."""
         if self.current is not None:
             raise RestoreInProgress()
 
@@ -132,8 +132,8 @@ class RestorationState:
     ) -> Steps[Result]:
         """Apply the RESTORE entry at `index`, in steps if it is the end; return its outcome.
 
-        `take` is given the meta and the content of a whole backup. It raises `BadBackup` if the
-        machine refused that, and then nothing is changed.
+        `take` is called with the metadata and content of a complete backup. It raises `BadBackup`
+        if the state machine refuses the backup, in which case nothing has changed.
         """
         step = _step(payload)
         if step is None:
@@ -149,14 +149,14 @@ class RestorationState:
                 meta = yield from self._checking(found, index, step)
                 yield from take(meta, self._chunks(found, index))
             finally:
-                # Until here no snapshot may be taken: the log must keep the pieces.
+                # Only now may snapshots resume, because the log had to keep the chunks.
                 self.current = None
         except (RestoreAbandoned, BadBackup) as error:
             return self.outcomes.refused(error, index)
         return "", _encode(index)
 
     def content(self, end: int) -> Iterator[bytes]:
-        """Yield what the entries below `end` have brought of the backup that is being restored."""
+        """Yield the chunks of the backup being restored that the entries below `end` hold."""
         return iter(()) if self.current is None else self._chunks(self.current, end)
 
     def _check_current(self, id: bytes) -> None:
@@ -175,7 +175,7 @@ class RestorationState:
         self.current = Restoration(current.id, current.first_index, size_bytes)
 
     def _checking(self, found: Restoration, index: int, end: End) -> Steps[BackupMeta]:
-        """Return the meta of the backup, if the pieces in the log are all of it."""
+        """Verify the chunks in the log against `end`, and return the backup's metadata."""
         digest = hashlib.sha256(end.meta)
         for chunk in self._chunks(found, index):
             digest.update(chunk)
@@ -185,19 +185,21 @@ class RestorationState:
         return decode_meta(end.meta)
 
     def _chunks(self, found: Restoration, end: int) -> Iterator[bytes]:
-        """Yield the pieces from the log again; other entries stand between them."""
+        """Read the backup's chunks from the log again, passing over other entries between them."""
         index = found.first_index
         offset = 0
         while index < end:
             try:
                 index, records = self.read(index, end, READ_BYTES)
             except KeyError as error:
-                raise InvariantViolated(f"entry {index}, of a restoration, is gone") from error
+                raise InvariantViolated(
+                    f"entry {index} of the restore is not in the log"
+                ) from error
             for record in decode(records):
                 step = _step(record.payload) if record.kind == Kind.RESTORE else None
-                # A piece that was refused when it was applied does not fit this offset either.
+                # A chunk that was refused when it was applied does not match this offset either.
                 if isinstance(step, Piece) and (step.id, step.offset) == (found.id, offset):
                     offset += len(step.chunk)
                     yield step.chunk
         if offset != found.size_bytes:
-            raise InvariantViolated(f"{offset} bytes of a restoration of {found.size_bytes} found")
+            raise InvariantViolated(f"found {offset} of the {found.size_bytes} bytes of a restore")

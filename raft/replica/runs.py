@@ -1,8 +1,8 @@
-"""Runs of commands: the entries of one batch, for which the bookkeeping is done once.
+"""Runs: consecutive commands of one batch, for which the bookkeeping is done only once.
 
-The records of a run have one term, time and kind; in a session also one session and low mark, and
-consecutive numbers. A run ends before a long command, and before a record that is cut or out of
-place. Where it ends has no effect on the state.
+The records of a run share their term, time and kind. Session commands also share their session and
+low mark, and have consecutive sequence numbers. A run ends before a long command, and before a
+record that is truncated or has an unexpected index. Where a run ends has no effect on the state.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ SESSION_COMMAND_AT: Final = HEADER_BYTES + SESSION_HEADER_BYTES
 
 Records = bytes | memoryview
 
-# Length and index, then term, time and kind as one value.
+# Unpacks length and index, then term, time and kind as one value for a cheap comparison.
 _unpack = struct.Struct("<4xIQ17s").unpack_from
-# The same with the session in that value, then number and low mark.
+# The same, with the session id in that value, followed by the sequence number and the low mark.
 _unpack_in_session = struct.Struct("<4xIQ33sQ8s").unpack_from
 
 
 def run_at(records: Records, offset: int, stop: int) -> list[Records]:
-    """Return the commands of the run from the whole record at `offset` on, below index `stop`."""
+    """Return the commands of the run that begins at `offset`, up to but excluding index `stop`."""
     length, first, shared = _unpack(records, offset)
     start, offset = offset + HEADER_BYTES, offset + HEADER_BYTES + length
     commands = [records[start:offset]]
@@ -44,7 +44,7 @@ def run_at(records: Records, offset: int, stop: int) -> list[Records]:
 
 
 def session_run_at(records: Records, offset: int, stop: int) -> list[Records]:
-    """Do as `run_at` does, with commands of a session."""
+    """Like `run_at`, for the commands of a session."""
     length, first, shared, first_sequence, shared_mark = _unpack_in_session(records, offset)
     start, offset = offset + SESSION_COMMAND_AT, offset + HEADER_BYTES + length
     commands, ahead = [records[start:offset]], first - first_sequence

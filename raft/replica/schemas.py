@@ -1,7 +1,7 @@
-"""Schemas of an `ISchemaStateMachine` in the log: which entry takes effect, and who can replay it.
+"""Schema entries of an `ISchemaStateMachine`: applying them, and checking a log before replay.
 
-An entry names the fingerprint of the schema that it replaces, and takes effect only if that one is
-in force. So a leader need not know which entries its predecessor has appended.
+An entry names the fingerprint of the schema that it replaces, and takes effect only if that schema
+is active. So a leader need not know which entries its predecessor has appended.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from raft.replica.outcomes import skip_remedy, where
 
 
 def fingerprint(schema: bytes) -> str:
-    """Return the short name of a schema; empty for none."""
+    """Return a short hash that identifies `schema`, or "" for an empty schema."""
     return sha256(schema).hexdigest()[:32] if schema else ""
 
 
 def switch_payload(machine: ISchemaStateMachine, schema: bytes = b"") -> bytes:
-    """Return the payload of the entry that brings `schema`, or the machine's own, into force."""
+    """Return the payload of an entry that activates `schema`, by default the machine's own."""
     return encode_schema(fingerprint(machine.active_schema), schema or machine.schema)
 
 
@@ -30,13 +30,13 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
     """Apply a SCHEMA entry.
 
     Raises:
-        MigrationFailed: the switch did not happen, as on every node.
+        MigrationFailed: a migration raised, so the switch did not happen on any node.
         StateMachineFailed: this node's code cannot apply the entry.
     """
     (replaced, schema), index = decode_schema(payload), context.index
     if machine is None:
         raise StateMachineFailed(
-            f"entry {index} is a schema, and this node's machine has none: check node.machine"
+            f"entry {index} is a schema, but this node's state machine has none: check node.machine"
         )
     try:
         if replaced != fingerprint(machine.active_schema) or _is_ignored(machine, replaced, schema):
@@ -52,7 +52,7 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
         raise StateMachineFailed(f"at entry {index}, {error}; {skip_remedy(index)}") from error
     except Exception as error:
         raise StateMachineFailed(
-            f"the machine did not switch its schema at entry {index}: "
+            f"the state machine failed to switch its schema at entry {index}: "
             f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
         ) from error
 
@@ -65,10 +65,11 @@ def _is_ignored(machine: ISchemaStateMachine, replaced: str, schema: bytes) -> b
 def check_log(
     machine: ISchemaStateMachine, records: Iterable[Record], skipped: Collection[int] = ()
 ) -> bytes:
-    """Return the last schema that the entries behind the machine's state bring into force.
+    """Check the schemas in `records`, which are yet to be applied; return the last to be active.
 
     Raises:
-        BadConfiguration: the machine's code cannot replay them, or cannot run its own schema.
+        BadConfiguration: the state machine's code cannot replay the records, or cannot run its own
+            schema.
     """
     machine.check_schema(machine.schema)
     is_blank, last = False, machine.active_schema

@@ -1,37 +1,39 @@
-"""Sessions: they make a command take effect once, even if its client sends it many times.
+"""Client sessions, which apply a command exactly once even if its client sends it many times.
 
-A client opens a session by an entry and numbers its commands. The replica remembers the
-result of each number until the client confirms it, and answers copies from memory.
-All of this is part of the replicated state: it changes by entries alone, and by the cluster
-time that they carry, so that every server forgets the same thing at the same entry.
+A client opens a session with a log entry, and numbers its commands. The replica caches the result
+of each sequence number until the client acknowledges it, and answers duplicates from that cache.
+All of this is replicated state. It changes only through entries and the cluster time that they
+carry, so every node forgets the same thing at the same entry.
 
 Invariants:
 
-- The sessions stand in the order of their last use in the log, so `touched_us` never falls
-  from one to the next: the first session is the next to expire, or to make room.
-- A session's `results` hold numbers from `kept_from` on, and `kept_from` >= `low_mark`.
-  A number is executed only if it is at least `kept_from` and not among the results, and
-  is among them from then on until `kept_from` has passed it: it never executes again.
-- Nothing depends on which entries are applied in one slice.
+- The sessions are ordered by their last use in the log, so `touched_us` never decreases from one to
+  the next. The first session is the next to expire or to be evicted.
+- A session's `results` hold numbers from `kept_from` on, and `kept_from` >= `low_mark`. A command
+  is executed only if its number is at least `kept_from` and not in `results`. The number then stays
+  in `results` until `kept_from` has passed it, so it is never executed again.
+- Nothing depends on which entries are applied together in one call.
 
-In a snapshot the first slice of the section is the limits: [timeout in microseconds, sessions,
-results, bytes of results]. Each other slice is an array of sessions, the one unused for longest
-first: [id, time of the last use in microseconds, low mark, lowest number kept, [[number, code,
-result], ...]]. The code is empty for a result, and else an error's, with its facts as the result.
+In a snapshot, the first slice of the section holds the limits: [timeout in microseconds, sessions,
+results, bytes of results]. Each further slice is an array of sessions, least recently used first:
+[id, time of the last use in microseconds, low mark, lowest number kept, [[number, code, result],
+...]]. The code is empty for a normal result. For an error it is the error's code, and the result
+holds the error's facts.
 
-The rules kept here; T is the shortest election timeout:
+This module enforces these rules:
 
-S1  A session is opened by an entry of the log, and named by its index and a number that the
-    client drew.
-S2  A command has a number in its session. Whether it was carried out is decided when it is
-    applied, on every server alike; a repeated one gets the first one's result.
-S3  Sessions end by their number and by cluster time, the same on every server.
-S4  They are part of snapshots and digests.
-S5  A state machine with its own disk saves them in the same transaction as its state.
+S1  A session is opened by a log entry, and is identified by that entry's index and a random number
+    from the client.
+S2  A command has a sequence number in its session. Every server decides in the same way, when it
+    applies the command, whether it is a duplicate. A duplicate gets the original's result.
+S3  Sessions are evicted when there are too many, and expire by cluster time, in the same way on
+    every server.
+S4  Sessions are part of snapshots and digests.
+S5  An on-disk state machine saves the sessions in the same transaction as its state.
 S6  A refusal by the state machine is a result like any other.
-S7  A client repeats a command under its number until it has an answer or its time is over.
-S8  A copy of a command that is still in progress waits for the first one's result.
-S9  Commands of a session are appended in the order of their numbers.
+S7  A client retries a command with the same sequence number until it has an answer or times out.
+S8  A duplicate of a command that is still in progress waits for the original's result.
+S9  The commands of a session are appended in the order of their sequence numbers.
 """
 
 from __future__ import annotations
@@ -58,13 +60,13 @@ from raft.formats.records import (
 from raft.replica.outcomes import Result
 
 WARNING_SECONDS: Final = 60.0
-"""The shortest pause between two warnings that sessions made room."""
+"""The minimum interval between two warnings about evicted sessions."""
 
 SLICE_RESULTS: Final = 2000
-"""The most sessions and results in a slice of a snapshot, but for the last session."""
+"""A slice of a snapshot ends once it holds this many sessions and results in total."""
 
 SLICE_BYTES: Final = 256 * 1024
-"""A slice of a snapshot ends after this number of bytes of results."""
+"""A slice of a snapshot also ends once it holds this many bytes of results."""
 
 _NEVER: Final = 1 << 63
 _ABSENT: Final[Result] = ("", b"")
@@ -78,16 +80,16 @@ class Session:
     """One client's session.
 
     Attributes:
-        id: as `raft.formats.records.session_id`.
-        touched_us: the cluster's time at its last entry.
-        low_mark: the client has confirmed all results below it.
-        kept_from: results below it are not kept: it is the low mark, or more if there were
-            more results than are kept.
-        results: by sequence number.
-        size_bytes: of the results.
-        view: the number of the newest view when this object was made; older views do not
-            hold it.
-        order: grows with each use on this server; only the order of two values has a meaning.
+        id: the session id, as built by `raft.formats.records.session_id`.
+        touched_us: the cluster time of its last entry.
+        low_mark: the client has acknowledged all results below this sequence number.
+        kept_from: results below this number are not cached. It equals the low mark, or is higher if
+            the cache overflowed.
+        results: the cached results, by sequence number.
+        size_bytes: the total size of the cached results.
+        view: the number of the newest `SessionsView` when this object was created. That view and
+            older ones do not refer to it.
+        order: a counter that rises with each use on this node; only comparisons are meaningful.
     """
 
     id: bytes
@@ -99,20 +101,20 @@ class Session:
     view: int = 0
     order: int = 0
     _end: int | None = field(default=None, init=False)
-    """Above every number among the results; None until `is_above_all` needs it."""
+    """A number above all those in `results`, or None until `is_above_all` needs it."""
 
     def is_above_all(self, sequence: int) -> bool:
-        """Tell whether no result of this or a higher number is kept.
+        """Return whether `sequence` is higher than the number of every cached result.
 
-        Then the results from it on may be kept at once: the limits drop the same ones as they would
-        one by one, and no number that is still to come.
+        If so, the results of a whole run can be cached at once: the limits evict the same results
+        as they would one by one, and none that the run still has to check.
         """
         if self._end is None:
             self._end = max(self.results, default=0) + 1
         return sequence >= self._end
 
     def keep(self, sequence: int, outcomes: list[Result], limits: SessionLimits) -> None:
-        """Keep the outcomes of the numbers from `sequence` on, within `limits`."""
+        """Cache the outcomes of consecutive numbers from `sequence` on, within `limits`."""
         results, size_bytes = self.results, self.size_bytes
         for outcome in outcomes:
             results[sequence] = outcome
@@ -125,7 +127,7 @@ class Session:
             self.keep_within(limits)
 
     def raise_low_mark(self, low_mark: int) -> None:
-        """Forget the results below `low_mark`, which is above the present one."""
+        """Drop the results below `low_mark`, which must be above the current low mark."""
         self.low_mark = low_mark
         if low_mark > self.kept_from:
             self._drop_below(low_mark)
@@ -134,7 +136,7 @@ class Session:
         """Drop the results of the lowest numbers until the rest is within `limits`."""
         results = self.results
         while len(results) > limits.results or self.size_bytes > limits.results_bytes:
-            # Nearly always the lowest one: commands come in the order of their numbers.
+            # This is nearly always `kept_from`, because commands arrive in sequence order.
             lowest = self.kept_from if self.kept_from in results else min(results)
             self._drop_below(lowest + 1)
 
@@ -143,19 +145,19 @@ class Session:
         if kept_from - self.kept_from <= len(results):
             dropped: Iterable[int] = range(self.kept_from, kept_from)
         else:
-            # A mark may leap by any number; the results are bounded.
+            # The mark may jump by any amount, so iterate over the results, which are bounded.
             dropped = [sequence for sequence in results if sequence < kept_from]
         gone = map(results.pop, dropped, repeat(_ABSENT))
         self.size_bytes -= sum(map(len, map(_content, gone)))
         self.kept_from = kept_from
 
     def refusal(self, sequence: int) -> StaleSequence | ResultDropped:
-        """Return why `sequence`, which is below `kept_from`, is not executed."""
+        """Return the error for `sequence`, which is below `kept_from` and so is not executed."""
         return StaleSequence() if sequence < self.low_mark else ResultDropped()
 
 
 class _Form(msgspec.Struct, array_like=True, frozen=True):
-    """A session in a snapshot."""
+    """A session as it is stored in a snapshot."""
 
     id: bytes
     touched_us: int
@@ -174,10 +176,10 @@ class Sessions:
     """All sessions of a replica.
 
     Attributes:
-        limits: in force since the newest registration that brought some.
-        evicted_count: the sessions that made room for others, on this server since its start.
-        expired_count: the sessions that were not used for too long.
-        warned_count: the evicted sessions that `warn` has told of.
+        limits: the limits from the newest registration that carried any.
+        evicted_count: the number of sessions evicted for new ones since this node started.
+        expired_count: the number of sessions that expired because they were idle.
+        warned_count: the number of evictions that `warn` has logged.
     """
 
     _ended: Callable[[bytes, bytes], None]
@@ -189,7 +191,7 @@ class Sessions:
     _warned_at: float = field(default=-WARNING_SECONDS, init=False)
     _by_id: OrderedDict[bytes, Session] = field(factory=OrderedDict, init=False)
     _due_us: int = field(default=_NEVER, init=False)
-    """No session expires before this time, which may be too early."""
+    """A lower bound on the time at which the next session expires."""
     _view: int = field(default=0, init=False)
     _open_views: int = field(default=0, init=False)
     _order: int = field(default=0, init=False)
@@ -198,22 +200,22 @@ class Sessions:
         return len(self._by_id)
 
     def __iter__(self) -> Iterator[Session]:
-        """Yield the sessions, the one unused for longest first. Change nothing meanwhile."""
+        """Yield the sessions, least recently used first. Do not change them meanwhile."""
         return iter(self._by_id.values())
 
     def get(self, session: bytes) -> Session | None:
-        """Return the session with that id, without using it. Do not change it."""
+        """Return the session with that id, without marking it as used. Do not change it."""
         return self._by_id.get(session)
 
     def applied_end(self, session: bytes, last_applied: int) -> int:
-        """Return the number after the highest one of a session that may have been applied.
+        """Return the sequence number after the session's highest that may have been applied.
 
-        Of an ended session any number may have been. A session that opens after
-        `last_applied` has none yet.
+        For a session that has ended, any number may have been applied. For one that opens after
+        `last_applied`, none has been.
         """
         found = self._by_id.get(session)
         if found is not None:
-            # Numbers are applied in their order, so the newest result is the highest one's.
+            # Commands are applied in sequence order, so the newest result has the highest number.
             return max(found.kept_from, next(reversed(found.results), -1) + 1)
         opened = int.from_bytes(session[:8], "little")
         return _NEVER if opened <= last_applied else 0
@@ -221,13 +223,13 @@ class Sessions:
     def apply(self, kind: int, index: int, now_us: int, payload: bytes) -> bytes:
         """Apply an entry that opens, renews or closes sessions; return its result, encoded.
 
-        The result of a registration is [index, timeout in microseconds, results, their bytes]: the
-        session's index and the limits in force. The result of the others tells for each session
-        that they name whether it was there.
+        The result of a registration is [index, timeout in microseconds, results, bytes of results]:
+        the session's index and the current limits. The result of the other kinds says for each
+        listed session whether it existed.
 
         Raises:
-            BadRecord: `payload` does not belong to that kind; nothing is changed.
-            InvariantViolated: entries of this kind concern no session.
+            BadRecord: `payload` is not valid for that kind; nothing is changed.
+            InvariantViolated: `kind` is not one of the session kinds.
         """
         if kind == Kind.REGISTER:
             registration = decode_registration(payload)
@@ -239,12 +241,12 @@ class Sessions:
             return _encode([self.touch(each, now_us) is not None for each in named])
         if kind == Kind.CLOSE_SESSION:
             return _encode([self.close(each, now_us) for each in named])
-        raise InvariantViolated(f"entry {index} is of kind {kind}, which is no session's")
+        raise InvariantViolated(f"entry {index} is of kind {kind}, which is not a session entry")
 
     def register(
         self, index: int, nonce: bytes, now_us: int, limits: SessionLimits | None
     ) -> Session:
-        """Open the session of the registration at `index`; sessions beyond the limit make room."""
+        """Open the session that entry `index` registers, evicting the oldest beyond the limit."""
         if limits is not None and limits != self.limits:
             self.limits = limits
             self._due_us = 0
@@ -260,9 +262,9 @@ class Sessions:
         return session
 
     def touch(self, session: bytes, now_us: int) -> Session | None:
-        """Use a session: return it, free to be changed, or None if there is none.
+        """Mark a session as used and return it for modification, or None if it does not exist.
 
-        Before that, all sessions expire that are due at `now_us`; it may be one of them.
+        All sessions that are due at `now_us` expire first, which may include this one.
         """
         if now_us > self._due_us:
             self.expire(now_us)
@@ -278,7 +280,7 @@ class Sessions:
         return found
 
     def close(self, session: bytes, now_us: int) -> bool:
-        """End a session by its client's wish; tell whether there was one."""
+        """End a session at its client's request; return whether it existed."""
         self.expire(now_us)
         if self._by_id.pop(session, None) is None:
             return False
@@ -286,7 +288,7 @@ class Sessions:
         return True
 
     def would_expire(self, now_us: int) -> bool:
-        """Tell whether `expire` would end a session at this time."""
+        """Return whether `expire` would end a session at this time."""
         if now_us <= self._due_us or not self._by_id:
             return False
         return now_us > next(iter(self._by_id.values())).touched_us + self.limits.timeout_us
@@ -308,26 +310,26 @@ class Sessions:
         self._due_us = _NEVER
 
     def warn(self, now: float) -> None:
-        """Log now and then how many sessions made room; `now` is in monotonic seconds."""
+        """Log the number of evicted sessions, at most once a minute; `now` is monotonic."""
         if now - self._warned_at < WARNING_SECONDS:
-            # A cluster with too many clients would log it with every registration.
+            # A cluster with too many clients would otherwise log at every registration.
             return
         count = self.evicted_count - self.warned_count
         self._warned_at, self.warned_count = now, self.evicted_count
         _log.warn(
-            "{count} sessions of clients made room for new ones: there are more than {limit};"
-            " raise the limit, or let clients close theirs",
+            "Evicted {count} client sessions because there are more than {limit};"
+            " raise the limit, or have clients close their sessions",
             count=count,
             limit=self.limits.sessions,
         )
 
     @property
     def is_untouched(self) -> bool:
-        """Whether a snapshot has nothing to hold."""
+        """Whether the state is still the initial one, so that a snapshot can omit it."""
         return not self._by_id and self.limits == SessionLimits()
 
     def view(self) -> SessionsView:
-        """Return the present sessions as slices; this copies a list of references.
+        """Return an iterator of snapshot slices for the current sessions, copying only references.
 
         A session that is used while a view is open is copied first.
         """
@@ -336,14 +338,14 @@ class Sessions:
         return SessionsView(self, self.limits, list(self._by_id.values()))
 
     def view_closed(self) -> None:
-        """Note that a view is closed."""
+        """Record that a view was closed."""
         self._open_views -= 1
 
     def restore(self, slices: Iterable[bytes]) -> None:
-        """Replace everything by the slices of a `view`; no slice at all means no sessions.
+        """Replace all sessions with those in the slices of a `view`. No slices means no sessions.
 
         Raises:
-            StateMachineFailed: these bytes are no sessions.
+            StateMachineFailed: the slices cannot be decoded.
         """
         incoming = iter(slices)
         first = next(incoming, None)
@@ -366,24 +368,24 @@ class Sessions:
 
     @property
     def newest_order(self) -> int:
-        """The `order` of the newest use."""
+        """The `order` of the most recent use."""
         return self._order
 
     def used_since(self, order: int) -> Iterator[Session]:
-        """Yield the sessions that were used after `order`, newest first. Change nothing."""
+        """Yield the sessions that were used after `order`, newest first. Do not change them."""
         for session in reversed(self._by_id.values()):
             if session.order <= order:
                 return
             yield session
 
     def load(self, sessions: Iterable[Session], newest_order: int = 0) -> None:
-        """Replace the sessions by others, given with the one unused for longest first.
+        """Replace all sessions with `sessions`, which are given least recently used first.
 
-        Uses are numbered from above `newest_order` on; these sessions first.
+        They are assigned new values of `order`, all above `newest_order`.
         """
         self._order = max(self._order, newest_order)
         self._by_id.clear()
-        # The first use of any session finds those that are due.
+        # Make the next use of any session check for expired ones.
         self._due_us = 0
         for session in sessions:
             self._order += 1
@@ -405,10 +407,10 @@ def _copy(session: Session, view: int) -> Session:
 
 
 class SessionsView:
-    """The sessions at one moment: the limits, then sessions, each slice a MessagePack array.
+    """An iterator of snapshot slices: the limits, then the sessions as they were at one moment.
 
-    A session that is used meanwhile is copied first, so these stay as they are. Close a view that
-    is given up; one without any reference closes itself.
+    A session that is used meanwhile is copied first, so the view does not change. Close a view that
+    is abandoned; an unreferenced one closes itself.
     """
 
     __slots__ = ("_limits", "_owner", "_position", "_sessions")
@@ -445,7 +447,7 @@ class SessionsView:
         return _encode(forms)
 
     def close(self) -> None:
-        """End the reading."""
+        """Release the view, so that sessions no longer need to be copied for it."""
         owner, self._owner = self._owner, None
         if owner is not None:
             self._sessions = []

@@ -1,22 +1,23 @@
-"""Entries that are not executed: the way out if every server stops at the same one.
+"""Skipped entries, the way to recover if every node stops at the same entry.
 
-A machine may raise at a command on every server, and its policy, or the kind of the exception,
-may stop the server. Started again, each server stops again. The way out goes through the log, like
-everything that all servers must do alike: a later entry names the one that is not to be executed.
-So a server looks ahead: `expected` are the coming entries that it knows to be skipped. That the
-same log gives the same state rests on two things:
+A state machine may raise an exception for a command on every node, and its policy or the type of
+the exception may stop the node. After a restart, each node stops again. The remedy goes through the
+log, like everything that all nodes must do alike: a later *skip entry* names the entry that must
+not be executed. A node therefore looks ahead, and `expected` holds the upcoming entries that it
+knows to be skipped. Two things ensure that the same log still gives the same state:
 
-- a skipped command has an outcome, `CommandFailed` with the exception "Skipped": the same
-  on every server, kept by its session, and part of the digest;
-- a server that executed an entry which the log then skips has another state than the others. It
-  stops when it learns of it. So `done`, the entries that were not executed here, is part of the
-  replicated state: of snapshots, and of the notes of a machine that is durable by itself.
+- A skipped command has an outcome, `CommandFailed` with the exception "Skipped". It is the same on
+  every node, is cached by its session, and is part of the digest.
+- A node that has executed an entry that the log later skips has diverged, and stops when it applies
+  the skip entry. To detect this, `done`, the set of entries that were not executed here, is part of
+  the replicated state, and is stored in snapshots and in the notes of an on-disk state machine.
 
-The leader appends ticks and switches by itself, and would repeat one that was skipped. So a node
-that has skipped one asks leaders to withhold it, until the node is started again with other code.
+The leader appends ticks and version or schema switches by itself, and would repeat one that was
+skipped. So a node that has skipped one asks leaders to withhold it until the node is restarted with
+other code.
 
-A switch whose migration raises counts as skipped, and the leader then appends the entry that says
-so. Otherwise corrected code would replay the switch with success, and reach another state.
+A switch whose migration raises counts as skipped, and the leader then appends a skip entry for it.
+Otherwise corrected code would replay the switch successfully, and reach a different state.
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ from raft.replica.outcomes import NOTHING, Outcomes, Result
 SECTION: Final = ("skips", 1)
 """The section of a snapshot that names the skipped entries; left out if there are none."""
 SKIPS_LIMIT: Final = 1000
-"""The most entries of one cluster that may be skipped: each is an operator's decision."""
+"""The maximum number of skipped entries in one cluster. Each is an operator's decision."""
 NEVER: Final = 1 << 63
-"""Above every index."""
+"""A value above every log index."""
 SKIPPED: Final = "Skipped"
 """The exception that a skipped command's `CommandFailed` names."""
 SKIPPABLE: Final = frozenset(
@@ -46,7 +47,7 @@ SKIPPABLE: Final = frozenset(
 )
 """The kinds of entries that run the application's code."""
 SWITCH: Final = "switch"
-"""Stands in `Skips.withheld` for the switch to another version or schema."""
+"""The item in `Skips.withheld` that represents a switch to another version or schema."""
 
 _decoder: msgspec.msgpack.Decoder[list[int]] = msgspec.msgpack.Decoder(
     list[Annotated[int, msgspec.Meta(ge=1, le=NEVER - 1)]]
@@ -54,7 +55,7 @@ _decoder: msgspec.msgpack.Decoder[list[int]] = msgspec.msgpack.Decoder(
 
 
 def verb_of(payload: bytes) -> str:
-    """Return a name that the ticks of a machine share, whatever dates and keys they carry."""
+    """Return a hash of a command's type, which is equal for ticks that differ only in arguments."""
     try:
         command = msgspec.msgpack.decode(payload)
     except UNREADABLE:
@@ -69,14 +70,15 @@ def verb_of(payload: bytes) -> str:
 
 @define(eq=False)
 class Skips:
-    """The entries that this server has not executed, or will not execute.
+    """The entries that this node has not executed, or will not execute.
 
     Attributes:
         done: the skipped entries at or below `last_applied`: part of the replicated state.
-        expected: the skipped entries above it, as committed entries say.
+        expected: the entries above `last_applied` that committed skip entries name.
         next: the first of the expected ones, or NEVER.
-        withheld: `SWITCH`, and the verbs of the commands, that were first skipped in this process.
-        unconfirmed: the switches that have failed here, and that no entry has named yet.
+        withheld: what the leader should not append again: `SWITCH` and the verbs (see `verb_of`) of
+            commands, if they were skipped in this process.
+        unconfirmed: the switches that have failed here, and that no skip entry has named yet.
         migration_error: why the last switch failed, or empty.
     """
 
@@ -88,12 +90,12 @@ class Skips:
     migration_error: str = ""
 
     def expect(self, index: int) -> None:
-        """Do not execute entry `index`, which is not applied yet: a committed entry names it."""
+        """Plan to skip the unapplied entry `index`, because a committed skip entry names it."""
         self.expected.add(index)
         self.next = min(self.expected)
 
     def pass_by(self, index: int) -> None:
-        """Note that entry `index` was not executed."""
+        """Record that entry `index` was not executed."""
         self.done.add(index)
         self._forget_to(index)
 
@@ -113,10 +115,10 @@ class Skips:
         return outcomes.refused(CommandFailed(SKIPPED), index)
 
     def apply(self, outcomes: Outcomes, index: int, payload: bytes) -> Result:
-        """Apply entry `index`, which skips another one: that must not have been executed here.
+        """Apply the skip entry `index`, checking that the entry it names was not executed here.
 
         Raises:
-            StateMachineFailed: it was executed here, and the other servers have not.
+            StateMachineFailed: that entry was executed here, so this node has diverged.
         """
         try:
             named = decode_skip(payload)
@@ -127,14 +129,14 @@ class Skips:
         if named not in self.done:
             raise StateMachineFailed(
                 f"entry {named} was applied here, and entry {index} says that the cluster skips it:"
-                " this server's state is another one. Start it again; if it stops here again,"
-                " remove it from the cluster and let it join again with empty directories, the"
-                " machine's too"
+                " this node's state has diverged. Restart it; if it stops here again,"
+                " remove it from the cluster and let it join again with empty directories,"
+                " including the state machine's"
             )
         self.unconfirmed.discard(named)
         return NOTHING
 
-    # The section of a snapshot, and the notes of a durable machine.
+    # Storage in a snapshot's section, and in the notes of an on-disk state machine.
 
     def encode(self) -> bytes:
         """Return the skipped entries as stored: a MessagePack array of their indexes, in order."""
@@ -145,17 +147,18 @@ class Skips:
         return iter([self.encode()])
 
     def restore(self, slices: Iterable[bytes], what: str) -> None:
-        """Take the slices of `encode`; no slices mean that no entry was skipped.
+        """Load the skipped entries from the output of `encode`. No slices means none.
 
         Raises:
-            StateMachineFailed: `what` cannot be read.
+            StateMachineFailed: the slices cannot be decoded. The message names `what` as their
+                source.
         """
         found = b"".join(slices)
         try:
             self.done = set(_decoder.decode(found)) if found else set()
         except msgspec.MsgspecError as error:
-            raise StateMachineFailed(f"{what} names no skipped entries: {error}") from error
+            raise StateMachineFailed(f"{what} has an unreadable skip list: {error}") from error
 
-    def go_on_behind(self, index: int) -> None:
-        """Expect nothing at or below `index`: the state includes that entry."""
+    def resume_after(self, index: int) -> None:
+        """Forget the expected entries up to `index`, which a restored snapshot covers."""
         self._forget_to(index)

@@ -1,25 +1,25 @@
-"""The bytes around the machine's own in a snapshot: a header with a version, and sections.
+"""The format of a snapshot's content: a header, sections, and the state machine's own bytes.
 
-Layout: 8 bytes `RAFTSNAP`, u16 version, u32 length of the header (little-endian), the
-header as a MessagePack map, the sections that it lists, then the machine's own bytes. A
-section is a run of slices, each after its length as a u32, and ends with a length of 0: its
-size need not be known when it begins.
-Checksums, sizes and file names belong to the storage.
+The layout is 8 bytes `RAFTSNAP`, a u16 version, the u32 length of the header (little-endian), the
+header as a MessagePack map, the sections that it lists, and then the state machine's own bytes. A
+section is a sequence of slices, each prefixed with its length as a u32. It ends with a length of 0,
+so its size need not be known in advance. Checksums, sizes and file names are handled by the storage
+layer.
 
 Keys of the header:
 
-    records_crc   goes on with the checksum of all applied records
+    records_crc   the running checksum of all applied records
     digests       [value, origin] of the digest, by the number of its format
     outcomes_crc  0
     seed          the source of random values
     sections      [[name, version], ...]
 
-A reader that does not know the version or a section refuses the snapshot: to drop state silently
-would be divergence. The sections, each left out if it would be empty:
+A reader refuses a snapshot with an unknown version or section, because silently dropping state
+would cause divergence. Each of these sections is omitted if it would be empty:
 
     sessions  1  see `raft.replica.sessions`
-    version   1  the state machine's version in force, if above 1: MessagePack
-    recovery  1  the payload of the entry by which a survivor went on alone
+    version   1  the state machine's active version, if above 1: MessagePack
+    recovery  1  the payload of the entry that records the last disaster recovery
     skips     1  [index of each skipped entry, ...]
 
 The built-in state machines write slices of the same kind, each one MessagePack array. `kv`: "kv 1",
@@ -42,7 +42,7 @@ from raft.codec import UNREADABLE
 from raft.errors import StateMachineFailed
 
 CHUNK_BYTES: Final = 1024 * 1024
-"""The longest chunk that `wrap` gives."""
+"""The maximum size of a chunk that `wrap` yields."""
 
 _MAGIC = b"RAFTSNAP"
 _VERSION = 1
@@ -52,12 +52,12 @@ _HEADER_LIMIT_BYTES = 65536
 
 
 class Header(msgspec.Struct):
-    """The header before the machine's bytes.
+    """The header of a snapshot's content.
 
-    `sections` lists (name, version) of the sections after it. A reader must know
-    them all: state that is dropped silently is divergence. `digests` has the value and origin of
-    `raft.replica.digest` by its format's number: other releases may know another format, or none.
-    `outcomes_crc` is always 0: a release without digests kept a checksum there.
+    `sections` lists the (name, version) of the sections that follow. A reader must know them all,
+    because silently dropping state would cause divergence. `digests` maps a format number to the
+    value and origin of `raft.replica.digest`, since other releases may use another format, or none.
+    `outcomes_crc` is always 0; a release without digests kept a checksum there.
     """
 
     records_crc: int
@@ -68,20 +68,21 @@ class Header(msgspec.Struct):
 
 
 class GivenUp(Exception):
-    """Thrown into the chunks of a snapshot that is given up: see `wrap`."""
+    """Thrown into the chunk generator of a snapshot that is abandoned; see `wrap`."""
 
 
 def wrap(
     header: Header, chunks: Iterable[bytes], sections: Sequence[Iterable[bytes]] = ()
 ) -> Iterator[bytes]:
-    """Return the header, the slices of `sections`, then the machine's chunks; long ones are cut.
+    """Return the header, `sections` and the state machine's `chunks`, as chunks of bounded size.
 
-    `sections` are those that the header lists, in its order; no slice of them is empty.
-    After a `GivenUp` come empty chunks only, while the machine tidies up: if its chunks have
-    a method `give_up`, that is called and they are exhausted. Closing does it all at once.
+    `sections` must be those that the header lists, in the same order, and must have no empty
+    slices. After `GivenUp` is thrown in, only empty chunks follow while the state machine cleans
+    up: if `chunks` has a `give_up` method, that is called and `chunks` is exhausted. Closing the
+    iterator does all cleanup at once.
     """
     wrapped = _wrapped(header, chunks, sections)
-    # A generator that was never entered would never close the files of the machine.
+    # Start the generator, or closing it would not close the state machine's files.
     next(wrapped)
     return wrapped
 
@@ -106,7 +107,7 @@ def _wrapped(
             for _ in chunks:
                 yield b""
     finally:
-        # A machine may hold on to its view until it knows that the reading has ended.
+        # A state machine may hold on to its view until it is closed.
         for each in (*sections, chunks):
             close = getattr(each, "close", None)
             if close is not None:
@@ -137,7 +138,7 @@ class Content:
             yield self._take(length)
 
     def rest(self) -> Iterator[bytes]:
-        """Return the machine's bytes; their borders may differ from those given."""
+        """Return the state machine's bytes. The chunk boundaries may differ from the original."""
         return chain((self._held[self._at :],), self._chunks)
 
     def _take(self, size: int) -> bytes:
@@ -152,7 +153,7 @@ class Content:
                 held += len(chunk)
             self._held, self._at = b"".join(chunks), 0
         taken = self._held[self._at : self._at + size]
-        # Cutting off the bytes that were taken would copy the rest once for each slice.
+        # Advance an offset, because slicing off the bytes read would copy the rest each time.
         self._at += size
         return taken
 
@@ -160,11 +161,11 @@ class Content:
 def unwrap(
     chunks: Iterator[bytes], known: frozenset[tuple[str, int]] | None = frozenset()
 ) -> Content:
-    """Take the header off the chunks, wherever their borders are.
+    """Parse the header from `chunks`, whatever their boundaries, and return the content.
 
     Raises:
-        StateMachineFailed: there is none, or it lists a section that is not `known`; None stands
-            for all.
+        StateMachineFailed: the header is missing or invalid, or lists a section that is not in
+            `known`. If `known` is None, any section is accepted.
     """
     head = b""
     size = _PREAMBLE.size

@@ -1,9 +1,9 @@
-"""The version of the machine that is in force, and the versions that this server's code has.
+"""The state machine's active version, and the versions that this node's code supports.
 
-The version in force is part of the replicated state: it changes by entries alone, so that every
-server behaves differently from the same command on. A server that lacks the version stops there,
-and that alone keeps servers from diverging. A leader also asks every member first, and proposes no
-version while members change, which spares them the stop.
+The active version is part of the replicated state. It changes only through log entries, so every
+node changes its behaviour at the same command. A node that does not support the new version stops
+at that entry, which is enough to prevent divergence. To spare nodes that stop, a leader first asks
+every member, and proposes no version during a membership change.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from raft.interfaces import IVersionedStateMachine
 from raft.replica.outcomes import skip_remedy, where
 
 SECTION: Final = ("version", 1)
-"""The section of a snapshot that names the version in force; left out if that is 1."""
+"""The section of a snapshot that holds the active version. It is omitted for version 1."""
 
 _decode: Final = msgspec.msgpack.Decoder(int).decode
 
 
 @define(eq=False)
 class Versions:
-    """The versions of one server's machine.
+    """The supported and active versions of one node's state machine.
 
     Attributes:
-        oldest: the first version that the machine can; 1 for one that has no versions.
-        newest: the last version that it can; 1 for one that has no versions.
-        active: the version in force.
-        is_behind: whether the machine lacks that version.
+        oldest: the oldest version that the state machine supports; 1 if it is unversioned.
+        newest: the newest version that it supports; 1 if it is unversioned.
+        active: the version that the cluster currently uses.
+        is_behind: whether the active version is older than the oldest supported one.
     """
 
     machine: IVersionedStateMachine | None
@@ -45,7 +45,7 @@ class Versions:
 
     @classmethod
     def of(cls, machine: object) -> Versions:
-        """Ask `machine` for its versions; raise `BadConfiguration` if they make no sense."""
+        """Read the versions of `machine`; raise `BadConfiguration` if they are invalid."""
         if not IVersionedStateMachine.providedBy(machine):
             return cls(None)
         versioned = IVersionedStateMachine(machine)
@@ -61,7 +61,7 @@ class Versions:
 
     @property
     def has_any(self) -> bool:
-        """Whether the machine has versions at all."""
+        """Whether the state machine is versioned."""
         return self.machine is not None
 
     def _set(self, version: int) -> None:
@@ -76,23 +76,24 @@ class Versions:
                 ) from error
 
     def resume(self, version: int, what: str) -> None:
-        """Behave as `version`, the one of `what`, before its state is there.
+        """Activate `version` before the state that `what` describes is loaded.
 
         Raises:
-            StateMachineFailed: the machine cannot that version.
+            StateMachineFailed: the state machine does not support that version.
         """
         if not self.oldest <= version <= self.newest:
             raise StateMachineFailed(f"{what} is of {self._mismatch(version)}")
         self._set(version)
 
     def switch(self, version: int, index: int) -> None:
-        """Let the machine change to `version`, as entry `index` says; older ones have no effect.
+        """Apply the switch to `version` at entry `index`. An older version has no effect.
 
         Raises:
-            StateMachineFailed: the machine cannot, or failed.
+            StateMachineFailed: the state machine does not support the version, or its `switch`
+                failed.
         """
         if version <= self.active:
-            # A leader need not know which version the one before it has appended.
+            # This lets a leader append a version without knowing what its predecessor appended.
             return
         if not self.oldest <= version <= self.newest:
             raise StateMachineFailed(f"entry {index} begins {self._mismatch(version)}")
@@ -103,13 +104,13 @@ class Versions:
             raise
         except Exception as error:
             raise StateMachineFailed(
-                f"the machine did not switch to version {version} at entry {index}: "
+                f"the state machine failed to switch to version {version} at entry {index}: "
                 f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
             ) from error
         self._set(version)
 
     def refuse_command(self, index: int) -> None:
-        """Raise `StateMachineFailed`: `is_behind`, and entry `index` is a command."""
+        """Raise `StateMachineFailed` for the command at `index`, whose version is too old."""
         raise StateMachineFailed(f"entry {index} is a command for {self._mismatch(self.active)}")
 
     def _mismatch(self, version: int) -> str:
@@ -117,33 +118,34 @@ class Versions:
         if version > self.newest:
             remedy = "upgrade it"
         else:
-            remedy = f"run a release in between, which can version {version} too, first"
-        return f"version {version} of the machine, this node can {can}: {remedy}"
+            remedy = f"first run an intermediate release that also supports version {version}"
+        return f"version {version} of the machine, this node supports {can}: {remedy}"
 
     # The section of a snapshot.
 
     def section(self) -> Iterator[bytes]:
-        """Return the slices that name the version in force."""
+        """Return the snapshot slices that hold the active version."""
         return iter([msgspec.msgpack.encode(self.active)])
 
     def restore(self, slices: Iterable[bytes], what: str) -> None:
-        """Resume the version that a snapshot's slices name; no slices mean version 1.
+        """Activate the version in a snapshot's slices. No slices means version 1.
 
         Raises:
-            StateMachineFailed: the machine cannot that version, or these bytes are none.
+            StateMachineFailed: the state machine does not support that version, or the slices
+                cannot be decoded.
         """
         found = b"".join(slices)
         try:
             version = _decode(found) if found else 1
         except UNREADABLE as error:
-            raise StateMachineFailed(f"{what} names no version: {error}") from error
+            raise StateMachineFailed(f"{what} has an unreadable version: {error}") from error
         self.resume(version, what)
 
 
 def _checked(machine: object, name: str, value: object) -> int:
     if isinstance(value, int) and not isinstance(value, bool) and 1 <= value <= HIGHEST_VERSION:
         return value
-    raise BadConfiguration(f"{_name(machine)}.{name} is {value!r}; give a whole number from 1 on")
+    raise BadConfiguration(f"{_name(machine)}.{name} is {value!r}; give an integer, 1 or more")
 
 
 def _name(machine: object) -> str:

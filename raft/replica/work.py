@@ -1,4 +1,4 @@
-"""Work for one entry that is too long for one turn: a wide command, or the end of a backup."""
+"""Work for one entry that spans reactor turns: decoding a wide command, or restoring a backup."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from raft.scanning import Steps
 
 @define(eq=False)
 class Work:
-    """The steps that come before the next entry is applied, and their result.
+    """The steps that must run before the next entry is applied, and their result.
 
     Attributes:
-        deadline: when to pause.
+        deadline: the time at which `advance` pauses.
     """
 
     clock: Callable[[], float]
@@ -26,7 +26,7 @@ class Work:
     _error: BaseException | None = None
 
     def advance(self, index: int, begin: Callable[[], Steps[Any]]) -> bool:
-        """Take at least one step for entry `index`, of `begin()`; tell whether all are done."""
+        """Run at least one step of `begin()` for entry `index`; return whether all are done."""
         if self._steps is None or index != self._index:
             # An entry can be skipped while the work for it is paused.
             self._index, self._steps = index, begin()
@@ -50,7 +50,7 @@ class Work:
         return self._result
 
     def drop(self) -> None:
-        """Forget the result, or give up the steps."""
+        """Discard the result, or abandon the unfinished steps."""
         if self._steps is not None:
             self._steps.close()
         self._steps = self._result = self._error = None

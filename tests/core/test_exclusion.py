@@ -104,7 +104,7 @@ def test_what_is_said_just_before_a_leader_falls_silent_is_looked_at_again(ids: 
     assert server.excluded_index == 0
     elapse(server, 2.1 * TIMEOUT)
     assert (server.excluded_index, server.role) == (7, Role.FOLLOWER)
-    assert server.told_excluded_index == 0
+    assert server.pending_excluded_index == 0
     # Later words of an older time change nothing; a leader that is heard, everything.
     hear(server, "b", append((2, 1), term=2))
     assert server.excluded_index == 0

@@ -572,10 +572,10 @@ def test_a_new_leader_takes_nobody_for_alive_that_has_not_answered_it() -> None:
     server = leader("a")
     answer(server, "b")
     assert server.commit_index == server.log.last_index
-    assert not membership.knows_who_lives(server)
+    assert not membership.knows_voter_liveness(server)
     assert refused(change(server, "ac")) is Refusal.NO_LIVE_MAJORITY
     answer(server, "c")
-    assert membership.knows_who_lives(server)
+    assert membership.knows_voter_liveness(server)
     assert refused(change(server, "ac")) is None
 
 
@@ -584,10 +584,10 @@ def test_who_does_not_answer_a_new_leader_has_had_the_time_to() -> None:
     server = leader("a")
     answer(server, "b")
     wait(server, TIMEOUT, "c")
-    assert membership.knows_who_lives(server)
+    assert membership.knows_voter_liveness(server)
     assert refused(change(server, "ac")) is Refusal.NO_LIVE_MAJORITY
     assert refused(change(server, "ab")) is None
-    assert not membership.knows_who_lives(build("b"))
+    assert not membership.knows_voter_liveness(build("b"))
 
 
 def test_votes_change_only_before_a_live_majority() -> None:

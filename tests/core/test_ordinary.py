@@ -135,10 +135,10 @@ def test_a_follower_with_more_to_do_takes_the_general_way(what):
     elif what == "repair":
         server.lost = (1, 3)
     else:
-        server.told_configuration = -1
+        server.reported_configuration = -1
     assert short(server, Received("b", NEXT)) is None
     server.asked_leader, server.founding_until, server.lost = {}, server.now, (0, 0)
-    server.told_configuration = server.log.configuration_index
+    server.reported_configuration = server.log.configuration_index
     assert short(server, Received("b", NEXT))
 
 

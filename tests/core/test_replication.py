@@ -724,7 +724,7 @@ def test_an_impossible_acknowledgement_stops_the_leader() -> None:
     """L5: a follower cannot match what the leader does not have."""
     server = replicating()
     for match, received in [(9, 9), (9, 2), (2, 9), (2, 3), (3, 2)]:
-        with pytest.raises(InvariantViolated, match=f"matches {received}, the log ends at 2"):
+        with pytest.raises(InvariantViolated, match=f"entry {received}, but .* log ends at 2"):
             hear(replicating(), "b", yes(server, match, received))
 
 

@@ -1137,8 +1137,8 @@ SENTINELS = (
         "what is said of a removal is forgotten while a leader is heard",
         "M6",
         "raft.core.elections",
-        "server.told_excluded_index = max(server.told_excluded_index, index)",
-        "server.told_excluded_index = 0",
+        "server.pending_excluded_index = max(server.pending_excluded_index, index)",
+        "server.pending_excluded_index = 0",
         "tests/core/test_exclusion.py::test_what_is_said_just_before_a_leader_falls_silent_is_looked_at_again",
     ),
     Sentinel(

@@ -695,7 +695,7 @@ def test_what_the_chunks_raise_passes_through_and_stops_the_node() -> None:
     replica = Replica(Notebook())
     with pytest.raises(StorageDamaged):
         replica.restore(meta, chunks())  # type: ignore[arg-type]
-    with pytest.raises(StateMachineFailed, match="not restored to its end"):
+    with pytest.raises(StateMachineFailed, match="only partly restored"):
         replica.query(PLAIN.encode("x"))
 
 

@@ -125,7 +125,7 @@ def test_no_snapshot_is_of_a_moment_between_first_piece_and_end() -> None:
     log.step(Piece(ID, 0, content))
     log.read = lambda *_: (_ for _ in ()).throw(KeyError(1))  # type: ignore[method-assign,assignment]
     log.replicas[0].restorations.read = log.read
-    with pytest.raises(InvariantViolated, match="is gone"):
+    with pytest.raises(InvariantViolated, match="is not in the log"):
         log.step(end_of(meta, content))
 
 

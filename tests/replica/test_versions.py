@@ -169,7 +169,9 @@ def test_the_machine_is_told_once_with_the_state_as_it_was() -> None:
 def test_who_cannot_the_version_stops_at_its_entry_and_names_both(machine: object) -> None:
     """Better stopped than diverged: and again after each restart."""
     replica = Replica(machine)
-    with pytest.raises(StateMachineFailed, match="version 2 of the machine, this node can 1: upg"):
+    with pytest.raises(
+        StateMachineFailed, match="version 2 of the machine, this node supports 1: upg"
+    ):
         replica.apply(version(1, 2) + commands(2, 5), deadline=float("inf"))
     assert replica.last_applied == 0
     with pytest.raises(StateMachineFailed):
@@ -179,7 +181,9 @@ def test_who_cannot_the_version_stops_at_its_entry_and_names_both(machine: objec
 def test_a_command_of_a_version_that_was_dropped_stops_the_node() -> None:
     machine = Late()
     replica = Replica(machine)
-    with pytest.raises(StateMachineFailed, match=r"version 1 of the machine, this node can 2 to 3"):
+    with pytest.raises(
+        StateMachineFailed, match=r"version 1 of the machine, this node supports 2 to 3"
+    ):
         replica.apply(commands(1, 5))
     assert machine.total == 0
 
@@ -194,7 +198,7 @@ def test_a_machine_of_no_version_yet_gives_no_snapshot() -> None:
     replica = Replica(Late())
     replica.apply(log, want_end=0, deadline=0.0)
     assert replica.last_applied == 1
-    with pytest.raises(NotFound, match="not of a version yet"):
+    with pytest.raises(NotFound, match="not reached a supported state machine version"):
         replica.snapshot()
     replica.apply(log[len(encode(1, 1, 0, Kind.NO_OP, b"seed")) :])
     again = Replica(Late())
@@ -305,10 +309,12 @@ def test_a_snapshot_of_a_version_that_the_code_cannot_is_refused_with_both() -> 
         with pytest.raises(StateMachineFailed, match=r"version 2 of the machine, this node runs 1"):
             Replica(machine).restore(meta, content)
     # Also where its first lines say nothing of the version.
-    with pytest.raises(StateMachineFailed, match="version 2 of the machine, this node can 1: upg"):
+    with pytest.raises(
+        StateMachineFailed, match="version 2 of the machine, this node supports 1: upg"
+    ):
         Replica(First()).restore(attrs.evolve(meta, machine_version=0), content)
     old, content = copied(applied(First(), commands(1, 5)))
-    with pytest.raises(StateMachineFailed, match="run a release in between"):
+    with pytest.raises(StateMachineFailed, match="run an intermediate release"):
         Replica(Late()).restore(old, content)
 
 
@@ -346,7 +352,9 @@ def test_a_machine_on_a_disk_comes_back_with_its_version() -> None:
     class Old(Durable):
         version = 1
 
-    with pytest.raises(StateMachineFailed, match="version 2; this release reads 4 and 1: upgrade"):
+    with pytest.raises(
+        StateMachineFailed, match=r"version 2, but .* format 4 and version 1: upgrade"
+    ):
         Replica(Old(dict(disk))).open()
 
 

@@ -495,4 +495,4 @@ def a_joint_configuration_is_left_only_by_its_author(patch: pytest.MonkeyPatch) 
 @planted("L6", "L2")
 def a_newcomer_is_waited_for_without_an_end(patch: pytest.MonkeyPatch) -> None:
     """[M5]: who cannot catch up makes the change end where it began."""
-    patch.setattr(membership, "_why_hopeless", lambda *_: None)
+    patch.setattr(membership, "_reason_to_give_up", lambda *_: None)

@@ -442,7 +442,7 @@ def who_was_removed_does_not_say_so(patch: pytest.MonkeyPatch) -> None:
 @planted("L6", where=where_members_change)
 def a_newcomer_never_keeps_up(patch: pytest.MonkeyPatch) -> None:
     """[M5]: it has all of the log, and stays a learner until the change is taken back."""
-    patch.setattr(raft.core.membership, "_follow_rounds", lambda *_: None)
+    patch.setattr(raft.core.membership, "_track_rounds", lambda *_: None)
 
 
 @planted("S3")

@@ -109,7 +109,7 @@ class Changes:
         if configuration.is_joint or configuration.target:
             return refusal(server, out.Refusal.CHANGE_IN_PROGRESS)
         # Any other obstacle, such as a new term or the pinning of members, lasts one round trip.
-        return membership.may_change(server) and membership.knows_who_lives(server)
+        return membership.may_change(server) and membership.knows_voter_liveness(server)
 
     async def _ask(
         self, members: Members, index: int, force: bool, deadline: float

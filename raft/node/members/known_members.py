@@ -167,7 +167,7 @@ class KnownMembers:
 
     def _dismiss(self, server: Server) -> None:
         """Disconnect removed nodes, so that they learn of their removal when they reconnect."""
-        done = server.told_configuration, self._beside
+        done = server.reported_configuration, self._beside
         if self._dismissed != done and server.configuration.members:
             self._dismissed = done
             self.network.dismiss(self._is_outsider, "this node is no longer a member")

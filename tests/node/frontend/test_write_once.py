@@ -195,7 +195,7 @@ async def test_a_leader_without_a_client_address_is_named_at_once(nodes: Nodes) 
     refused = await outcome(follower.write_once(["append", "n", 1], 30.0))
     assert isinstance(refused, NotLeader)
     assert refused.leader == leader.id
-    assert "no address for clients" in str(refused)
+    assert "its client address is not known" in str(refused)
 
 
 @pytest.mark.parametrize(

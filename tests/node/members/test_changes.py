@@ -254,7 +254,7 @@ async def test_who_asks_a_removed_server_is_sent_on_to_the_others(nodes: Nodes) 
     refused = await outcome(gone.write(["set", "k", 2]))
     assert isinstance(refused, NotLeader)
     assert refused.address in {nodes.member(each).client_address for each in nodes.others(gone)}
-    assert "ask the one at" in str(refused)
+    assert "ask the node at" in str(refused)
     assert "it was removed from the cluster" in str(gone.status()["leaderless_reason"])
 
 

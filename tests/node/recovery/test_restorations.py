@@ -396,7 +396,7 @@ async def test_what_does_not_fit_is_refused_before_anything_is_appended(
         await outcome(client.restore(str(path))),
     ):
         assert isinstance(error, BadBackup)
-        assert "of the machine 'kv', this cluster runs 'stack'" in str(error)
+        assert "of the state machine 'kv', but this cluster runs 'stack'" in str(error)
     path.write_bytes(path.read_bytes()[:-3])
     assert isinstance(await outcome(client.restore(str(path))), BadBackup)
     assert isinstance(await outcome(client.restore(str(tmp_path / "none"))), FileNotFoundError)

@@ -174,7 +174,7 @@ def test_a_later_snapshot_takes_the_place_of_an_unfinished_one() -> None:
     restoring = Installing(replicas[2], lambda: 0.0)
     restoring.begin(*offers[0])
     assert not restoring.advance(1.0)
-    with pytest.raises(StateMachineFailed, match="not restored"):
+    with pytest.raises(StateMachineFailed, match="partly restored"):
         replicas[2].snapshot()
     restoring.begin(*offers[1])
     assert offers[0][1].closed
@@ -209,7 +209,7 @@ def test_a_durable_machine_waits_for_the_mark_of_the_latest_snapshot(tmp_path: P
     restoring.marked(20)
     assert restoring.advance(1.0)
     assert replica.last_applied == 20
-    with pytest.raises(StateMachineFailed, match="of the machine 'kv'"):
+    with pytest.raises(StateMachineFailed, match="of the state machine 'kv'"):
         restoring.begin(evolve(offers[1][0], index=30, machine="kv"), Chunks())
     replica.close()
 
