@@ -20,7 +20,7 @@ TESTS = (ROOT / "examples" / "test_lockers.py").read_text()
 
 RIGHT = "-                locker = min(self.free)\n"
 DIFFERS = "the machine answered differently to the same command"
-FORGETS = "a machine restored from a snapshot is not as the one that it was taken of"
+FORGETS = "a state machine restored from a snapshot differs from the original"
 
 ((HALF, REPORT),) = re.findall(r"```diff\n(.*?)```\n.*?```text\n(.*?)\n```", GUIDE, re.DOTALL)
 BUGS = [

@@ -1,4 +1,4 @@
-"""How the recipes reach the machine: two clients, typed refusals, and tasks that end together."""
+"""The recipes' shared access to the cluster: two clients, typed errors, and cancellable tasks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from raft.client import RaftClient
 from raft.client.checks import checked_timeout
 from raft.coordination.blocks import GRACE_SECONDS, ErrorType
-from raft.coordination.deferreds import Linger, Slots, Turnstile, shielded, unheard
+from raft.coordination.deferreds import Linger, RateLimiter, Slots, shielded, unheard
 from raft.errors import (
     BadCommand,
     CommandError,
@@ -40,22 +40,22 @@ Request = Callable[[object, float | None], Deferred[Any]]
 Convert = Callable[[Any], Any]
 
 PAUSE_SECONDS: Final = 0.1
-"""The pause before a request is repeated."""
+"""The backoff before a request is retried."""
 
 WATCH_PACE: Final = (100, 0.01)
-"""Questions of watches, and seconds for them. A change reaches all before most ask again."""
+"""The watches' rate limit (requests, seconds), so a change reaches all before most ask again."""
 
 LINGER_SECONDS: Final = 0.001
-"""How long a lock request that has to wait anyway is held back, to share a release's commit."""
+"""How long a lock request that must wait anyway is delayed, to share a commit with a release."""
 
 READY_TRIES: Final = 50
-"""How often a request is repeated that a cluster refuses because it was just restored."""
+"""How often a request is retried that a cluster refuses because it has just been restored."""
 
 _value: Final = attrgetter("value")
 
 
 def typed(error: CommandError) -> RaftError:
-    """Return the error that stands for a refusal of the machine."""
+    """Convert a refusal by the state machine into its specific error class, if it has one."""
     if error.reason == "no-lease":
         return LeaseLost(error.detail)
     if error.reason == "history-gone":
@@ -64,17 +64,18 @@ def typed(error: CommandError) -> RaftError:
 
 
 class Access:
-    """The way to one cluster.
+    """The connections and the background tasks of one `Coordination`.
 
     Attributes:
-        client: the application's. Its session keeps commands in order, and applies each once.
-        express: a second client. Renewals would wait behind all earlier writes of the first.
+        client: the application's client. Its session orders commands and applies each exactly once.
+        express: a second client for lease renewals and long polls. On the first client, a renewal
+            would be queued behind all earlier writes.
         clock: provides `IReactorTime`.
-        opens_leases: false once closing has begun.
-        turnstile: for the questions of watches.
-        lines: limit the requests that wait in the cluster, by verb and name.
-        chance: for the ids of requests. Asking the system for each would hand the GIL on.
-        linger: holds a lock request back until the next release, if an earlier one is blocked.
+        opens_leases: whether new leases may be opened. It is false once closing has begun.
+        rate_limiter: limits the rate of the watches' requests.
+        lines: the `Slots` that limit how many requests wait in the cluster, by verb and name.
+        rng: generates request ids. A system call for each id would release the GIL.
+        linger: delays a lock request until the next release, if an earlier request is blocked.
     """
 
     def __init__(self, client: RaftClient, clock: Any) -> None:
@@ -82,7 +83,7 @@ class Access:
         self.express = client.twin(PAUSE_SECONDS)
         self.clock = clock
         self.opens_leases = True
-        self.turnstile = Turnstile(clock, *WATCH_PACE)
+        self.rate_limiter = RateLimiter(clock, *WATCH_PACE)
         self.lines: dict[tuple[str, str], Slots] = {}
         self.linger = Linger(clock, LINGER_SECONDS)
         self.rng = Random(secrets.token_bytes(32))
@@ -92,27 +93,27 @@ class Access:
 
     @property
     def is_closed(self) -> bool:
-        """Whether this, or the application's client, was closed."""
+        """Whether this object or the application's client has been closed."""
         return self.express.is_closed
 
     def write(self, *command: object, timeout: float | None = None) -> Deferred[Any]:
-        """Apply a command once."""
+        """Write a command, which is applied exactly once."""
         return self._ask(self._write, list(command), timeout, passthru, READY_TRIES)
 
     def write_in_line(self, command: list[object], timeout: float) -> Deferred[Any]:
-        """Do as `write` does, but in a batch that the requests for places can share."""
+        """Write a command like `write`, but so that it can share a batch with lock requests."""
         return self._ask(self.client.write_indexed, command, timeout, _value, READY_TRIES)
 
     def read(self, *query: object, then: Convert = passthru) -> Deferred[Any]:
-        """Answer a query from the present state; `then` converts the answer."""
+        """Run a query against the current state, and convert the answer with `then`."""
         return self._ask(self._read, list(query), None, then, READY_TRIES)
 
     def _ask(
         self, method: Request, words: list[object], timeout: float | None, then: Convert, tries: int
     ) -> Deferred[Any]:
-        """Make a request, and give its refusal a type.
+        """Send a request, and convert a refusal into a typed error.
 
-        On this hot path each object that lives until the answer costs garbage collections.
+        This is a hot path, where each object that lives until the answer adds garbage collections.
         """
         if self.express.is_closed:
             return fail(closed_error())
@@ -128,24 +129,26 @@ class Access:
         paused = self.sleep(PAUSE_SECONDS)
         return paused.addCallback(lambda _: self._ask(method, words, timeout, then, tries - 1))
 
-    async def insist(
+    async def retry(
         self, request: Callable[[], Deferred[T]], is_wanted: Callable[[], bool] = lambda: True
     ) -> T:
-        """Repeat a request that may take effect twice, until it is answered or refused."""
+        """Retry an idempotent request until it succeeds, is refused, or is no longer wanted."""
         while True:
             try:
                 return await request()
             except RaftError as error:
-                if self.is_closed or not is_wanted() or not _may_pass(error):
+                if self.is_closed or not is_wanted() or not _is_transient(error):
                     raise typed(error) if isinstance(error, CommandError) else error from None
-                self._complaints.warn("Coordination waits for the cluster: {error}", error=error)
+                self._complaints.warn(
+                    "Coordination is waiting for the cluster: {error}", error=error
+                )
             await self.sleep(PAUSE_SECONDS)
 
     async def clean_up(self, release: Callable[[], Deferred[Any]], kind: ErrorType) -> None:
         """Call `release` for a block that ends with an exception, and wait for it only briefly."""
         if kind is GeneratorExit:
-            # The coroutine may not wait. And if the garbage collector closes it, this runs in any
-            # thread, or in the middle of the client's own code.
+            # A coroutine that is being closed must not await. If the garbage collector closes it,
+            # this may also run in any thread, or in the middle of the client's own code.
             if isinstance(self.clock, MonotonicReactor):
                 self.clock.callFromThread(lambda: unheard(release()))
             elif not self.is_closed:
@@ -159,7 +162,7 @@ class Access:
         return deferLater(self.clock, max(0.0, seconds))
 
     def run(self, work: Work[T], timeout: float | None = None) -> Deferred[T]:
-        """Run a coroutine that `close` ends; after `timeout` it fails with `Timeout`."""
+        """Run a coroutine that `close` cancels, and that fails with `Timeout` after `timeout`."""
         try:
             if timeout is not None:
                 checked_timeout(timeout)
@@ -170,7 +173,7 @@ class Access:
         return task if timeout is None else task.addTimeout(timeout, self.clock, self._timed_out)
 
     def _timed_out(self, result: Any, seconds: float) -> Any:
-        """Blame the cluster if the client cannot reach it, and otherwise those who came first."""
+        """Turn a cancellation into a `Timeout`, citing the client's last error if there is one."""
         if isinstance(result, Failure) and result.check(CancelledError):
             cause = self.client._last_error()
             error = Timeout.because(cause) if cause else Timeout(False, "nothing was granted")
@@ -178,7 +181,7 @@ class Access:
         return result
 
     def track(self, task: Deferred[T]) -> Deferred[T]:
-        """Let `close` end a Deferred."""
+        """Register a Deferred to be cancelled by `close`."""
         self._tasks[task] = None
         task.addBoth(self._ended, task)
         if self.is_closed:
@@ -192,22 +195,22 @@ class Access:
         return result
 
     def close(self) -> Deferred[None]:
-        """End all tasks, and close the second client."""
+        """Cancel all tasks, and close the second client."""
         closed = self.express.close()
         for task in list(self._tasks):
             if task in self._tasks:
                 task.cancel()
-        self.turnstile.stop()
+        self.rate_limiter.stop()
         self.linger.flush()
         return closed
 
 
 def closed_error() -> NotAppended:
-    """Return the error of a call that comes too late."""
+    """Return the error for a call that is made after closing."""
     return NotAppended("the Coordination or its client is closed")
 
 
-def _may_pass(error: RaftError) -> bool:
+def _is_transient(error: RaftError) -> bool:
     if isinstance(error, CommandError):
         return error.reason == "not-ready"
     return isinstance(error, SessionExpired) or not isinstance(error, Refused)

@@ -1,10 +1,11 @@
 """Bookkeeping of `with` blocks, for the Twisted, asyncio and blocking recipes alike.
 
 Tasks and threads may share a lock object, and Python does not tell `__exit__` which `__enter__` it
-belongs to. But a `with` statement looks `__exit__` up before it calls `__enter__`, and keeps it
-until the block ends. So `block_exit` makes a new callable at each look-up, with a `Block` that the
-following `__enter__` fills. This also holds if a generator goes on in another thread. If the
-callable is dropped before it has run, as a KeyboardInterrupt can cause, the block is abandoned.
+belongs to. However, a `with` statement looks up `__exit__` before it calls `__enter__`, and keeps
+it until the block ends. So `block_exit` creates a new callable at each lookup, with a `Block` that
+the following `__enter__` fills in. This also works if a generator resumes in another thread. If the
+callable is dropped without being called, which a KeyboardInterrupt can cause, the block is
+abandoned.
 """
 
 from __future__ import annotations
@@ -28,15 +29,15 @@ R = TypeVar("R")
 ErrorType = type[BaseException] | None
 
 GRACE_SECONDS: Final = 0.5
-"""How long a block that ends with an exception waits for its release, which then goes on alone."""
+"""How long a block that raises waits for its release, which then continues in the background."""
 
 
 class Held(Protocol):
-    """What is known here of a hold."""
+    """The part of a hold's interface that this module uses."""
 
     @property
     def is_released(self) -> bool:
-        """Whether it was released."""
+        """Whether the hold has been released."""
 
 
 @define(eq=False)
@@ -56,7 +57,8 @@ def current_owner() -> Owner:
     owner = _owner.get(None)
     try:
         if owner is not None and owner.token is not None:
-            # Only the context that made a token can use it.
+            # Only the context that created a token can reset it, so this fails for an inherited
+            # owner.
             _owner.reset(owner.token)
     except (ValueError, RuntimeError):
         owner = None
@@ -66,17 +68,17 @@ def current_owner() -> Owner:
 
 
 class Conflict(Enum):
-    """What the locks that a caller holds mean for its next request."""
+    """Whether a caller's next request would deadlock on the locks that it already holds."""
 
     NONE = auto()
     IF_QUEUED = auto()
-    """A second read lock: a writer that waits in between would wait for the first one."""
+    """A second read lock deadlocks if a writer is queued, since the writer waits for the first."""
     CERTAIN = auto()
 
 
 @frozen
 class Claim:
-    """A share of a lock. `scope` is the `Coordination` through which it is asked for."""
+    """A share of a lock. `scope` identifies the `Coordination` through which it is requested."""
 
     scope: object
     name: str
@@ -85,7 +87,7 @@ class Claim:
     kind: str = "lock"
 
     def conflict(self, owner: Owner) -> Conflict:
-        """Tell whether `owner` would wait for itself."""
+        """Return whether `owner` would wait for itself if it requested this share."""
         shares = sum(
             block.claim.share
             for block in owner.blocks
@@ -96,15 +98,15 @@ class Claim:
         return Conflict.IF_QUEUED if shares and self.kind == "read" else Conflict.NONE
 
     def names_same_lock(self, other: Claim) -> bool:
-        """Tell whether both are shares of one lock."""
+        """Return whether both claims are shares of the same lock."""
         return self.scope is other.scope and self.name == other.name
 
 
 class Block:
-    """One run of a `with` statement.
+    """One execution of a `with` statement.
 
     Attributes:
-        abandon: gives back what the block took, if its end is interrupted. It must not block.
+        abandon: releases what the block acquired, if its exit is interrupted. It must not block.
     """
 
     __slots__ = ("abandon", "claim", "hold", "is_open", "is_paired", "owner")
@@ -123,7 +125,7 @@ class Block:
         return self.is_open and self.hold is not None and not self.hold.is_released
 
     def own(self, claim: Claim, hold: Held, owner: Owner) -> None:
-        """Count `hold` as the owner's until the block ends."""
+        """Record that `owner` has `hold` until the block ends."""
         self.claim, self.hold, self.owner, self.is_open = claim, hold, owner, True
         owner.blocks = [*(each for each in owner.blocks if each.holds), self]
 
@@ -151,9 +153,10 @@ def awaitable(work: Coroutine[Any, Any, R]) -> CoroutineType[Any, Any, R]:
 def block_exit(
     function: Callable[[M, Block, ErrorType], R],
 ) -> Callable[[M, ErrorType, BaseException | None, TracebackType | None], R]:
-    """Make `__exit__` or `__aexit__` of a method that takes the block and the error's type.
+    """Turn a method that takes the block and the exception type into `__exit__` or `__aexit__`.
 
-    If the caller is no `with` statement, such as `contextlib.ExitStack`, the block is an empty one.
+    If the caller is not a `with` statement but, for example, `contextlib.ExitStack`, the method
+    gets an empty block.
     """
     return cast("Any", _BlockExit(function))  # type: ignore[no-any-return]
 
@@ -170,8 +173,9 @@ class _BlockExit:
         if manager is None:
             return self._unpaired
         block = Block(is_paired=True)
-        # Only the callable refers to its watch. So the garbage collector, which closes a suspended
-        # generator in good order, does not abandon the block before that.
+        # Only the callable refers to the weak reference that watches it. So when the garbage
+        # collector frees a suspended generator, it closes the generator normally and does not
+        # abandon the block first.
         watch: list[object] = []
         exit = partial(_exit, self._function, manager, block, watch)
         watch.append(weakref.ref(exit, block._dropped))
@@ -207,10 +211,11 @@ class LockUsers:
     _acquired: tuple[Owner, Held] | None = None
 
     def conflict(self, owner: Owner) -> Conflict:
-        """Tell whether `owner` would wait for itself.
+        """Return whether `owner` would wait for itself if it requested this lock.
 
         Raises:
-            AlreadyHeld: it has called `acquire` on this exclusive lock, and not released that hold.
+            AlreadyHeld: `owner` has called `acquire` on this exclusive lock, and has not released
+                it.
         """
         acquired = self._acquired
         if acquired is not None and acquired[0] is owner and not acquired[1].is_released:
@@ -231,7 +236,8 @@ class LockUsers:
         """End a block; return its hold, or None if no block is open."""
         if block.hold is None:
             owner = current_owner()
-            # The caller's newest one. Failing that, a released hold is the safe guess.
+            # The exit is unpaired, so guess: take the caller's newest block. Failing that, a block
+            # whose hold is already released is the safe choice.
             blocks = [each for each in self._open.copy() if each.is_open]
             blocks = [each for each in blocks if not each.is_paired] or blocks
             own = [each for each in blocks if each.owner is owner]

@@ -34,23 +34,24 @@ def _entry(found: list[Any] | None) -> KeyEntry | None:
 class Coordination:
     """Locks, keys, watches, queues and timers of one cluster. `async with` closes it.
 
-    Its locks and items share one lease, unless they are given another. That lease is opened when it
-    is first needed, and again after it was lost. Calls fail as those of `RaftClient` do, or with
-    `LimitReached`.
+    Its locks and queue items share one lease, unless they are given another. That lease is opened
+    when it is first needed, and a new one is opened after it is lost. Calls raise the errors of
+    `RaftClient`, or `LimitReached`.
 
     Attributes:
-        clock: by which leases are counted.
+        clock: the clock that measures the leases.
         before_close: functions that `close` calls and waits for, before it ends the leases.
     """
 
     def __init__(
         self, client: RaftClient, *, lease_seconds: float = 10.0, clock: IReactorTime | None = None
     ) -> None:
-        """Connect to nothing yet.
+        """Set up the object, without contacting the cluster yet.
 
         Args:
-            client: of a cluster that serves coordination. It stays yours to close.
-            lease_seconds: for how long the locks of a dead process stay.
+            client: a client of a cluster that serves coordination. You remain responsible for
+                closing it.
+            lease_seconds: how long the locks of a dead process remain held.
             clock: the client's reactor by default.
 
         Raises:
@@ -67,11 +68,11 @@ class Coordination:
         self._given: WeakValueDictionary[tuple[int, int], Item] = WeakValueDictionary()
 
     def close(self) -> Deferred[None]:
-        """Stop singletons, end all leases, and fail what waits."""
+        """Stop singletons, end all leases, and fail the calls that are still waiting."""
 
         async def close() -> None:
             await gatherResults([stop() for stop in list(self.before_close)])
-            # A caller that hears of the loss may ask again at once.
+            # Forbid new leases first, because a caller that loses its lease may retry at once.
             self._access.opens_leases = False
             await gatherResults([lease.end() for lease in list(self._leases)])
             await self._access.close()
@@ -82,12 +83,12 @@ class Coordination:
         return self
 
     async def __aexit__(self, kind: ErrorType, error: BaseException | None, where: object) -> None:
-        # A singleton must have stopped before the caller goes on and closes the client.
+        # A singleton must have stopped before the caller continues and closes the client.
         waits = kind is None or (bool(self.before_close) and kind is not GeneratorExit)
         await (self.close() if waits else self._access.clean_up(self.close, kind))
 
     def lease(self, seconds: float | None = None) -> Lease:
-        """Return a lease of its own, for things that shall end together."""
+        """Return a new lease, for locks, keys and items that should end together."""
         ttl = self._lease_seconds if seconds is None else seconds
         return Lease(self._access, ttl, self._leases)
 
@@ -104,7 +105,7 @@ class Coordination:
         return Lock(self._access, self._owner(lease), name)
 
     def read_lock(self, name: str, *, lease: Lease | None = None) -> Lock:
-        """Return a lock that readers share while no writer holds or waits before them."""
+        """Return a lock that readers share, unless a writer holds it or is queued ahead of them."""
         return Lock(self._access, self._owner(lease), name, 1, READERS)
 
     def write_lock(self, name: str, *, lease: Lease | None = None) -> Lock:
@@ -116,15 +117,15 @@ class Coordination:
         return Lock(self._access, self._owner(lease), name, 1, size)
 
     def barrier(self, name: str, parties: int, *, lease: Lease | None = None) -> Lock:
-        """Return a lock that `parties` get together; the next round opens when all have left."""
+        """Return a lock that `parties` acquire together. The next round opens once all leave."""
         return Lock(self._access, self._owner(lease), name, 1, parties, {"together": True})
 
     def election(self, name: str, *, lease: Lease | None = None) -> Election:
-        """Return an election, to lead or to follow."""
+        """Return an election, in which to run for leader or to follow the leader."""
         return Election(self._access, self._owner(lease), name)
 
     def queue(self, name: str, *, lease: Lease | None = None) -> WorkQueue:
-        """Return a queue, to put items or to get them."""
+        """Return a work queue, for putting or getting items."""
         return WorkQueue(self._access, self._owner(lease), self._given, name)
 
     def counter(self, key: str) -> SharedCounter:
@@ -138,9 +139,9 @@ class Coordination:
     def set(
         self, key: str, value: object, *, lease: Lease | None = None, ttl: float | None = None
     ) -> Deferred[int]:
-        """Store a value that ends with `lease`, or after `ttl` seconds; fire with the revision."""
+        """Store a value that ends with `lease` or after `ttl` seconds; fire with the revision."""
         if lease is None and ttl is None:
-            # Without a dict, nobody has to measure the command's depth.
+            # Omitting the options dict spares the codec a check of the command's nesting depth.
             return self._access.write("set", key, value)
         options = {} if ttl is None else {"ttl": ttl}
         if lease is None:
@@ -153,21 +154,26 @@ class Coordination:
         return self._access.write("set", key, value, {**options, "lease": lease.id})
 
     def delete(self, key: str) -> Deferred[bool]:
-        """Remove a key; fire with whether it was there."""
+        """Delete a key, and fire with whether it existed."""
         return self._access.write("delete", key)
 
     def scan(
         self, prefix: str = "", limit: int = 1000, after: str | None = None
     ) -> Deferred[list[list[Any]]]:
-        """Fire with a page of `[key, value, revision]`; go on `after` its last key until empty."""
+        """Fire with a page of `[key, value, revision]`. Pass its last key as `after` for the next.
+
+        An empty page marks the end.
+        """
         return self._access.read("scan", prefix, limit, after)
 
     def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
     ) -> Deferred[tuple[bool, list[Any]]]:
-        """Do `then` if all conditions are true, else `otherwise`; fire with which, and results.
+        """Atomically run `then` if all conditions are true, or else `otherwise`.
 
-        It fails with `LeaseLost`, and changes nothing, if it would `finish` an item too late.
+        It fires with whether the conditions were true, and the results of the operations. It fails
+        with `LeaseLost`, and changes nothing, if it would `finish` an item whose delivery has
+        ended.
         """
 
         def committed(answer: Any) -> tuple[bool, list[Any]]:
@@ -184,10 +190,11 @@ class Coordination:
         """Return the changes of a key, or of a directory: a name that is empty or ends in `/`.
 
         Args:
-            key: what to watch.
-            after: the last revision that the program knows; from now on if it is None.
-            reload: give the whole content as one change with `reset`: at first if `after` is None,
-                and whenever the watch would fail with `HistoryGone`.
+            key: the key or directory to watch.
+            after: the last revision that the program has seen. If None, the watch starts now.
+            reload: whether to deliver the whole content as one change with `reset` set. This
+                happens at the start if `after` is None, and whenever the watch would otherwise fail
+                with `HistoryGone`.
         """
         return Watch(self._access, key, after, reload)
 
@@ -201,21 +208,22 @@ class Coordination:
         zone: str | ZoneInfo | None = None,
         operation: Sequence[object],
     ) -> Deferred[int]:
-        """Let the cluster do an operation `at` a date, `every` so many seconds, or by `cron`.
+        """Schedule an operation in the cluster `at` a date, `every` so many seconds, or by `cron`.
 
-        It replaces the timer of that name, and runs once for each date. So each process may
-        schedule it at its start. Fires with the revision.
+        The timer replaces any timer of the same name, and runs once for each date, so every process
+        may safely schedule it at start-up. Fires with the revision.
 
         Args:
-            name: of the timer.
-            at: the first date. With `cron` it is optional, and no date before it counts.
-            every: seconds between two dates. It does not follow summer time; `cron` does.
+            name: the timer's name.
+            at: the first date. With `cron` it is optional, and earlier dates are skipped.
+            every: the seconds between two runs. Unlike `cron`, it ignores daylight saving time.
             cron: an expression such as `"0 9 * * MON-FRI"`.
-            zone: of `cron`. By default that of `at` if it is a `ZoneInfo`, or else UTC.
+            zone: the time zone for `cron`. The default is that of `at` if it is a `ZoneInfo`, or
+                else UTC.
             operation: a `set`, `delete`, `add` or `put`, as in `commit`.
 
         Raises:
-            BadCommand: the dates make no sense.
+            BadCommand: the dates are invalid or contradict each other.
             BadConfiguration: `cron` was given, and not all nodes are upgraded.
         """
         return timers.schedule(
@@ -223,5 +231,5 @@ class Coordination:
         )
 
     def unschedule(self, name: str) -> Deferred[bool]:
-        """Remove a timer; fire with whether it was there."""
+        """Remove a timer, and fire with whether it existed."""
         return self._access.write("unschedule", name)

@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Signal:
-    """Something that callers wait for. Each has a Deferred of its own, and may cancel it."""
+    """An event that callers wait for. Each gets its own Deferred, which it may cancel."""
 
     def __init__(self) -> None:
         self._waiting: dict[Deferred[Any], None] = {}
@@ -22,18 +22,18 @@ class Signal:
         self._is_firing = False
 
     def wait(self) -> Deferred[None]:
-        """Fire at the next `fire`."""
+        """Return a Deferred that fires at the next call of `fire`."""
         waiting: Deferred[None] = Deferred(self.forget)
         self._waiting[waiting] = None
         return waiting
 
     def forget(self, waiting: Deferred[Any]) -> None:
-        """Never fire this one."""
+        """Remove a waiter, so that its Deferred never fires."""
         self._waiting.pop(waiting, None)
         self._due.pop(waiting, None)
 
     def fire(self, result: Failure | None = None) -> None:
-        """Wake all that wait, in one loop: a waiter that fires again does not deepen the stack."""
+        """Wake all waiters in a loop, so that one which calls `fire` again does not recurse."""
         self._due.update(dict.fromkeys(self._waiting, result))
         self._waiting.clear()
         if self._is_firing:
@@ -48,10 +48,10 @@ class Signal:
 
 
 class Slots:
-    """A semaphore, first come first served. `DeferredSemaphore` wakes its waiters by recursion.
+    """A FIFO semaphore. Unlike `DeferredSemaphore`, it wakes its waiters without recursion.
 
     Attributes:
-        blocked: the owners of slots that are known to wait for somebody else.
+        blocked: the owners of slots that are known to be waiting for another holder.
     """
 
     def __init__(self, count: int) -> None:
@@ -66,7 +66,7 @@ class Slots:
         return self._free == self._count and not self._waiting
 
     def take(self) -> Deferred[None] | None:
-        """Return None if the caller has a slot at once; else a Deferred for that."""
+        """Take a slot. Return None if one is free, or else a Deferred that fires when one is."""
         if self._free and not self._waiting:
             self._free -= 1
             return None
@@ -92,7 +92,7 @@ class Slots:
 
 
 class Linger:
-    """Holds callers back until `flush`, or for `seconds` at most; they go on in order."""
+    """Delays callers until `flush`, or for at most `seconds`, and then resumes them in order."""
 
     def __init__(self, clock: Any, seconds: float) -> None:
         self._clock, self._seconds = clock, seconds
@@ -100,13 +100,13 @@ class Linger:
         self._call: Any = None
 
     def wait(self) -> Deferred[None]:
-        """Fire at the next flush."""
+        """Return a Deferred that fires at the next flush."""
         if self._call is None:
             self._call = self._clock.callLater(self._seconds, self.flush)
         return self._signal.wait()
 
     def flush(self) -> None:
-        """Let all go on that wait."""
+        """Resume all waiting callers."""
         call, self._call = self._call, None
         if call is not None:
             if call.active():
@@ -114,8 +114,8 @@ class Linger:
             self._signal.fire()
 
 
-class Turnstile:
-    """Lets a number of callers pass in each interval; the others wait, in order."""
+class RateLimiter:
+    """Admits `count` callers in each interval of `seconds`. The others wait in FIFO order."""
 
     def __init__(self, clock: Any, count: int, seconds: float) -> None:
         self._clock, self._count, self._seconds = clock, count, seconds
@@ -124,7 +124,7 @@ class Turnstile:
         self._call: Any = None
 
     def wait(self) -> Deferred[None] | None:
-        """Return None if the caller may pass at once; else a Deferred for its turn."""
+        """Return None if the caller may proceed now, or else a Deferred that fires when it may."""
         if self._call is None:
             if (now := self._clock.seconds()) >= self._until:
                 self._left, self._until = self._count, now + self._seconds
@@ -136,7 +136,7 @@ class Turnstile:
         return self._waiting[-1]
 
     def stop(self) -> None:
-        """Let none of those pass that wait."""
+        """Drop the waiting callers, whose Deferreds then never fire."""
         self._waiting.clear()
         if self._call is not None:
             self._call.cancel()
@@ -150,7 +150,7 @@ class Turnstile:
 
 
 def shielded(inner: Deferred[T]) -> Deferred[T]:
-    """Return the result of `inner`. Cancelling raises `CancelledError`, and `inner` goes on."""
+    """Return a Deferred for the result of `inner` that can be cancelled without affecting it."""
     # A Deferred without a canceller drops the one result that comes after it was cancelled.
     outer: Deferred[T] = Deferred()
     inner.addBoth(outer.callback)
@@ -158,5 +158,5 @@ def shielded(inner: Deferred[T]) -> Deferred[T]:
 
 
 def unheard(work: Deferred[Any]) -> Deferred[Any]:
-    """Drop the errors of work that nobody waits for; a bug is still logged."""
+    """Swallow `RaftError` and cancellation of work that nobody awaits. Bugs are still logged."""
     return work.addErrback(lambda failure: failure.trap(RaftError, CancelledError) and None)

@@ -1,4 +1,4 @@
-"""Elections: a lock whose holder has a value that all can read and follow."""
+"""Elections, which are locks whose holder publishes a value that others can read and follow."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raft.coordination.locks import Lock
 
 @frozen
 class Elected:
-    """The leader of an election: the token of its term, and the value that it told."""
+    """The leader of an election: the fencing token of its term, and its published value."""
 
     token: int
     value: Any
@@ -23,14 +23,14 @@ class Elected:
 
 @define(eq=False)
 class Election:
-    """Candidates lead one after the other, in the order in which they came."""
+    """An election, in which candidates lead one at a time, in the order of their arrival."""
 
     _access: Access = field(repr=False)
     _lease: Callable[[], Lease] = field(repr=False)
     name: str
 
     def lead(self, value: object = None) -> Lock:
-        """Return the lock whose holder leads, and shows `value`."""
+        """Return the lock whose holder is the leader. It publishes `value` while it is held."""
         return Lock(self._access, self._lease, self.name, options={"value": value})
 
     def leader(self) -> Deferred[Elected | None]:
@@ -38,13 +38,13 @@ class Election:
         return self._access.read("holders", self.name).addCallback(_elected)
 
     def follow(self) -> Succession:
-        """Yield the leader or None, now and after each change. It may miss a short term."""
+        """Yield the leader or None, now and after each change. Short terms may be missed."""
         return Succession(self._access, self.name)
 
 
 @define(eq=False)
 class Succession:
-    """The leaders of an election, never an earlier one after a later one."""
+    """An async iterator of an election's leaders, which never goes back to an earlier one."""
 
     _access: Access
     _name: str
@@ -52,7 +52,7 @@ class Succession:
     _seen: int = 0
 
     def repeat(self) -> None:
-        """Let the next step tell the present leader, even if that is the same."""
+        """Make the next step yield the current leader, even if it has not changed."""
         self._mark = None
 
     def __aiter__(self) -> Succession:
@@ -63,9 +63,9 @@ class Succession:
 
     async def _next(self) -> Elected | None:
         while True:
-            answer = await self._access.insist(self._ask)
+            answer = await self._access.retry(self._ask)
             mark, _, _, revision = answer
-            # A node that is behind answers too, when the time of the question is over.
+            # A lagging node also answers when the request times out, so ignore older revisions.
             if revision >= self._seen and mark != self._mark:
                 self._mark, self._seen = mark, revision
                 return _elected(answer)

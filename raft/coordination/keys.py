@@ -1,4 +1,4 @@
-"""What is stored under a key."""
+"""The client's view of stored keys: `KeyEntry` and `SharedCounter`."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ class KeyEntry:
 
 @define(eq=False)
 class SharedCounter:
-    """An int of 64 bits under a key; 0 while the key is absent."""
+    """A 64-bit integer stored under a key. It is 0 while the key is absent."""
 
     _access: Access = field(repr=False)
     key: str
 
     def add(self, amount: int = 1) -> Deferred[int]:
-        """Add once; fire with the new number."""
+        """Add `amount` exactly once, and fire with the new value."""
         return self._access.write("add", self.key, amount)
 
     def get(self) -> Deferred[int]:
-        """Fire with the number."""
+        """Fire with the current value."""
         return self._access.read("get", self.key).addCallback(self._number)
 
     def _number(self, found: Any) -> int:

@@ -1,7 +1,8 @@
-"""A lease as its owner sees it: opening, then held or in doubt, and in the end lost.
+"""The owner's side of a lease, which is first opening, then held or in doubt, and finally lost.
 
-A broken connection changes nothing. The owner's clock decides: it reads it before it sends a
-renewal, and a yes lets it rely on the lease for a little less than the ttl from that reading.
+A broken connection does not affect a lease. Only the owner's clock decides: the owner reads it
+before sending a renewal, and if the renewal succeeds, it can rely on the lease for slightly less
+than the ttl from that reading.
 """
 
 from __future__ import annotations
@@ -24,40 +25,40 @@ from raft.machines.coordination.leases import LONGEST_TTL
 T = TypeVar("T")
 
 DRIFT: Final = 1.1
-"""How much faster than the owner's the leader's clock may run."""
+"""The factor by which the leader's clock may run faster than the owner's."""
 
 RENEWALS: Final = 5
-"""Renewals within one ttl."""
+"""The number of renewals per ttl."""
 
 TRY_SECONDS: Final = 3.0
-"""The longest wait for the answer to a renewal, or to the end of a lease."""
+"""The timeout for one attempt to renew or to end a lease."""
 
 
 def checked_ttl(name: str, seconds: float) -> float:
-    """Return the time to live of a lease; raise `BadConfiguration` if it is none."""
+    """Return `seconds` as a lease's ttl. Raise `BadConfiguration` if it is out of range."""
     if isinstance(seconds, int | float) and 1 <= seconds <= LONGEST_TTL:
         return float(seconds)
     raise BadConfiguration(f"{name} is {seconds!r}; give seconds from 1 to {LONGEST_TTL}")
 
 
 def owner_name() -> str:
-    """Return the text by which an operator finds this process."""
+    """Return "host:pid", by which an operator can identify the owner of a lease."""
     return f"{socket.gethostname()}:{os.getpid()}"
 
 
 class Lease:
-    """A sign of life that is renewed in the background. Locks, keys and items end with it.
+    """A time to live that is renewed in the background. Its locks, keys and items end with it.
 
     `async with` opens it and ends it.
 
     Attributes:
-        id: its number in the cluster; 0 until it is open.
+        id: its id in the cluster, or 0 until it is open.
         seconds: its time to live.
-        is_lost: whether the cluster or its owner has ended it. It never comes back.
+        is_lost: whether the cluster or its owner has ended it. A lost lease cannot be reopened.
     """
 
     def __init__(self, access: Access, seconds: float, open_leases: dict[Lease, None]) -> None:
-        """Open nothing yet; `Coordination.lease` makes leases."""
+        """Set up an unopened lease. Applications call `Coordination.lease` instead."""
         self.id = 0
         self.seconds = checked_ttl("seconds", seconds)
         self.is_lost = False
@@ -69,7 +70,7 @@ class Lease:
         self._doubts = 0
 
     def open(self) -> Deferred[None]:
-        """Fire when the lease is open. Fails as a write does, and the lease is lost then."""
+        """Open the lease, and fire when it is open. If the write fails, the lease is lost."""
         if self.is_lost:
             return fail(self._loss())
         if self.id:
@@ -99,12 +100,12 @@ class Lease:
 
     @property
     def seconds_left(self) -> float:
-        """For how long the last renewal still counts; 0 or less if the lease is in doubt."""
+        """How long the last renewal remains valid. It is 0 or less if the lease is in doubt."""
         return float(self._sent_at + self.seconds / DRIFT - self._access.clock.seconds())
 
     @property
     def lost(self) -> Deferred[None]:
-        """A new Deferred that fires when the lease is lost. It does not fire at a doubt."""
+        """A new Deferred that fires when the lease is lost, but not when it is merely in doubt."""
         return succeed(None) if self.is_lost else self._lost.wait()
 
     @property
@@ -113,7 +114,7 @@ class Lease:
         return fail(self._loss()) if self.is_lost else self._renewed.wait()
 
     def check(self) -> None:
-        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless the lease is certain."""
+        """Raise `LeaseLost` or `LeaseInDoubt`, unless the lease is certainly still valid."""
         if self.is_lost:
             raise self._loss()
         if self.seconds_left <= 0:
@@ -123,7 +124,8 @@ class Lease:
         """Fire when the lease is lost, or `margin` seconds before it is in doubt."""
 
         async def count_down() -> None:
-            # After a stall a renewal may end the doubt before this wakes. It counts all the same.
+            # After a stall, a renewal may end a period of doubt before this wakes up. That doubt
+            # must still be reported.
             doubts = self._doubts
             while (left := self.seconds_left - margin) > 0.001 and doubts == self._doubts:
                 await self._access.sleep(left)
@@ -132,9 +134,9 @@ class Lease:
         return counting.addErrback(lambda failure: failure.trap(LeaseLost) and None)
 
     def end(self) -> Deferred[bool]:
-        """Release all that the lease owns; fire with whether the cluster confirmed that.
+        """Release everything that the lease owns, and fire with whether the cluster confirmed it.
 
-        It never fails: a lease that is not renewed ends by itself.
+        This never fails, because a lease that is no longer renewed expires anyway.
         """
         self._lose()
         if not self.id:
@@ -143,7 +145,7 @@ class Lease:
         return shielded(unheard(ending).addCallback(bool))
 
     def abandon(self) -> None:
-        """Count the lease as lost and renew it no more; the cluster ends it after its ttl."""
+        """Treat the lease as lost and stop renewing it. The cluster ends it after its ttl."""
         self._lose()
 
     async def __aenter__(self) -> Lease:
@@ -189,7 +191,7 @@ class Lease:
         access, interval = self._access, self.seconds / RENEWALS
         while not self.is_lost:
             await access.sleep(self._sent_at + interval - access.clock.seconds())
-            # Short tries: only an expired call makes a client leave a leader that hangs.
+            # Use short timeouts, because a client leaves a hung leader only when a call times out.
             if await self._renew(access.express, min(interval / 2, TRY_SECONDS)):
                 continue
             if not self._is_renewing_slowly:
@@ -197,7 +199,7 @@ class Lease:
             await access.sleep(PAUSE_SECONDS / 2)
 
     async def _renew_slowly(self, seconds: float) -> None:
-        """Try with all the time that is left: a busy leader or a slow disk may need it."""
+        """Renew with all the remaining time, which a busy leader or slow disk may need."""
         self._is_renewing_slowly = True
         try:
             await self._renew(self._access.client, seconds)
@@ -205,7 +207,7 @@ class Lease:
             self._is_renewing_slowly = False
 
     async def _renew(self, client: RaftClient, seconds: float) -> bool:
-        """Try once; tell whether the fate of the lease is known."""
+        """Try once to renew, and return whether the lease is now known to be valid or lost."""
         sent_at = self._access.clock.seconds()
         try:
             answer = await shielded(client.write(["renew", [self.id]], seconds))

@@ -1,4 +1,4 @@
-"""Locks, semaphores and barriers: a request takes a place in line, and a grant makes it a hold."""
+"""Locks, semaphores and barriers. A request waits in a queue, and becomes a `Hold` when granted."""
 
 from __future__ import annotations
 
@@ -34,18 +34,19 @@ READERS: Final = 1_000_000
 """The size of a read-write lock: a reader takes one share, a writer all."""
 
 _CANCELLED = (CancelledError, NotAppended, OutcomeUnknown)
-"""How cancelled work ends; the last two if it waited for a write."""
+"""The errors with which cancelled work ends. The last two occur if it was awaiting a write."""
 
 
 @define(eq=False)
 class Hold:
-    """A lock that was granted. `async with` releases it.
+    """A lock that has been granted. `async with` releases it.
 
     Attributes:
-        name: of the lock.
-        token: greater than that of each earlier grant. Pass it with every effect, and let the
-            receiver refuse a token that is smaller than the greatest it has seen.
-        lease: with which it ends.
+        name: the lock's name.
+        token: the fencing token, which is greater than that of any earlier grant. Pass it with
+            every side effect, and have the receiver reject a token that is smaller than the
+            greatest one it has seen.
+        lease: the lease with which the hold ends.
         is_released: whether `release` was called.
     """
 
@@ -61,12 +62,12 @@ class Hold:
 
     @property
     def proof(self) -> list[Value]:
-        """The condition for `Coordination.commit` that is true exactly while this holds."""
+        """A condition for `Coordination.commit` that is true exactly while the lock is held."""
         return ["held", self.name, self.token, self._place.id]
 
     @property
     def lost(self) -> Deferred[None]:
-        """A new Deferred that fires if the lease is lost before the release; not at a doubt."""
+        """A new Deferred that fires if the lease is lost (not just in doubt) before release."""
         if self.is_released:
             return Deferred()
         if self.lease.is_lost:
@@ -76,13 +77,13 @@ class Hold:
         return self._lost.wait()
 
     def check(self) -> None:
-        """Read the clock; raise `LeaseLost` or `LeaseInDoubt` unless this holds for certain."""
+        """Raise `LeaseLost` or `LeaseInDoubt`, unless the lock is certainly still held."""
         if self.is_released:
             raise LeaseLost(f"{self.name} was released")
         self.lease.check()
 
     def tell(self, value: object) -> Deferred[None]:
-        """Replace the value that followers of an election see; fails with `LeaseLost` if late."""
+        """Replace the value that an election's followers see. Fail with `LeaseLost` if not held."""
 
         def told(holds: bool) -> None:
             if not holds:
@@ -92,10 +93,11 @@ class Hold:
         return telling.addCallback(told)
 
     def release(self) -> Deferred[bool]:
-        """Let the next in line hold; fire with whether this one held until now.
+        """Release the lock, and fire with whether it was still held until now.
 
-        It waits for the cluster for the lease's ttl at most, and then answers by its own clock or
-        fails with `LeaseInDoubt`. The release goes on in the background, also if it is cancelled.
+        It waits for the cluster for at most the lease's ttl. After that it fires with True if the
+        lease was still valid when it was called, and fails with `LeaseInDoubt` otherwise. The
+        release continues in the background, even if this call is cancelled.
         """
         return succeed(False) if self.is_released else Deferred.fromCoroutine(self._release())
 
@@ -113,7 +115,7 @@ class Hold:
         except RaftError as error:
             if was_certain:
                 return True
-            raise LeaseInDoubt(f"the release of {self.name} has no answer") from error
+            raise LeaseInDoubt(f"the cluster did not confirm the release of {self.name}") from error
 
     async def __aenter__(self) -> Hold:
         if self._claim is not None:
@@ -153,7 +155,7 @@ class Lock:
         self._users = LockUsers(Claim(self._access, self.name, self._share, self._size, kind))
 
     def acquire(self, timeout: float | None = None) -> Deferred[Hold]:
-        """Fire when the lock is granted. A request that fails or is cancelled leaves the line.
+        """Fire when the lock is granted. A request that fails or is cancelled is withdrawn.
 
         Raises:
             Timeout: `timeout` seconds have passed, or no lease could be opened.
@@ -166,7 +168,7 @@ class Lock:
         )
 
     def try_acquire(self) -> Deferred[Hold | None]:
-        """Do as `acquire` does if the lock is free; else fire with None."""
+        """Acquire the lock if it is free, as `acquire` does, and otherwise fire with None."""
         return self._request(
             lambda _: self._access.run(self._ask(waits=False), self._lease().seconds),
             keeps=True,
@@ -174,15 +176,17 @@ class Lock:
         )
 
     def run(self, function: Callable[..., Any], *args: object, **named: object) -> Deferred[Any]:
-        """Call `function` under the lock, and fire with its result; each call stands in line.
+        """Call `function` while holding the lock, and fire with its result. Calls are queued.
 
         If the lease comes into doubt or is lost, the function's Deferred or coroutine is cancelled,
-        and the call fails with `LeaseInDoubt` or `LeaseLost`. It is cancelled once, and a cancelled
-        write raises a `RaftError`: a function that catches this goes on without the lock.
+        and the call fails with `LeaseInDoubt` or `LeaseLost`. It is cancelled only once, and a
+        cancelled write raises a `RaftError`, so a function that catches that error continues
+        without the lock.
         """
 
         async def work(hold: Hold) -> Any:
-            # It has a context of its own, whose requests for this lock must not wait either.
+            # This coroutine has its own context. Register the hold there too, so that a nested
+            # request for this lock is refused and does not deadlock.
             await hold.__aenter__()
             result = function(*args, **named)
             if isinstance(result, Failure):
@@ -213,7 +217,7 @@ class Lock:
     def _request(
         self, begin: Callable[[Conflict], Deferred[Any]], keeps: bool = False, waits: bool = True
     ) -> Deferred[Any]:
-        """Begin a request outside a block. If it `keeps` the hold, that is its result."""
+        """Start a request outside a `with` block. With `keeps`, its result is the hold."""
         owner = current_owner()
         try:
             conflict = self._users.conflict(owner)
@@ -233,7 +237,7 @@ class Lock:
 
     async def _acquire(self, conflict: Conflict) -> Hold:
         waits = conflict is not Conflict.IF_QUEUED
-        # A place disappears only with its lease; the next request is told so.
+        # A queued request vanishes only with its lease, and the next attempt then fails.
         while (hold := await self._ask(waits)) is None:
             if not waits:
                 raise AlreadyHeld(f"{self.name}, and a writer waits for it")
@@ -252,7 +256,7 @@ class Lock:
 
 
 class _NestedRequest(Deferred[Any]):
-    """A request made inside a block of the same lock. It may be awaited once that has ended."""
+    """A request made inside a block of the same lock. It may be awaited only after that block."""
 
     def __init__(self, request: Deferred[Any], claim: Claim) -> None:
         super().__init__(lambda _: request.cancel())
@@ -276,7 +280,7 @@ async def _leave(hold: Hold | None, kind: ErrorType) -> None:
 
 
 def _while_certain(hold: Hold, work: Deferred[Any]) -> Deferred[Any]:
-    """Cancel `work` when the hold becomes uncertain, and let it fail with the reason."""
+    """Cancel `work` when the hold becomes uncertain, and make it fail with the reason."""
     alarm = unheard(hold.lease.when_uncertain().addCallback(lambda _: work.cancel()))
 
     def ended(result: object) -> object:

@@ -1,4 +1,4 @@
-"""Queues: an item is offered until a worker has done it, or it has no attempt left."""
+"""Work queues, which offer an item until a worker completes it or its attempts are used up."""
 
 from __future__ import annotations
 
@@ -21,18 +21,19 @@ from raft.machines.coordination.queues import ATTEMPTS
 
 @define(eq=False)
 class Item:
-    """One delivery of an item. The end of `async with` says `done`, or `back` after an exception.
+    """One delivery of an item. `async with` calls `done` on exit, or `back` after an exception.
 
-    If the delivery has ended before, the end of `async with` raises `LeaseLost`.
+    If the delivery has already ended by then, the exit raises `LeaseLost`.
 
     Attributes:
         queue: the name of its queue.
-        id: the same in each delivery; a key by which a receiver can tell repeated work.
-        value: what was put.
-        token: greater in each delivery.
-        attempt: 1 in the first delivery.
+        id: the item's id, which is the same in each delivery and so can serve as an idempotency
+            key.
+        value: the value that was put.
+        token: a fencing token, which is greater in each delivery.
+        attempt: the number of this attempt, starting at 1.
         due: the date for which a timer put it, or None.
-        is_settled: whether this worker has heard the answer to `done` or `back`.
+        is_settled: whether this worker has received the answer to `done` or `back`.
     """
 
     queue: str
@@ -51,11 +52,11 @@ class Item:
 
     @property
     def finish(self) -> list[Value]:
-        """The operation for `Coordination.commit` that says `done`, together with a result."""
+        """An operation for `Coordination.commit` that marks the item done in the transaction."""
         return ["done", self.queue, self.id, self.token]
 
     def done(self) -> Deferred[bool]:
-        """Remove the item; fire with False if this delivery has ended before."""
+        """Remove the finished item. Fire with False if this delivery has already ended."""
         return self._write("done").addCallback(self._settled)
 
     def back(self, delay: float = 0) -> Deferred[bool]:
@@ -63,12 +64,12 @@ class Item:
         return self._write("back", delay).addCallback(self._settled)
 
     def leave(self) -> Deferred[None]:
-        """Give the item back untouched: it loses no attempt."""
+        """Return the item to the queue unprocessed, without using up an attempt."""
         self.is_settled = True
         return self._place.leave()
 
     def extend(self, seconds: float) -> Deferred[bool]:
-        """Keep the item for `seconds` from now."""
+        """Extend this delivery so that it ends `seconds` from now."""
         return self._write("extend", seconds)
 
     def _write(self, verb: str, *words: object) -> Deferred[bool]:
@@ -76,7 +77,7 @@ class Item:
         return access.write(verb, self.queue, self.id, self.token, *words, timeout=seconds)
 
     def _settle(self) -> None:
-        """Take note that a command of a replicated class has removed the item."""
+        """Record that a command of a replicated class has removed the item."""
         self.is_settled = True
 
     def _settled(self, answer: bool) -> bool:
@@ -97,7 +98,7 @@ class Item:
 
 @define(eq=False)
 class WorkQueue:
-    """A durable queue, oldest item first. `async for` takes item after item."""
+    """A durable FIFO queue. `async for` takes one item after another."""
 
     _access: Access = field(repr=False)
     _lease: Callable[[], Lease] = field(repr=False)
@@ -111,7 +112,8 @@ class WorkQueue:
     def get(self, *, seconds: float = 300, timeout: float | None = None) -> Deferred[Item]:
         """Wait for an item, and keep it for `seconds` or until the lease ends.
 
-        Cancelling costs no item an attempt. It fails as `Lock.acquire` does.
+        Cancelling the call does not use up any item's attempt. It raises the errors of
+        `Lock.acquire`.
         """
         return self._access.run(self._get(seconds), timeout)
 
@@ -137,7 +139,7 @@ class WorkQueue:
         return self._access.read("queue", self.name)
 
     def failed(self, limit: int = 1000, after: int = 0) -> Deferred[list[list[Any]]]:
-        """Fire with `[id, value]` of the items that have no attempt left, after an id."""
+        """Fire with `[id, value]` for the items with no attempts left and an id above `after`."""
         return self._access.read("failed", self.name, limit, after)
 
     def retry(self, id: int) -> Deferred[bool]:
@@ -150,7 +152,7 @@ class WorkQueue:
 
 
 async def _confirmed(place: PlaceInLine, seconds: float) -> Any:
-    """Take an item. One that comes while the place waits is only reserved, until it asks again."""
+    """Take an item. One that arrives during the wait is only reserved, so confirm it."""
     try:
         given = await place.take(seconds, True)
     except CommandError as error:

@@ -1,6 +1,6 @@
 """`SingletonService`: a service that runs in one of several processes.
 
-With a lease of L seconds, counted from the sending of the last renewal that was answered:
+With a lease of L seconds, counted from when the last successful renewal was sent:
 
     L/1.1 - stop_seconds    the child is told to stop
     L/1.1                   it must have stopped
@@ -29,20 +29,21 @@ from raft.runtime.monotonic_reactor import LOOK_SECONDS, MonotonicReactor
 _log = Logger()
 
 STOP_SHARE: Final = 0.3
-"""The most of a lease that a stop may take: the rest must bear the loss of a leader."""
+"""The largest fraction of a lease that stopping may take. The rest must cover a leader failure."""
 
 RETRY_SECONDS: Final = 0.25
 LONGEST_PAUSE_SECONDS: Final = 60.0
 
 
 class SingletonService(Service):
-    """Runs its child while this process holds a lock, and stands in line otherwise.
+    """Runs its child service while this process holds a lock, and waits for the lock otherwise.
 
-    At most one child runs, unless a process stands still or a child is slow to stop. Then only the
-    token protects: call `hold.check()` before each effect, and pass `hold.token` with it.
+    At most one child runs at a time, unless a process is suspended or a child is slow to stop. In
+    those cases only the fencing token protects you: call `hold.check()` before each side effect,
+    and pass `hold.token` with it.
 
     Attributes:
-        hold: while the child runs here; else None.
+        hold: the `Hold` while the child runs in this process, and otherwise None.
     """
 
     def __init__(
@@ -54,21 +55,21 @@ class SingletonService(Service):
         stop_seconds: float | None = None,
         overdue: Callable[[], object] | None = None,
     ) -> None:
-        """Start nothing yet.
+        """Set up the service, without starting it.
 
         Args:
             child: a service, or a function that makes one for each `Hold`.
-            coordination: of the cluster.
-            name: of the lock; the same in all processes.
-            lease_seconds: after this time another process replaces a dead one. 3 is the least
-                that bears the loss of a leader.
+            coordination: the `Coordination` that provides the lock.
+            name: the lock's name, which must be the same in all processes.
+            lease_seconds: the time after which another process replaces a dead one. It must be at
+                least 3 to survive a leader failure.
             stop_seconds: the time that the child has to stop; a fifth of the lease by default.
-            overdue: called if the child has not stopped in time; it may end the process. It runs in
-                a thread of its own, for the reactor may be blocked. If the child's stop fails,
-                it is called at once, before the lock passes on.
+            overdue: called if the child has not stopped in time, and may end the process. It runs
+                in a separate thread, because the reactor may be blocked. If stopping the child
+                raises, it is called at once, before the lock is released.
 
         Raises:
-            BadConfiguration: an argument is wrong; the text names it.
+            BadConfiguration: an argument is invalid. The message names it.
         """
         self._lease_seconds = checked_ttl("lease_seconds", lease_seconds)
         self._stop_seconds = lease_seconds / 5 if stop_seconds is None else stop_seconds
@@ -96,14 +97,14 @@ class SingletonService(Service):
             """Become a child of an application or of another service."""
 
     def startService(self) -> None:
-        """Stand in line."""
+        """Start waiting for the lock."""
         self.running = 1
         if self._stopped is None:
             self._stopped = Signal()
             Deferred.fromCoroutine(self._serve(self._stopped))
 
     def stopService(self) -> Deferred[None]:
-        """Stop the child, however long that takes; then let the next in line start."""
+        """Stop the child, however long that takes, and then release the lock."""
         self.running = 0
         stopped = succeed(None) if self._stopped is None else self._stopped.wait()
         if self._waiting is not None:
@@ -111,7 +112,7 @@ class SingletonService(Service):
         return stopped
 
     async def _unless_stopped(self, waiting: Deferred[Any]) -> Any:
-        """Wait; a stop raises `CancelledError`. It interrupts nothing else."""
+        """Await `waiting`, which `stopService` cancels. A stop interrupts only such waits."""
         self._waiting = waiting
         if not self.running:
             waiting.cancel()
@@ -124,7 +125,7 @@ class SingletonService(Service):
         coordination, pause = self._coordination, 0.0
         coordination.before_close.append(self.stopService)
         while self.running:
-            # One life of the child has one lease and one token.
+            # Each run of the child has its own lease and its own token.
             lease = coordination.lease(self._lease_seconds)
             is_well = await self._term(lease)
             await lease.end()
@@ -135,7 +136,7 @@ class SingletonService(Service):
         stopped.fire()
 
     async def _term(self, lease: Lease) -> bool:
-        """Wait for the lock and run the child; tell whether to try again soon."""
+        """Wait for the lock and run the child. Return whether to retry soon, without backoff."""
         try:
             lock = self._coordination.lock(self._name, lease=lease)
             hold = await self._unless_stopped(lock.acquire())
@@ -144,14 +145,18 @@ class SingletonService(Service):
         except CancelledError:
             return True
         except RaftError as error:
-            _log.warn("{name} cannot stand in line: {error}", name=self._name, error=error)
+            _log.warn(
+                "{name} could not wait for its lock, and will retry: {error}",
+                name=self._name,
+                error=error,
+            )
             return isinstance(error, LeaseLost) or not isinstance(error, Refused)
         self.hold, deadline = hold, StopDeadline(self._coordination.clock, lease, self._is_late)
         is_well = True
         try:
             await self._run_child(hold)
         except Exception:
-            _log.failure("{name} has failed here; another process may try", name=self._name)
+            _log.failure("{name} has failed here; another process may take over", name=self._name)
             is_well = False
         self.hold = None
         deadline.cancel()
@@ -185,8 +190,8 @@ class SingletonService(Service):
 
     def _is_late(self, seconds: float) -> None:
         _log.critical(
-            "{name} still runs here {seconds:.1f} s after its lease, and may run elsewhere too: "
-            "the process stood still, or the child is slow to stop",
+            "{name} still runs here {seconds:.1f} s after its lease, and may run elsewhere "
+            "too: the process was suspended, or the child is slow to stop",
             name=self._name,
             seconds=seconds,
         )
@@ -195,7 +200,7 @@ class SingletonService(Service):
 
 
 class StopDeadline:
-    """Calls `late` once, with the delay, if a lease's time runs out before `cancel`."""
+    """Calls `late` once, with the seconds overdue, if a lease runs out before `cancel`."""
 
     def __init__(self, clock: Any, lease: Lease, late: Callable[[float], None]) -> None:
         self._clock, self._lease, self._late = clock, lease, late
@@ -205,10 +210,10 @@ class StopDeadline:
         if isinstance(clock, MonotonicReactor):
             threading.Thread(target=self._watch, name="raft singleton", daemon=True).start()
         else:
-            self._look()
+            self._check()
 
     def cancel(self) -> None:
-        """Note that the child has stopped. After a stall that may be late already."""
+        """Record that the child has stopped. After a stall, this may already be too late."""
         self._left_at_end = self._lease.seconds_left
         self._cancelled.set()
         if self._call is not None and self._call.active():
@@ -217,7 +222,7 @@ class StopDeadline:
                 self._late(-self._left_at_end)
 
     def _watch(self) -> None:
-        # In short steps: a thread's sleep does not count while the computer sleeps.
+        # Wait in short steps, because a thread's timeout does not advance while the host sleeps.
         while (left := self._lease.seconds_left) > 0:
             if self._cancelled.wait(min(left, LOOK_SECONDS)):
                 break
@@ -226,10 +231,10 @@ class StopDeadline:
         if left <= 0:
             self._late(-left)
 
-    def _look(self) -> None:
-        """Do as `_watch` does, by a test's clock."""
+    def _check(self) -> None:
+        """Check the deadline like `_watch`, but with a test's clock instead of a thread."""
         left = self._lease.seconds_left
         if left > 0:
-            self._call = self._clock.callLater(max(left, 0.001), self._look)
+            self._call = self._clock.callLater(max(left, 0.001), self._check)
         else:
             self._late(-left)

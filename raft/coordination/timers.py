@@ -1,4 +1,4 @@
-"""The client's side of timers: checks of their dates, and of the machine's version for cron."""
+"""The client's side of timers, which validates dates and checks that the cluster supports cron."""
 
 from __future__ import annotations
 
@@ -27,11 +27,13 @@ def schedule(
     zone: str | ZoneInfo | None,
     operation: Sequence[object],
 ) -> Deferred[int]:
-    """Do the work of `Coordination.schedule`."""
+    """Implement `Coordination.schedule`."""
     try:
         if cron is None:
             if zone is not None:
-                raise BadCommand("zone goes with cron; every counts seconds, whatever the zone")
+                raise BadCommand(
+                    "zone applies only to cron; every counts seconds, regardless of the zone"
+                )
             return access.write("schedule", name, _seconds(at), every, operation)
         if every is not None:
             raise BadCommand("give either every or cron")
@@ -53,7 +55,7 @@ def _checked_zone(cron: object, zone: object, at: datetime | None) -> str:
     if zone is None:
         zone = at.tzinfo if at is not None and isinstance(at.tzinfo, ZoneInfo) else "UTC"
     name = zone.key if isinstance(zone, ZoneInfo) else zone
-    # Many hosts have "localtime" among their zones, and each means another one by it.
+    # Many hosts have a zone named "localtime", but it means something different on each.
     if not isinstance(name, str) or name == "localtime":
         raise BadCommand(f"zone is {zone!r}; give an IANA name such as Europe/Berlin")
     if not isinstance(cron, str):
@@ -79,7 +81,7 @@ async def _write_cron(access: Access, command: Sequence[object]) -> int:
 
 
 async def _await_version_2(access: Access) -> None:
-    """Wait for the switch that a new cluster makes by itself, in its first moments."""
+    """Wait for the switch to version 2, which a new cluster makes by itself soon after starting."""
     for _ in range(SWITCH_TRIES):
         status: dict[str, Any] = await access.client.leader_status()
         if status["machine_version"] >= 2:
@@ -88,6 +90,6 @@ async def _await_version_2(access: Access) -> None:
             break
         await access.sleep(PAUSE_SECONDS)
     raise BadConfiguration(
-        "cron timers need version 2 of the coordination machine; upgrade and start all nodes, "
-        "and see in `raft status` for which of them the switch waits"
+        "cron timers need version 2 of the coordination machine; upgrade and start all "
+        "nodes. `raft status` shows which nodes the switch is waiting for"
     )

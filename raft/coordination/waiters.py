@@ -1,4 +1,4 @@
-"""A place in the line of a lock or queue: it is taken once, and never left behind."""
+"""A request that waits for a lock or a queue item. It is queued once, and always cleaned up."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from raft.machines.coordination.checks import PLACE_BYTES
 
 AT_LOCK: Final = ("acquire", "place", "release")
 AT_QUEUE: Final = ("take", "given", "leave")
-"""The verbs that take a place, ask for it, and remove it."""
+"""The verbs that enqueue a request, query its state, and withdraw it."""
 
 MOST_WAITING: Final = 1000
-"""The requests of one process that wait in the cluster for one name. A lease may own 4,000."""
+"""The most requests of one process that wait in the cluster per name. A lease may own 4,000."""
 
 
 @define(eq=False)
 class PlaceInLine:
-    """One request. Its random id lets the machine recognise a command that is repeated."""
+    """One waiting request. Its random id lets the state machine recognise a retried command."""
 
     access: Access
     lease: Lease
@@ -33,13 +33,14 @@ class PlaceInLine:
     is_sent: bool = False
 
     async def take(self, *words: object, is_limited: bool = True) -> Any:
-        """Stand in line; return the grant, or None if there is no place (any more).
+        """Enqueue the request, and return the grant, or None if the request is no longer queued.
 
-        If it `is_limited`, it waits in this process while `MOST_WAITING` others wait for the name.
+        With `is_limited`, the request is held in this process while `MOST_WAITING` others are
+        waiting in the cluster for the same name.
         """
         if not self.lease.id:
             await self.lease.open()
-        # A request that has a place already must not wait behind those that have none.
+        # A request that is already in the cluster must not wait behind those that are not.
         waits_here = is_limited and not self.is_sent and isinstance(self.name, str)
         try:
             return await self.lease.guard((self._in_turn if waits_here else self._granted)(words))
@@ -57,7 +58,8 @@ class PlaceInLine:
             await slot
         try:
             if self.verbs is AT_LOCK and line.blocked:
-                # A commit of its own would delay the release that it waits for.
+                # Delay this request, because a separate commit would delay the release that it
+                # awaits.
                 line.blocked.add(self)
                 await self.access.linger.wait()
             if self.lease.is_lost:
@@ -73,42 +75,42 @@ class PlaceInLine:
         access, seconds = self.access, self.lease.seconds
         command = [self.verbs[0], self.lease.id, self.name, self.id, *words]
         self.is_sent = True
-        # In the session, so that it cannot arrive after the command that removes the place.
-        # Shielded, for a cancelled write fails as a lost one does, and would be repeated.
-        written = await access.insist(
+        # The write uses the session, so that it cannot arrive after the command that withdraws the
+        # request. It is shielded, because a cancelled write fails like a lost one and would be
+        # retried.
+        written = await access.retry(
             lambda: shielded(access.client.write_indexed(command, seconds))
         )
         answer, query = written.value, [self.verbs[1], self.name, self.id]
         if answer == 0 and line is not None:
             line.blocked.add(self)
         while answer == 0:
-            # The index keeps a node that is behind from calling the place unknown.
-            answer = await access.insist(
-                lambda: access.express.wait(query, min_index=written.index)
-            )
-        # The grant may be old news: the lease may have ended since.
+            # `min_index` keeps a lagging node from answering that the request is unknown.
+            answer = await access.retry(lambda: access.express.wait(query, min_index=written.index))
+        # The grant may be stale, so wait until the lease is known to be valid.
         while answer and self.lease.seconds_left <= 0:
             await self.lease.renewed
         return answer
 
     def leave(self) -> Deferred[Any]:
-        """Remove the place; fire with the outcome of the first try.
+        """Withdraw the request, and fire with the outcome of the first attempt.
 
-        If that fails, more follow for as long as the lease lives: the place would block others.
+        If that attempt fails, it is retried for as long as the lease lives, because the request
+        would otherwise block others.
         """
         access, lease = self.access, self.lease
 
         def write() -> Deferred[Any]:
-            # With the timeout of a request, so that both can share a batch.
+            # Use the same timeout as lock requests, so that both can share a batch.
             return access.write_in_line(
                 [self.verbs[2], lease.id, self.name, self.id], lease.seconds
             )
 
-        def go_on(failure: Any) -> Any:
+        def keep_retrying(failure: Any) -> Any:
             if not lease.is_lost:
-                unheard(access.run(access.insist(write, lambda: not lease.is_lost)))
+                unheard(access.run(access.retry(write, lambda: not lease.is_lost)))
             return failure
 
-        leaving = write().addErrback(go_on)
+        leaving = write().addErrback(keep_retrying)
         access.linger.flush()
         return shielded(leaving)

@@ -1,4 +1,4 @@
-"""Watches. One asks again when its program has taken what it has: a slow one costs nothing."""
+"""Watches of keys. A watch fetches more only when its reader asks, so a slow one costs nothing."""
 
 from __future__ import annotations
 
@@ -34,7 +34,8 @@ GONE: Final = Gone.GONE
 class KeyChange:
     """The keys that one revision changed, each with its value or `GONE`.
 
-    With `reset`, `items` is all that the watch covers: forget what you had.
+    If `reset` is true, `items` is the complete content of the watched keys, and replaces everything
+    that you had.
     """
 
     revision: int
@@ -43,13 +44,13 @@ class KeyChange:
 
 
 class Watch:
-    """An async iterator of `KeyChange`: each revision once, in order and whole.
+    """An async iterator of `KeyChange`, which yields each revision once, whole and in order.
 
-    It goes on through outages. It begins with `async with`, or else with its first step.
+    It continues through outages. It starts at `async with`, or otherwise at its first iteration.
     """
 
     def __init__(self, access: Access, key: str, after: int | None, reload: bool) -> None:
-        """Ask nothing yet; `Coordination.watch` makes watches."""
+        """Set up the watch without a request. Applications call `Coordination.watch` instead."""
         self.key = key
         self._access = access
         self._after = after
@@ -59,13 +60,13 @@ class Watch:
         self._is_closed = False
 
     def close(self) -> None:
-        """End the iteration, also a step that waits."""
+        """End the iteration, including a step that is currently waiting."""
         self._is_closed = True
         if self._asking is not None:
             self._asking.cancel()
 
     def put_back(self, change: KeyChange) -> None:
-        """Let the next step give `change` again."""
+        """Make the next step yield `change` again."""
         self._ready.appendleft(change)
 
     async def __aenter__(self) -> Watch:
@@ -80,7 +81,7 @@ class Watch:
         return self
 
     async def __anext__(self) -> KeyChange:
-        """Return the next change. A step that is cancelled loses none."""
+        """Return the next change. Cancelling a step does not lose a change."""
         if self._asking is not None:
             raise BadCommand(f"the watch of {self.key!r} is being read; make one for each reader")
         while not (self._ready or self._is_closed):
@@ -97,10 +98,10 @@ class Watch:
         return self._ready.popleft()
 
     def _ask(self) -> Deferred[None]:
-        """Try once without a coroutine: a change may wake thousands of watches."""
+        """Try first without a coroutine, because one change may wake thousands of watches."""
         if self._after is None:
             return Deferred.fromCoroutine(self._fetch())
-        turn = self._access.turnstile.wait()
+        turn = self._access.rate_limiter.wait()
         return self._try() if turn is None else turn.addCallback(self._try)
 
     def _try(self, _: None = None) -> Deferred[None]:
@@ -120,7 +121,7 @@ class Watch:
     async def _fetch(self) -> None:
         try:
             if self._after is not None:
-                self._take(await self._access.insist(self._wait))
+                self._take(await self._access.retry(self._wait))
             elif self._reloads:
                 await self._load()
             else:
@@ -131,7 +132,7 @@ class Watch:
             self._after = None
 
     async def _load(self) -> None:
-        """Read everything. Pages are of different revisions, so the changes between are added."""
+        """Read all watched keys, and merge in the changes made while the pages were being read."""
         after = await self._revision()
         values = await self._values()
         end = await self._revision()
@@ -156,7 +157,7 @@ class Watch:
         return int((await self._read("usage"))["revision"])
 
     async def _read(self, *query: object) -> Any:
-        return await self._access.insist(lambda: self._access.read(*query))
+        return await self._access.retry(lambda: self._access.read(*query))
 
 
 def _pairs(items: list[list[Any]]) -> list[tuple[str, Value | Gone]]:

@@ -1,1 +1,1 @@
-"""Ready state machines: `kv` (the default), `echo` and `stack`."""
+"""The built-in state machines: `kv` (the default), `coordination`, `sqlite`, `echo` and `stack`."""

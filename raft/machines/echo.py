@@ -1,4 +1,4 @@
-"""A machine without state: it answers every request with itself. For trials and tests."""
+"""A stateless machine that answers every request with the request itself, for trials and tests."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Values that stay encoded: checked, compared and lengthened without building their objects.
+"""Operations on encoded values, which validate, compare and append without decoding them whole.
 
-A stored value is *normal*: it has the bytes that the encoder gives for the decoded value. So its
-size is the same on every node, whichever client wrote it and whichever release took the snapshot.
+A stored value is *normal*: its bytes are those that the encoder produces for the decoded value. Its
+size is therefore the same on every node, whichever client wrote it and whichever release took the
+snapshot.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from raft.scanning import RUN_BYTES, Cursor, Steps, header
 NONE: Final = b"\xc0"
 
 COPIED_BYTES: Final = 1024
-"""A shorter list is copied to append to it."""
+"""A list below this size is copied on append. A larger one becomes a `LongList`."""
 
 _MAY_BE_NAN: Final = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 
@@ -32,7 +33,8 @@ _items_of: Final[Callable[[bytes], list[Raw]]] = msgspec.msgpack.Decoder(list[Ra
 class LongList(msgspec.Struct, frozen=True, gc=False):
     """A list whose `count` items are the first `size_bytes` of a buffer.
 
-    The list with one more item has the same buffer, so neither `append` nor a snapshot copies it.
+    Appending creates a new `LongList` on the same buffer, so neither `append` nor a snapshot copies
+    the list.
     """
 
     buffer: bytearray
@@ -54,7 +56,8 @@ Stored = bytes | LongList
 def appended(stored: Stored, item: bytes) -> tuple[Stored, int] | None:
     """Return a list with `item` at its end, and its length; None if `stored` is no list.
 
-    `stored` keeps its value. An earlier list that was made of it must not be in use.
+    `stored` itself keeps its value. Any list returned by an earlier append to the same `stored` is
+    overwritten, and must no longer be in use.
     """
     if isinstance(stored, LongList):
         buffer, count = stored.buffer, stored.count + 1
@@ -71,7 +74,7 @@ def appended(stored: Stored, item: bytes) -> tuple[Stored, int] | None:
 
 
 def normalizing(payload: bytes | memoryview) -> Steps[bytes]:
-    """Return a value as a normal one; raise what decoding it would."""
+    """Return the normal encoding of a value, in steps. Raise the errors that decoding it would."""
     cursor = Cursor(payload)
     normal = yield from _normalizing(cursor)
     cursor.check_end()
@@ -100,7 +103,7 @@ def _normalizing(cursor: Cursor) -> Steps[bytes]:
 def _reading_pairs(
     cursor: Cursor, left: int, reading: Callable[[Cursor], Steps[Any]]
 ) -> Steps[dict[Any, Raw]]:
-    """Read the pairs of a dict. A key may come twice, and then its last value counts."""
+    """Read the pairs of a dict. If a key occurs twice, its last value wins."""
     pairs: dict[Any, Raw] = {}
     while left:
         count, run = cursor.run(left, True)
@@ -120,8 +123,8 @@ def _passing(cursor: Cursor) -> Steps[memoryview]:
 
 
 def comparing(stored: Stored, other: bytes) -> Steps[bool]:
-    """Tell whether two normal values are equal in Python."""
-    # Equal values differ in size at most as 1 and 1.0 do.
+    """Return whether two normal values would compare equal in Python, in steps."""
+    # Equal values differ in encoded size by at most a factor of 9, as 1 and 1.0 do.
     if len(stored) > 9 * len(other) or len(other) > 9 * len(stored):
         return False
     one = bytes(stored)
@@ -135,7 +138,7 @@ def comparing(stored: Stored, other: bytes) -> Steps[bool]:
     if entered != theirs.enter():
         return False
     if entered is None:
-        # One of them is a long text or long bytes, and these have one encoding.
+        # One of them is a long string or long bytes, which have only one normal encoding.
         return one == other
     count, is_dict = entered
     if is_dict:

@@ -10,8 +10,8 @@ Commands, and their results:
 - `["cas", key, expected, value]` stores `value` if the key's value equals `expected` (None: if the
   key is absent): True if so, else False. Values compare as in Python: `1`, `1.0` and `True` are
   equal, and not-a-number equals nothing.
-- `["append", key, value]` adds `value` to the list under the key, or begins a list: its new length.
-  In this way a list can grow to 16 MiB, encoded.
+- `["append", key, value]` appends `value` to the list under the key, or starts a list: its new
+  length. A list can grow to 16 MiB, encoded, in this way.
 
 Queries, and their answers:
 
@@ -19,14 +19,14 @@ Queries, and their answers:
 - `["scan", prefix, limit]`: the first `limit` pairs `[key, value]` whose key begins with `prefix`,
   in order. A str finds str keys, by code point; bytes find bytes keys. `limit` is from 1 to 10,000.
 - `["scan", prefix, limit, after]`: the same, after the key `after`. An answer ends early after 1
-  MiB of values, so go on with its last key until an answer is empty.
+  MiB of values, so continue from its last key until an answer is empty.
 - `["count"]`: the number of keys.
 
 A refused command changes nothing. The `reason` of its `CommandError` is:
 
 - `bad-command`: an unknown word, or a wrong number of arguments.
 - `bad-key`: a key that is neither str nor bytes, or `prefix` and `after` of different types.
-- `bad-limit`: a `limit` that is no int from 1 to 10,000.
+- `bad-limit`: a `limit` that is not an int from 1 to 10,000.
 - `full`: the store would grow past its quota, or a list past 16 MiB.
 - `not-a-list`: `append` to a key that holds something else.
 """
@@ -52,26 +52,26 @@ from raft.machines.slices import packed, unpacked
 from raft.scanning import Cursor, Steps, finish, header
 
 SCAN_LIMIT: Final = 10_000
-"""The most pairs that one `scan` answers."""
+"""The most pairs that one `scan` returns."""
 
 SCAN_BYTES: Final = 1024 * 1024
 """A `scan` ends after this number of bytes of values, whatever its limit."""
 
 LIST_BYTES: Final = 16 << 20
-"""From version 2 on, `append` lets no list grow past it. One that is already longer may grow."""
+"""The size limit of `append` from version 2 on. A list that is already larger is exempt."""
 
 RUN_BYTES: Final = 128 << 10
 """The largest run of commands that is applied in one call."""
 
 DROPPED_PAGES: Final = 8
-"""The pages of a former state that are freed in one step."""
+"""The number of pages of a discarded state that are freed in one step."""
 
 _BYTES_KEY: Final = b"\xff"
 """Precedes a key of type bytes in the pages. Other keys are UTF-8, which never has this byte."""
 
 _MATCHES: Final[Any] = object()
 _DIFFERS: Final[Any] = object()
-"""They replace the `expected` of a wide `cas`, which is compared while it is decoded."""
+"""Markers that replace `expected` in a wide `cas`, which is compared during decoding."""
 
 _encode: Final = PLAIN.encode_result
 _encode_into: Final = msgspec.msgpack.Encoder().encode_into
@@ -118,18 +118,18 @@ class KeyValueStore:
         return self._pages.size_bytes
 
     def switch(self, version: int) -> None:
-        """Begin version 2, which has a quota."""
+        """Switch to version 2, which has a quota."""
         self.inherited_bytes = self.used_bytes
 
     def apply(self, command: Value, context: Context) -> Value:
         """Carry out a command; see the module."""
-        # The one command that matters for speed comes before everything else.
+        # Handle `set` first, because its speed matters most.
         if type(command) is list and len(command) == 3 and command[0] == "set":
             key = command[1]
             name = key.encode() if type(key) is str else _name(key)
             # The result of `encode` would keep up to a third of unused memory.
             _encode_into(command[2], buffer := self._buffer)
-            # Adding copies it in half the time that `bytes` takes.
+            # Concatenation copies the buffer in half the time that `bytes()` takes.
             if self._pages.put(name, b"" + buffer, self.quota_bytes):
                 return None
             raise self._full()
@@ -150,7 +150,7 @@ class KeyValueStore:
             return 0
         pairs: list[tuple[bytes, bytes]] = []
         buffer = self._buffer
-        # `apply` says what is wrong with the command at which this ends.
+        # Stop at the first command that is not a plain `set`, and leave it to `apply`.
         with suppress(*UNREADABLE):
             for command in map(_decode_set, payloads):
                 _encode_into(command.value, buffer)
@@ -238,11 +238,11 @@ class KeyValueStore:
         return _encode(found)
 
     def prepare(self, query: Value, may_work: bool) -> bool:
-        """Return True: the keys are always in order."""
+        """Return True, because the keys are always sorted."""
         return True
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the keys and values of this moment in slices."""
+        """Return a snapshot of the current keys and values, in slices."""
         count = self._pages.count
         if self.inherited_bytes is None:
             return _Snapshot(["kv 1", count], self._pages.share())
@@ -250,11 +250,11 @@ class KeyValueStore:
         return _Snapshot(["kv 2", facts], self._pages.share())
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace everything; raise ValueError for bytes that are no whole snapshot of a store."""
+        """Replace the state. Raise ValueError if the chunks are not a complete kv snapshot."""
         finish(self._filling(chunks))
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        """Do what `restore` does, at most 2,000 keys in each step; the old keys go first."""
+        """Restore like `restore`, but at most 2,000 keys per step, and free the old keys first."""
         return self._filling(chunks, drops_first=True)
 
     def _dropping(self) -> Steps[None]:
@@ -272,7 +272,7 @@ class KeyValueStore:
             yield
         count, quota_bytes, inherited_bytes = _head(first[:2])
         if drops_first:
-            # Two states are never held, and a large one is never dropped at once.
+            # Free the old state first and in steps, so that memory never holds two states.
             yield from self._dropping()
         chunk: list[Any]
         for chunk in chain([first[2:]], slices):
@@ -289,7 +289,7 @@ class KeyValueStore:
 
 
 class _Snapshot:
-    """The chunks of some pages. It lets go of each page that it has read."""
+    """An iterator over the chunks of a snapshot, which releases each page after reading it."""
 
     def __init__(self, head: list[Value], pages: list[Page]) -> None:
         self._pages = pages[::-1]

@@ -1,9 +1,9 @@
-"""A dict that can be read as it was while it changes: the view costs nothing to take.
+"""A copy-on-write dict, whose past state can be read through a view that costs nothing to open.
 
-While a view is open the dict does not change, and new values go into a second dict, the
-overlay, that lies over it for all readers but the view. When the view is done, the
-overlay is poured back, a slice at a time. Copying the dict instead would stop the node
-for 40 ms for each million keys.
+While a view is open, the base dict does not change. New values go into a second dict, the overlay,
+which hides the base from all readers except the view. When the view is finished, the overlay is
+merged ("poured") back into the base, a slice at a time. Copying the dict instead would stall the
+node for 40 ms per million keys.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from typing import Final
 from raft.machines.sorted_keys import Key, SortedKeys
 
 POUR_KEYS: Final = 500
-"""The number of keys that a slice pours back; more only if as many are written meanwhile."""
+"""The number of keys that one slice merges back. It grows if writes are nearly as fast."""
 
 # More keys than there can be.
 _ALL: Final = 1 << 62
 
 
 class Overlaid:
-    """A dict with views, and keys in order.
+    """A dict with snapshot views and sorted iteration.
 
     Attributes:
-        written: where to store: `overlaid.written[key] = value`. It is the dict itself, or
-            the overlay while there is one; never keep it. A value in it is the current one, but
-            a key that it lacks may lie below.
+        written: the dict to store into, as in `overlaid.written[key] = value`. It is the overlay
+            while there is one, and otherwise the base, so never keep a reference to it. A value in
+            it is current, but a key that it lacks may still be in the base.
     """
 
     __slots__ = (
@@ -49,9 +49,9 @@ class Overlaid:
         # None if new values go straight to the base.
         self._overlay: dict[Key, object] | None = None
         self._overlay_keys = SortedKeys({})
-        # The keys of the base that were deleted while there is an overlay; it may have them again.
+        # The keys of the base that were deleted under the overlay, which may have them again.
         self._deleted: dict[Key, None] = {}
-        # The number of the open view, or 0; and of the last one that was opened.
+        # The number of the open view, or 0, and the number of the last view that was opened.
         self._reader = 0
         self._readers = 0
         # Whether `drain` has left its work to a view.
@@ -75,12 +75,12 @@ class Overlaid:
     def own(self, key: Key) -> object:
         """Return the value under `key` if it may be changed in place, else None.
 
-        While there is an overlay, the values below it may be in a view.
+        While there is an overlay, a view may be reading the values in the base.
         """
         return self.written.get(key)
 
     def delete(self, key: Key) -> bool:
-        """Remove `key`; tell whether it was there."""
+        """Delete `key`, and return whether it existed."""
         if key not in self:
             return False
         overlay = self._overlay
@@ -97,7 +97,7 @@ class Overlaid:
         return True
 
     def starting(self, prefix: Key, after: Key | None) -> Iterator[tuple[Key, object]]:
-        """Yield keys and values in order, as `SortedKeys.starting`; change nothing meanwhile."""
+        """Yield keys and values like `SortedKeys.starting`. Do not modify the dict meanwhile."""
         overlay = self._overlay
         if overlay is None:
             for key in self._keys.starting(prefix, after):
@@ -112,14 +112,14 @@ class Overlaid:
                 yield key, self.get(key)
 
     def prepare(self, count: int) -> bool:
-        """Put up to `count` keys in order for `starting`; tell whether all are."""
+        """Sort up to `count` more keys for `starting`, and return whether all are sorted."""
         return self._keys.take_in(count) and self._overlay_keys.take_in(count)
 
     def view(self, chunks: Callable[[dict[Key, object]], Iterator[bytes]]) -> OverlaidView:
-        """Open a view: `chunks` of the dict as it is, while it changes.
+        """Open a view that yields `chunks(dict)` for the current content, despite later changes.
 
         Raises:
-            RuntimeError: another one is open; exhaust or close it first.
+            RuntimeError: another view is open. Exhaust or close it first.
         """
         if self._reader:
             raise RuntimeError("a snapshot is being read already; finish or close it first")
@@ -132,10 +132,10 @@ class Overlaid:
         return OverlaidView(self, self._reader, chunks(self._base))
 
     def drain(self, count: int) -> bool:
-        """Drop up to `count` keys of a dict that is not used again; tell whether any are left.
+        """Free up to `count` keys of a discarded dict, and return whether any are left.
 
-        Dropping a large dict at once would stop the node. A dict that a view reads, or that has
-        an overlay, is drained by that view at its end.
+        Freeing a large dict at once would stall the node. If the dict has an open view or an
+        overlay, that view drains it when it ends.
         """
         base = self._base
         if self._reader or self._overlay is not None:
@@ -146,16 +146,16 @@ class Overlaid:
         return bool(base) or self._keys.drain(count)
 
     def drain_dropped(self, count: int) -> bool:
-        """Go on with a `drain` that was left to a view; tell whether any keys are left."""
+        """Continue a `drain` that was left to a view, and return whether any keys are left."""
         return self._is_dropped and self.drain(count)
 
     def release(self, reader: int) -> None:
-        """Let the base change again: view number `reader` is closed."""
+        """Allow the base to change again, because view number `reader` is closed."""
         if reader == self._reader:
             self._reader = 0
 
     def pour(self, count: int) -> int:
-        """Pour up to `count` keys back if no view is open; return how many are left."""
+        """Merge up to `count` keys back if no view is open, and return how many are left."""
         if self._reader or self._overlay is None:
             return 0
         self._pour(count)
@@ -181,9 +181,9 @@ class Overlaid:
 
 
 class OverlaidView:
-    """The chunks of an `Overlaid` at one moment; then empty ones while the overlay is poured back.
+    """Yields the chunks of an `Overlaid` at one moment, then empty ones while the overlay merges.
 
-    Close it if it is given up. One without any reference closes itself.
+    Close a view that you abandon. A view also closes itself when it is garbage collected.
     """
 
     __slots__ = ("_chunks", "_count", "_left", "_owner", "_reader")
@@ -193,7 +193,7 @@ class OverlaidView:
         self._reader = reader
         self._chunks: Iterator[bytes] | None = chunks
         self._count = POUR_KEYS
-        # The number of keys that the slice before left; at first there was none.
+        # The number of keys that were left after the previous slice.
         self._left = _ALL
 
     def __iter__(self) -> OverlaidView:
@@ -211,19 +211,19 @@ class OverlaidView:
                 return b""
             raise StopIteration
         if left > self._left - self._count // 2:
-            # Writing is nearly as fast as pouring: without larger slices it might not end.
+            # Writes are nearly as fast as the merge, which might never end without larger slices.
             self._count *= 2
         self._left = left
         return b""
 
     def give_up(self) -> None:
-        """Give up reading: empty chunks follow, while the overlay is poured back."""
+        """Stop reading. Only empty chunks follow, while the overlay is merged back in steps."""
         if self._chunks is not None:
             self._chunks = None
             self._owner.release(self._reader)
 
     def close(self) -> None:
-        """Give up reading; the overlay is poured back at once."""
+        """Stop reading, and merge the whole overlay back at once."""
         self._chunks = None
         self._owner.release(self._reader)
         self._owner.pour(_ALL)

@@ -1,8 +1,9 @@
-"""The keys and values of the key-value store, in order. No step takes longer as they grow.
+"""The sorted storage of the key-value store, whose steps do not get slower as it grows.
 
-They are divided by ranges of keys into small dicts, called pages. One dict of three million keys
-would stop the node whenever it grows. The garbage collector walks over no page, because keys and
-values are bytes. A snapshot shares the pages, and a page is copied before its next change.
+Keys are partitioned by range into small dicts, called pages. A single dict of three million keys
+would stall the node at every resize. The garbage collector does not traverse pages, because keys
+and values are bytes. A snapshot shares the pages, and a shared page is copied before its next
+change.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ PAGE_KEYS: Final = 256
 """A page is split when it has this number of keys."""
 
 PAGE_KEY_BYTES: Final = 4 << 20
-"""Or when it has about this size of keys: a scan sorts them, and long ones compare slowly."""
+"""A page is also split at about this many bytes of keys, since a scan must sort them."""
 
 KEY_OVERHEAD_BYTES: Final = 128
-"""What a key counts besides its own bytes and those of its value. The quota depends on it."""
+"""The overhead counted per key, besides its bytes and its value. The quota depends on it."""
 
 Page = dict[bytes, Stored]
 
@@ -30,7 +31,7 @@ class Pages:
 
     Attributes:
         count: the number of keys.
-        size_bytes: about the memory that they take; the same on every node.
+        size_bytes: an estimate of their memory use, which is the same on every node.
     """
 
     __slots__ = ("_firsts", "_is_shared", "_pages", "count", "size_bytes")
@@ -49,7 +50,7 @@ class Pages:
         return self._pages[bisect_right(self._firsts, key)].get(key)
 
     def put(self, key: bytes, value: Stored, most_bytes: int = 0) -> bool:
-        """Store a value, unless `size_bytes` would grow past `most_bytes`, which is 0 for any."""
+        """Store a value. Return False instead if the size would exceed a non-zero `most_bytes`."""
         at = bisect_right(self._firsts, key)
         page = self._copied(at) if self._is_shared[at] else self._pages[at]
         old = page.get(key)
@@ -65,7 +66,7 @@ class Pages:
         return True
 
     def put_leading(self, pairs: list[tuple[bytes, bytes]], most_bytes: int) -> int:
-        """Do as `put` does with each pair, until one is refused; return the number stored."""
+        """Store pairs like `put` until one is refused, and return the number stored."""
         firsts, pages, is_shared = self._firsts, self._pages, self._is_shared
         for count, (key, value) in enumerate(pairs):
             at = bisect_right(firsts, key)
@@ -83,7 +84,7 @@ class Pages:
         return len(pairs)
 
     def delete(self, key: bytes) -> bool:
-        """Remove `key`; tell whether it was there."""
+        """Delete `key`, and return whether it existed."""
         at = bisect_right(self._firsts, key)
         if key not in self._pages[at]:
             return False
@@ -93,12 +94,12 @@ class Pages:
         if not page and self._firsts:
             del self._pages[at], self._is_shared[at], self._firsts[max(at - 1, 0)]
         elif len(page) == PAGE_KEYS // 8:
-            # A dict keeps its size when keys are deleted.
+            # Rebuild the page, because a dict does not shrink when keys are deleted.
             self._pages[at] = dict(page.items())
         return True
 
     def extend(self, keys: list[bytes], values: list[bytes]) -> None:
-        """Store many values; quickly if the keys are in order and follow all others."""
+        """Store many values. This is fast if the keys are sorted and follow all existing keys."""
         if keys != sorted(keys) or min(keys[:1], default=b"") <= max(self._pages[-1], default=b""):
             for key, value in zip(keys, values, strict=True):
                 self.put(key, value)
@@ -116,7 +117,7 @@ class Pages:
         self.size_bytes += sum(map(len, keys + values)) + len(keys) * KEY_OVERHEAD_BYTES
 
     def since(self, low: bytes) -> Iterator[tuple[bytes, Stored]]:
-        """Yield keys and values from `low` on, in order; change nothing meanwhile."""
+        """Yield keys and values from `low` on, in order. Do not modify the map meanwhile."""
         for at in range(bisect_right(self._firsts, low), len(self._pages)):
             page = self._pages[at]
             keys = sorted(page)
@@ -124,7 +125,7 @@ class Pages:
                 yield key, page[key]
 
     def share(self) -> list[Page]:
-        """Return the pages in order. They stay as they are."""
+        """Return the pages in order, and mark them copy-on-write so that they stay unchanged."""
         self._is_shared = bytearray(b"\1" * len(self._pages))
         return self._pages.copy()
 

@@ -1,7 +1,8 @@
 """Snapshots as slices: MessagePack arrays, each after its length as a u32, little-endian.
 
-A machine's chunks may arrive with other borders than it gave them. Slices find
-their own again, and neither side ever holds more than one of them.
+`restore` may get a snapshot's bytes with different chunk boundaries than `snapshot` produced. The
+length prefix lets the reader find the slices again, and neither side ever holds more than one
+slice.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ SLICE_BYTES: Final = 256 * 1024
 """The size after which a slice ends."""
 
 SLICE_VALUES: Final = 4000
-"""The most values of a slice: 2,000 keys with theirs, a fraction of a millisecond."""
+"""The most values in a slice: 2,000 keys and their values, which take under a millisecond."""
 
 _LENGTH = struct.Struct("<I")
 _encode = msgspec.msgpack.Encoder().encode
@@ -38,7 +39,7 @@ def packed(values: Iterable[Value]) -> Iterator[bytes]:
             size += len(value)  # type: ignore[arg-type]
             chunk.append(value)
         elif kind is list or kind is dict:
-            # Only its bytes tell the size of a value, so they are made here and kept.
+            # The size of a container is known only once it is encoded, so keep that encoding.
             content = _encode(value)
             size += len(content)
             chunk.append(msgspec.Raw(content))
@@ -61,9 +62,10 @@ def unpacked(
     decode: Callable[[memoryview], list[Any]] = _decode,
     pauses: bool = False,
 ) -> Iterator[list[Value]]:
-    """Yield the values of each slice; raise ValueError if a slice is cut or damaged.
+    """Yield the values of each slice. Raise ValueError if a slice is truncated or damaged.
 
-    With `pauses`, an empty list follows each chunk within a long slice.
+    With `pauses`, an empty list is yielded after each chunk within a long slice, so that the caller
+    can yield to the reactor.
     """
     held = bytearray()
     for chunk in chunks:

@@ -1,4 +1,4 @@
-"""Ordered sets of keys, and the keys of a dict in order, which cost a write nothing."""
+"""Sorted sets of keys, and a sorted index of a dict's keys that adds no cost to writes."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ Key = str | bytes
 T = TypeVar("T")
 
 BLOCK_KEYS: Final = 32
-"""The keys of a sorted block; it is split when it has twice as many."""
+"""The number of keys in a sorted block, which is split when it has twice as many."""
 
 UNSORTED_KEYS: Final = 4000
 """The most keys that are sorted at once."""
 
 YOUNG_BLOCKS: Final = 500
-"""A set with more blocks has the youngest generation collected after as many replacements."""
+"""A set with more blocks than this runs a young garbage collection after this many replacements."""
 
 _ALL: Final = 1 << 62
 
@@ -26,8 +26,8 @@ _ALL: Final = 1 << 62
 class Blocks(Generic[T]):
     """An ordered set in blocks: all keys of a block are smaller than all of the next one.
 
-    A sorted block is a tuple. The garbage collector stops tracking a tuple of plain keys, while it
-    would walk over lists for 25 ms a million keys, at every full collection.
+    A sorted block is a tuple. The garbage collector stops tracking a tuple of plain keys, whereas
+    traversing lists would take 25 ms per million keys in every full collection.
 
     `append` leaves blocks unsorted, as lists. Until `sort` has finished them, the set can only
     grow.
@@ -86,7 +86,7 @@ class Blocks(Generic[T]):
             self._split(at, tuple(keys), BLOCK_KEYS)
 
     def append(self, key: Any) -> None:
-        """Add a key that is not there. For many keys this and `sort` are twice as fast as `add`."""
+        """Add a new key without sorting. In bulk, this and `sort` are twice as fast as `add`."""
         at = bisect_right(self._firsts, key)
         block = self._blocks[at]
         if type(block) is not list:
@@ -110,8 +110,8 @@ class Blocks(Generic[T]):
     def _replace(self, at: int, block: tuple[T, ...]) -> None:
         self._blocks[at] = block
         if len(self._blocks) > YOUNG_BLOCKS:
-            # A tuple that replaces another does not count towards a collection. The young ones
-            # would pile up, until one collection walks over the whole set.
+            # A tuple that replaces another does not count towards the collector's threshold. Young
+            # tuples would pile up until a single collection traversed the whole set.
             self._replaced += 1
             if self._replaced % YOUNG_BLOCKS == 0 and gc.isenabled():
                 gc.collect(0)
@@ -121,7 +121,7 @@ class Blocks(Generic[T]):
         self._firsts[at:at] = keys[size::size]
 
     def discard(self, key: Any) -> bool:
-        """Remove a key; tell whether it was there."""
+        """Remove a key, and return whether it was present."""
         at = bisect_right(self._firsts, key)
         block = self._blocks[at]
         position = bisect_left(block, key)
@@ -134,14 +134,14 @@ class Blocks(Generic[T]):
         return True
 
     def since(self, low: Any) -> Iterator[T]:
-        """Yield the keys from `low` on, in order; change nothing meanwhile."""
+        """Yield the keys from `low` on, in order. Do not modify the set meanwhile."""
         first = bisect_right(self._firsts, low)
         yield from self._blocks[first][bisect_left(self._blocks[first], low) :]
         for at in range(first + 1, len(self._blocks)):
             yield from self._blocks[at]
 
     def after(self, low: Any) -> Iterator[T]:
-        """Do as `since` does, without `low` itself."""
+        """Yield the keys greater than `low`, in order."""
         return (key for key in self.since(low) if key != low)
 
     def starting(self, prefix: Any, after: Any) -> Iterator[T]:
@@ -154,7 +154,7 @@ class Blocks(Generic[T]):
             yield key
 
     def drain(self, count: int) -> bool:
-        """Drop about `count` keys of a set that is not used again; tell whether any are left."""
+        """Free about `count` keys of a discarded set, and return whether any are left."""
         while self._firsts and count > 0:
             self._firsts.pop()
             count -= len(self._blocks.pop())
@@ -162,15 +162,14 @@ class Blocks(Generic[T]):
 
 
 class SortedKeys:
-    """Follows a dict whose keys are str or bytes; each kind is sorted for itself.
+    """A lazily sorted index of a dict's keys. Keys of type str and bytes are sorted separately.
 
-    Storing into the dict needs no call of this class: a dict keeps its keys in the order
-    in which they came, so the keys that are new here are the last ones there, and their
-    number is the difference of the lengths. They are noted at the next query, and put
-    in their places then, or a few at a time by `take_in`. Only a deletion must be told, with
-    `discard`.
+    Storing into the dict needs no call to this class. A dict keeps insertion order, so the keys
+    that are new to the index are the dict's last ones, and their number is the difference in
+    length. The next query collects them, and sorts them either at once or a few at a time with
+    `take_in`. Only deletions must be reported, with `discard`.
 
-    A million keys take about a second to be put in their places, some milliseconds to be noted.
+    A million keys take a few milliseconds to collect, and about a second to sort.
     """
 
     __slots__ = ("_bytes", "_gone", "_known", "_noted", "_strs", "_values")
@@ -184,9 +183,9 @@ class SortedKeys:
         self._bytes: Blocks[Key] = Blocks()
         # The number of the dict's keys that are known here: always the oldest ones.
         self._known = 0
-        # Known, but not in their places yet.
+        # The keys that have been collected, but not yet sorted into the blocks.
         self._noted: list[Key] = []
-        # How often each key is yet to be taken out of the blocks or the noted ones.
+        # How often each key must still be removed from the blocks or from `_noted`.
         self._gone: dict[Key, int] = {}
 
     @property
@@ -200,20 +199,20 @@ class SortedKeys:
         if self._is_settled:
             self._known -= self._blocks_of(key).discard(key)
         elif len(self._gone) + len(self._noted) > 2 * len(self._values) + UNSORTED_KEYS:
-            # No query has come for long, and to begin again is less work than to catch up.
+            # There has been no query for a long time, and rebuilding is cheaper than catching up.
             self._begin()
         else:
             self.hide(key)
             self.discard_hidden(key)
 
     def hide(self, key: Key) -> None:
-        """Yield `key` no more, though it stays in the dict until `discard_hidden`."""
+        """Stop yielding `key`, although it stays in the dict until `discard_hidden`."""
         self._gone[key] = self._gone.get(key, 0) + 1
 
     def discard_hidden(self, key: Key) -> None:
         """Forget a hidden `key`, which is being deleted from the dict."""
         if self._known:
-            self._note()
+            self._collect()
             self._known -= 1
         else:
             self._take_gone(key)
@@ -224,8 +223,8 @@ class SortedKeys:
             self.discard(key)
 
     def take_in(self, count: int) -> bool:
-        """Put about `count` keys in their places; tell whether all are."""
-        self._note()
+        """Sort about `count` more keys into the blocks, and return whether all are sorted."""
+        self._collect()
         noted, gone = self._noted, self._gone
         place = Blocks.append if len(noted) > UNSORTED_KEYS else Blocks.add
         for _ in range(min(count, len(noted))):
@@ -245,20 +244,20 @@ class SortedKeys:
     def starting(self, prefix: Key, after: Key | None) -> Iterator[Key]:
         """Yield the keys of `prefix`'s type that begin with it and are greater than `after`.
 
-        The dict must not change while they are taken.
+        The dict must not change during the iteration.
         """
         self.take_in(_ALL)
         yield from self._blocks_of(prefix).starting(prefix, after)
 
     def drain(self, count: int) -> bool:
-        """Drop some keys of a dict that is not used again; tell whether any are left."""
+        """Free some keys of a discarded dict, and return whether any are left."""
         del self._noted[-count:]
         return self._strs.drain(count) or self._bytes.drain(count) or bool(self._noted)
 
     def _blocks_of(self, key: Key) -> Blocks[Key]:
         return self._strs if isinstance(key, str) else self._bytes
 
-    def _note(self) -> None:
+    def _collect(self) -> None:
         fresh = len(self._values) - self._known
         if fresh > 0:
             self._noted += islice(reversed(self._values), fresh)

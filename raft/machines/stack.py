@@ -2,7 +2,7 @@
 
 Commands:
 
-- `["put", value]` lays any plain value on top; the result is None;
+- `["put", value]` pushes any plain value; the result is None;
 - `["pop"]` takes the top value off; the result is that value. `CommandError("empty")`
   if there is none.
 
@@ -29,10 +29,10 @@ _Cell = tuple[Value, "_Cell"] | None
 
 @implementer(IStateMachine)
 class Stack:
-    """Values on top of each other.
+    """A replicated stack of plain values.
 
-    The stack is a chain of pairs (value, the rest) that never change. A reference to a
-    pair keeps the whole stack of that moment: a consistent view costs nothing.
+    The stack is a linked list of immutable pairs (value, rest). A reference to the top pair keeps
+    the whole stack of that moment, so a consistent snapshot costs nothing.
     """
 
     machine_name = "stack"
@@ -71,7 +71,7 @@ class Stack:
         return packed(_values(self._top))
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace the values; raise if the chunks are no snapshot of a stack."""
+        """Replace the values. Raise if the chunks are not a snapshot of a stack."""
         restored = [value for values in unpacked(chunks) for value in values]
         self._top = None
         for value in reversed(restored):

@@ -131,7 +131,7 @@ class CallEncoder:
         return plain
 
     def _check_hooks(self, name: str, given: object, arrived: object) -> None:
-        # A record that was given as a dict has not met its hooks yet.
+        # A record that was given as a dict has not been through its hooks yet.
         flatten = self._full[name]
         if given != to_plain(given) and content_of(flatten(given)) != content_of(flatten(arrived)):
             raise changed_by_post_init(name)

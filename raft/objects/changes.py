@@ -12,10 +12,10 @@ from twisted.logger import Logger
 _log = Logger()
 
 KEPT_KEYS: Final = 10_000
-"""The changed keys that a node remembers. A follower that has missed more reads all again."""
+"""The number of changed keys that a node remembers. A proxy that missed more rereads everything."""
 
 QUERY: Final = "$changes"
-"""`[QUERY, revision, history]` waits for news, and gives `[revision, history, keys]`."""
+"""The query `[QUERY, revision, history]` waits for a change: `[revision, history, keys]`."""
 
 Key = tuple[str, Any]
 
@@ -41,8 +41,8 @@ class ChangeLog:
 
     Attributes:
         revision: the index of the last command that has changed something.
-        history: another number after each disaster recovery, in which indexes may repeat.
-        has_news: whether queries that wait are to be looked at.
+        history: an id that changes at each disaster recovery, after which indexes may repeat.
+        has_news: whether waiting queries must be checked again.
     """
 
     def __init__(self) -> None:

@@ -55,7 +55,7 @@ def check_instance(plan: Plan, instance: Any) -> None:
 
 
 def looks_like_state(plan: Plan, kind: type, name: str) -> bool:
-    """Tell whether an attribute is no field, and is not marked as local to a node either."""
+    """Return whether an attribute is neither a field nor marked as local to a node."""
     if name.startswith("__") or (
         name.startswith("_") and not all(e.is_hidden for e in plan.fields)
     ):
@@ -83,7 +83,10 @@ def check_retired(plan: Plan, kind: type, stored: Schema) -> None:
 
 
 def _names_used(kind: type, function: Any, seen: set[str]) -> Iterator[str]:
-    """Yield the attributes of `self` that a method and its helpers use, unless by the version."""
+    """Yield the attributes of `self` that a method and its helpers use.
+
+    A method that reads `active_version` is skipped, because it is assumed to guard its uses.
+    """
     code = getattr(inspect.unwrap(function), "__code__", None)
     names = set(_names_in(code, code.co_varnames[0])) if code and code.co_argcount else ()
     for name in () if "active_version" in names else names:

@@ -56,15 +56,15 @@ class Coordinated(Replicated):
         *args: P.args,
         **named: P.kwargs,
     ) -> None:
-        """Let the cluster apply a command of this class after `seconds` of its time.
+        """Schedule a command of this class to be applied after `seconds` of cluster time.
 
         The command is applied exactly once, and never early. The timer replaces one of the same
-        name. If the command raises a `Refusal`, the timer is over; after any other exception it is
-        tried again each minute.
+        name. If the command raises a `Refusal`, the timer ends. After any other exception it is
+        retried every minute.
 
         Args:
-            name: of the timer, at most 512 bytes.
-            seconds: from 0 on. Time without a leader does not count.
+            name: the timer's name, at most 512 bytes.
+            seconds: the delay, 0 or more. Time without a leader does not count.
             call: the command, such as `self.expire`.
             *args: its arguments.
             **named: its arguments by name.
@@ -72,7 +72,7 @@ class Coordinated(Replicated):
         self._running().start_timer(name, seconds, call, args, named)
 
     def cancel_timer(self, name: str) -> bool:
-        """Remove a timer; return whether it was there."""
+        """Remove a timer, and return whether it existed."""
         return self._running().timers.cancel(name)
 
     def enqueue(self, queue: str, value: object, *, delay: float = 0, attempts: int = 5) -> None:
@@ -80,7 +80,8 @@ class Coordinated(Replicated):
 
         Args:
             queue: the name under which workers ask for it.
-            value: they get it as a plain value: a record as a dict, and a date as a string.
+            value: the job. Workers get it as a plain value: a record as a dict, and a date as a
+                string.
             delay: seconds until the job is offered.
             attempts: how often it is offered before it counts as failed.
         """

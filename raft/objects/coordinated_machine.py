@@ -1,11 +1,12 @@
 """The state machine of a `Coordinated` class: the class and the coordination machine on one log.
 
 A call of the class is `[name]` or `[name, {arguments}]`. With `{"if": [...], "then": [...]}` as a
-third word it depends on conditions of `commit`, and brings its operations along. Any other request
-that begins with a verb of coordination is for that machine.
+third element, it runs only if the conditions are true, and the operations are applied with it, as
+in `commit`. Any other request that begins with a coordination verb goes to the coordination
+machine.
 
-Coordination is in force while the schema has the tables of the timers, and always has version 2. A
-snapshot then has its slices behind those of the class.
+Coordination is enabled while the active schema has the timers' tables, and always runs at version
+2. Its slices then follow those of the class in a snapshot.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ LIST: Final = "$timers"
 """`[LIST, only failing ones, limit, after?]` gives a page of `Timers.listed`."""
 
 SILENCE_SECONDS: Final = 10.0
-"""A new leader goes on from the time of the last entry, so that entry must not be older."""
+"""The longest gap between entries while timers exist, as a new leader resumes from the last."""
 RESERVED: Final = frozenset({"cancel_timer", "enqueue", "limits", "start_timer", "usage"})
 
 _VERBS: Final = frozenset({*COMMANDS.functions, *QUERIES.functions})
@@ -82,7 +83,7 @@ class CoordinatedMachine(ObjectMachine):
     Attributes:
         coordination: the locks, keys and queues.
         is_coordinated: whether the schema in force is that of a `Coordinated` class.
-        timers: those of the class.
+        timers: the timers of the class.
     """
 
     def __init__(self, instance: Any) -> None:
@@ -100,8 +101,8 @@ class CoordinatedMachine(ObjectMachine):
                     "choose another one"
                 )
 
-    def _follow(self, active: Schema) -> None:
-        super()._follow(active)
+    def _activate_schema(self, active: Schema) -> None:
+        super()._activate_schema(active)
         self.is_coordinated = "_raft_timers" in active.state
 
     def switch_to(self, schema: bytes, context: Context | None) -> None:
@@ -109,7 +110,7 @@ class CoordinatedMachine(ObjectMachine):
         was_coordinated = self.is_coordinated
         super().switch_to(schema, context)
         if self.is_coordinated and not was_coordinated and context is not None:
-            # Fencing tokens then go on from the date, above those of any earlier cluster.
+            # Fencing tokens then start from the date, above those of any earlier cluster.
             self.coordination.revived(context)
 
     # What commands call.
@@ -202,7 +203,7 @@ class CoordinatedMachine(ObjectMachine):
         self._run_command(*named_call(command, self._commands, "command"))
 
     def _timer_failed(self, name: str, error: Exception, context: Context) -> Value:
-        """End a timer whose command has refused, or else let it be tried again."""
+        """End a timer whose command raised a `Refusal`, or else schedule a retry."""
         self._operations = []
         reason = str(error.reason) if type(error) is CommandError else class_name(error)
         if self.is_refusal(error):
@@ -313,7 +314,7 @@ class CoordinatedMachine(ObjectMachine):
 
 
 class _BothViews:
-    """The chunks of both parts. `close` releases coordination's view even if none was taken."""
+    """The chunks of both snapshots. `close` releases coordination's view even if it is unread."""
 
     def __init__(self, first: Iterator[bytes], view: Any) -> None:
         self._chunks: Iterator[bytes] = chain(first, view)

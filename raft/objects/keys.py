@@ -1,4 +1,4 @@
-"""The keys and bounds that a command gives to a table, checked before they meet its rows.
+"""Validation of the keys and bounds that a command passes to a table, before any comparison.
 
 A binary search compares a key with some rows only, and which ones depends on the leaves. So a key
 that cannot be compared with all rows, such as NaN, would have another effect on each node.
@@ -18,7 +18,7 @@ from raft.objects.shapes import Shape
 from raft.objects.values import BadValue
 
 Comparable = Callable[[Any], Any]
-"""Returns a key in a form that has a place among all rows, or raises `BadValue`."""
+"""Returns a key in a form that can be ordered among all rows, or raises `BadValue`."""
 
 _NUMBERS: Final = (int, float, Decimal, Fraction)
 _TYPES: Final[dict[str, tuple[type, ...]]] = {

@@ -46,7 +46,7 @@ _REMEDY: Final = "correct the call, or upgrade all nodes first"
 
 @frozen
 class _Callable:
-    """An operation under the schema in force; `strict` is None if its own struct checks all."""
+    """An operation under the active schema. `strict` is None if its own struct suffices."""
 
     operation: Operation
     arguments: Shape
@@ -104,8 +104,8 @@ class ObjectMachine:
     """Runs the commands and queries of one object.
 
     Attributes:
-        plan: of the object's class.
-        context: while a command runs; else None.
+        plan: the plan of the object's class.
+        context: the context of the running command, or None.
         active: the schema in force.
         is_migrating: whether a migration is running.
     """
@@ -137,7 +137,7 @@ class ObjectMachine:
         self._tolerated: tuple[str, ...] = ()
         self._last_refusal: CommandError | None = None
         self._logged: set[str] = set()
-        self._follow(plan.schema)
+        self._activate_schema(plan.schema)
 
     @property
     def progress(self) -> int:
@@ -198,9 +198,9 @@ class ObjectMachine:
         due = [] if is_first else migrations.due(self.plan.migrations, before, after)
         self._state.put_back_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
-        self._follow(after)
+        self._activate_schema(after)
         with _decimals(after):
-            self._state.follow(after, resets=is_first)
+            self._state.use_schema(after, resets=is_first)
         self._drop_cached_properties()
         self.active_schema = schema
         has_erased = not is_first and not before.state.keys() <= after.state.keys()
@@ -212,7 +212,7 @@ class ObjectMachine:
             self.record_effects(context.index, effects, True)
 
     def _tolerate_stored_values(self) -> bytes:
-        """Note the fields in which txraft 0.1 has left values that must not prevent a start."""
+        """Record the fields where txraft 0.1 left invalid values, which must not block a start."""
         found = self._state.unreadable_fields()
         for problem in found.values():
             _log.warn("{name}: {problem}; correct it", name=self.plan.name, problem=problem)
@@ -228,14 +228,14 @@ class ObjectMachine:
                 self._drop_cached_properties()
                 running[0](self._instance)
 
-        self._follow(during)
+        self._activate_schema(during)
         self.context, self.is_migrating = context, True
         try:
             # A collection of millions of new objects would hold the GIL for too long.
             with collector_paused(), decimal.localcontext(DECIMALS):
                 return self._state.migrate(during, run)
         except Exception as error:
-            self._follow(before)
+            self._activate_schema(before)
             if isinstance(error, MemoryError | RecursionError | OSError):
                 raise
             raise MigrationFailed(migrations.failure_text(running[0], error)) from error
@@ -243,7 +243,7 @@ class ObjectMachine:
             self.context, self.is_migrating = None, False
             self._drop_cached_properties()
 
-    def _follow(self, active: Schema) -> None:
+    def _activate_schema(self, active: Schema) -> None:
         self.active = active
         self._commands = {
             each.stored_name: _Callable.of(each, active)
@@ -302,7 +302,7 @@ class ObjectMachine:
             raise
 
     def query(self, query: Value) -> Value:
-        """Answer a query, or tell what has changed."""
+        """Answer a query of the class, or the query for recent changes."""
         if (position := _position(query)) is not None:
             change = self.changes.since(*position)
             names, keys = self._stored_names, change.keys
@@ -341,7 +341,7 @@ class ObjectMachine:
             raise error from None
 
     def is_refusal(self, error: Exception) -> bool:
-        """Tell whether the error of the last call stands for a `Refusal`."""
+        """Return whether the error of the last call represents a `Refusal`."""
         return error is self._last_refusal
 
     def _run_without_super(self, method: _Callable, given: Any) -> Value:
@@ -381,7 +381,7 @@ class ObjectMachine:
             _log.warn("A call has failed and changed nothing: {error}", error=str(error))
 
     def is_new_message(self, subject: str) -> bool:
-        """Tell whether to log a failure: each is logged once, as it may recur a million times."""
+        """Return whether to log a failure. Each is logged once, as it may recur a million times."""
         if subject in self._logged or len(self._logged) >= MOST_LOGGED:
             return False
         self._logged.add(subject)
@@ -449,7 +449,7 @@ class ObjectMachine:
                 if problem:
                     raise self._unreadable_error(problem) from error
                 raise
-            self._follow(stored)
+            self._activate_schema(stored)
             former = self._state.replace(stored, content.tables, scalars)
         if problem and self.active_schema:
             _log.error("{error}", error=self._unreadable_error(problem))

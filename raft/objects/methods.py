@@ -20,7 +20,7 @@ R = TypeVar("R")
 
 
 class Refusal(Refused):
-    """The base of the exceptions with which a method refuses a call; nothing has changed then.
+    """The base of the exceptions with which a method refuses a call, leaving the state unchanged.
 
     Make a subclass an attrs class or a dataclass to give it fields. A proxy raises it with the same
     class and values. Of any other subclass it keeps the `args` as strings, and the attributes that
@@ -134,12 +134,12 @@ def _cells(function: object) -> list[CellType]:
 def command(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
     """Mark a method that changes the state. It runs on every node, and must be deterministic.
 
-    It is atomic: if it raises, all that it has changed is put back. Annotate its arguments and its
-    result. Take time and randomness from `self.context`.
+    It is atomic: if it raises, all its changes are undone. Annotate its arguments and its result.
+    Take time and randomness from `self.context`.
     """
     return Method(function, is_command=True)
 
 
 def query(function: Callable[Concatenate[Any, P], R]) -> Method[P, R]:
-    """Mark a method that only reads. It runs on one node, and sees all commands that have ended."""
+    """Mark a method that only reads. It runs on one node, and sees all completed commands."""
     return Method(function, is_command=False)

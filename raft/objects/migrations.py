@@ -29,7 +29,7 @@ def migration(version: int) -> Callable[[Function], Function]:
     deterministic. It can read the fields that this release retires. If it raises, all its changes
     are undone and the switch does not happen.
 
-    Keep the method for ever. Once each node has a snapshot from after the switch, its body may
+    Never remove the method. Once each node has a snapshot from after the switch, its body may
     become `raise NotImplementedError`; an older backup then stays at its own version.
     """
     if type(version) is not int or version < 2:

@@ -84,12 +84,12 @@ class Plan:
     """One replicated class.
 
     Attributes:
-        operations: by their names in the code.
-        refusals: by their stored names.
-        abilities: the schema of all that the code has, with what is retired.
-        schema: what the code wants to be in force.
+        operations: the commands and queries, by their names in the code.
+        refusals: the refusal types, by their stored names.
+        abilities: the schema of everything that the code has, including what is retired.
+        schema: the schema that this code wants to activate, without what is retired.
         repaired_cells: see `Method`.
-        migrations: by their versions, in order.
+        migrations: the migration methods, ordered by version.
     """
 
     name: str
@@ -165,8 +165,8 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
         raise BadConfiguration(f"{name}.{each}: this name is reserved; choose another one")
     for each in sorted({*kind._renamed, *kind._retired} - stored.keys()):
         raise BadConfiguration(
-            f"{name}: `renamed` or `retired` has {each!r}, which is no field, method or refusal of "
-            "the class; give its present name"
+            f"{name}: `renamed` or `retired` has {each!r}, which is not a field, method or "
+            "refusal of the class; give its current name"
         )
     for each, stored_name in stored.items():
         if list(stored.values()).count(stored_name) > 1 or not stored_name.isidentifier():

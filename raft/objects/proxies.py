@@ -51,7 +51,7 @@ class Held(Protocol):
 
     @property
     def proof(self) -> list[Value]:
-        """The condition that is true while it lasts."""
+        """A `commit` condition that is true while the hold or the delivery lasts."""
 
 
 class Delivered(Held, Protocol):
@@ -59,7 +59,7 @@ class Delivered(Held, Protocol):
 
     @property
     def finish(self) -> list[Value]:
-        """The operation that removes it."""
+        """The `commit` operation that removes the item."""
 
 
 class DeferredCluster(Protocol):
@@ -145,7 +145,7 @@ class _Proxy(Remote):
         holding: Held | None = None,
         finishing: Delivered | None = None,
     ) -> Self:
-        """Return a proxy with other terms; what is not given stays as it is.
+        """Return a copy of this proxy with the given options changed.
 
         Args:
             timeout: for each call, in seconds.
@@ -220,7 +220,7 @@ class _Proxy(Remote):
         return self._via.wait([QUERY, after.revision, after._history])
 
     def _change(self, answer: Any, after: Change | None) -> Change | None:
-        """Return the change in an answer; None if the node has no news."""
+        """Return the change in an answer, or None if nothing has changed since `after`."""
         revision, history, keys = answer
         if after is not None and history == after._history and revision <= after.revision:
             return None
@@ -238,7 +238,7 @@ class _Proxy(Remote):
         return Change(revision, tuple(typed), history)
 
     def _is_passing(self, error: RaftError, after: Change | None) -> bool:
-        """Tell whether `next_change` goes on after an error."""
+        """Return whether `next_change` should retry after `error`."""
         is_over = isinstance(error, NodeStopped) or getattr(self._via, "is_closed", False)
         return after is not None and isinstance(error, NotApplied | Timeout) and not is_over
 
@@ -287,7 +287,7 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
         return self._sent(operation, call)
 
     def next_change(self, after: Change | None = None) -> Deferred[Change]:
-        """Fire with what has changed after `after`; without it, at once with the present revision.
+        """Fire with the changes since `after`, or at once with the current revision if it is None.
 
         It waits through elections and outages, until it is cancelled.
         """
@@ -319,7 +319,7 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
                     await self._sleep(seconds)
 
     async def next_change(self, after: Change | None = None) -> Change:
-        """Return what has changed after `after`; without it, at once the present revision.
+        """Return the changes since `after`, or at once the current revision if it is None.
 
         It waits through elections and outages, until it is cancelled.
         """
@@ -349,7 +349,7 @@ class BlockingProxy(_Proxy):
                     self._sleep(seconds)
 
     def next_change(self, after: Change | None = None) -> Change:
-        """Return what has changed after `after`; without it, at once the present revision.
+        """Return the changes since `after`, or at once the current revision if it is None.
 
         It waits through elections and outages, until the client is closed.
         """

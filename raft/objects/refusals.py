@@ -1,4 +1,4 @@
-"""Refusals on their way from a node to a proxy: their values as JSON, and back."""
+"""Serialization of a `Refusal` to JSON on a node, and its reconstruction in a proxy."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class RefusalType:
             if not _has_fields(self.kind) and (attributes := dict(self._attributes(refusal))):
                 plain[_ATTRIBUTES] = attributes
             plain = spelled_out(plain)
-        # Fields may stand in another order in newer code.
+        # Sort the fields, because newer code may declare them in another order.
         return msgspec.json.encode(_sorted(plain)).decode()
 
     def _attributes(self, refusal: Refusal) -> Iterator[tuple[str, Any]]:

@@ -73,14 +73,15 @@ class Replicated:
 
     @property
     def active_version(self) -> int:
-        """The `version` to behave as: the former one, until all nodes run the new code."""
+        """The `version` to behave as. It is the previous one until all nodes run the new code."""
         return self._version if self._machine is None else self._machine.active.version
 
     def observe(self, clock: Any, callback: Callable[[Change], object]) -> Callable[[], None]:
-        """Call `callback` after this node has changed the object; return what ends that.
+        """Call `callback` after this node has changed the object. Return a function to unsubscribe.
 
         It is called in a later turn of `clock`, the reactor, once for all commands since the last
-        call. What it raises is logged. After a restart it hears the replay of the log too, so it
-        suits caches and pushes, and not effects that must happen once.
+        call. Its exceptions are logged. After a restart it is also called for the replay of the
+        log, so it suits caches and push notifications, but not effects that must happen exactly
+        once.
         """
         return self._adapted().changes.observe(clock, callback)

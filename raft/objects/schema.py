@@ -104,7 +104,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
             )
 
     def replays(self, stored: Schema) -> bool:
-        """Tell whether code with this schema can behave as `stored` says."""
+        """Return whether code with this schema can replay data stored under the schema `stored`."""
         return not any(self._differences_from(stored))
 
     def _differences_from(self, stored: Schema) -> Iterator[str]:
@@ -114,7 +114,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         if stored.version > self.version:
             yield f"its version was {stored.version}, and is {self.version}"
         for version in sorted({*stored.migrations} - {*self.migrations}):
-            # Without it, an older backup would be taken for migrated.
+            # Without it, an older backup would be mistaken for a migrated one.
             yield f"the migration to version {version} is gone (its body may become a `raise`)"
         for name, field in stored.state.items():
             if name not in self.state:

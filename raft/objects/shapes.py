@@ -47,7 +47,7 @@ to_plain: Final = partial(msgspec.to_builtins, builtin_types=BYTES)
 from_plain: Final = partial(msgspec.convert, builtin_types=BYTES)
 
 NOT_FINITE: Final = ("$inf", "$-inf", "$nan")
-"""What a default has in the place of the floats that JSON lacks."""
+"""The strings that represent, in a stored default, the floats that JSON lacks."""
 
 PLAIN_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 """What the conversion or encoding of a wrong value raises."""
@@ -59,8 +59,8 @@ class Shape(Struct, frozen=True, omit_defaults=True):
     Attributes:
         kind: the name of a scalar, or enum, list, tuple, dict, table, union or record.
         items: the types inside a list, tuple, dict, table or union.
-        fields: of a record.
-        values: of an enum or a Literal.
+        fields: the fields of a record.
+        values: the values of an enum or a Literal.
         limits: the constraints of `msgspec.Meta`.
         names: the members of an enum, with their values.
         aliases: further names of those members.
@@ -263,7 +263,7 @@ def spelled_out(plain: Any, prefix: str = "") -> Any:
 
 
 def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
-    """Yield what keeps code with the shape `own` from behaving as `stored` says."""
+    """Yield the incompatibilities that keep code with the shape `own` from replaying `stored`."""
     if own.kind == "union":
         yield from _union_differences(stored, own, path)
         return
@@ -290,7 +290,7 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
 
 
 def _union_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
-    """Do as `differences` does for a union, which may have gained members."""
+    """Yield the `differences` for a union, which may have gained members."""
     before = stored.items if stored.kind == "union" else (stored,)
     kinds = {each.kind for each in before}
     # A number that was converted to the former type would now keep its own.
@@ -310,7 +310,7 @@ def _is_text(shape: Shape) -> bool:
 
 
 def _is_literal_of(stored: Shape, own: Shape) -> bool:
-    """Tell whether a Literal has become the plain type of all its values."""
+    """Return whether a Literal has been widened to the plain type of all its values."""
     is_literal = stored.kind == "enum" and not stored.names and not own.limits
     return is_literal and all(type(each).__name__ == own.kind for each in stored.values)
 
@@ -340,7 +340,7 @@ def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
 
 
 def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
-    """Do as `differences` does, and compare the defaults too."""
+    """Yield the `differences` of two fields' shapes, or else of their defaults."""
     found = list(differences(stored.shape, own.shape, path))
     yield from found
     if not found and stored.default is not UNSET:

@@ -3,11 +3,11 @@
 Each stored value passes through its encoder and decoder, so a running node holds exactly what a
 restored one will. While an older schema is in force, a value loses what that schema lacks.
 
-A snapshot is a row of slices (`raft.machines.slices`). The first is `"objects 1"` with the encoded
-`[schema, revision, history]`, and behind them the names of `State.unreadable_fields` at the switch
-from format 1, if any. Each further slice is a field's name with its encoded value, or with the
-encoded pair of some keys and their rows. The last one is `["$end"]`.
-`raft/objects/schema.py` has the schema's JSON.
+A snapshot is a sequence of slices (`raft.machines.slices`). The first is `"objects 1"` with the
+encoded `[schema, revision, history]`, followed by the names of `State.unreadable_fields` at the
+switch from format 1, if any. Each further slice is a field's name with its encoded value, or with
+the encoded pair of some keys and their rows. The last one is `["$end"]`. `raft/objects/schema.py`
+has the schema's JSON.
 """
 
 from __future__ import annotations
@@ -79,10 +79,10 @@ class TableStorage(Storage):
         self._comparable = comparable(key_shape, f"{plan.name}.{field.name}")
         self.is_visible = not field.is_hidden
         self._ordered_type = {"str": str, "int": int}.get(key_shape.kind)
-        self.follow(plan.schema)
+        self.use_schema(plan.schema)
 
-    def follow(self, active: Schema) -> None:
-        """Encode as the schema `active` says."""
+    def use_schema(self, active: Schema) -> None:
+        """Encode keys and rows according to the schema `active` from now on."""
         self.is_active = self.field.stored_name in active.state
         self._checks_keys = active.format > 1
         self._keys, self.values = converters_of(self.field, active, self._owner)
@@ -129,7 +129,7 @@ class TableStorage(Storage):
                 raise ValueError(f"{self.field.name}: the key {given!r} has no place in the order")
         plain, content = self.values.checked_row(value)
         self._state.last_row = value, self.values.rules, plain
-        # The encoder's own bytes have room to spare.
+        # Copy the bytes, because the encoder's buffer is over-allocated.
         return key, memoryview(content).tobytes()
 
     def counting_decode(self, row: bytes) -> Any:
@@ -138,7 +138,7 @@ class TableStorage(Storage):
         return self.values.decode(row)
 
     def reset(self) -> None:
-        """Hold the rows of the default."""
+        """Replace all rows by those of the field's default."""
         self.rows = SortedRows()
         for key, value in self.field.default:
             self.rows.exchange(*self.encoded(key, value))
@@ -193,12 +193,12 @@ class State:
             getattr(instance, storage.field.name)._storage = storage
         self._values = self._read(instance)
         try:
-            self.follow(plan.schema, resets=True)
+            self.use_schema(plan.schema, resets=True)
         except BadValue as error:
             raise BadConfiguration(f"a default cannot be stored: {error}") from error
 
-    def follow(self, active: Schema, resets: bool = False) -> None:
-        """Go on under the schema `active`. Only a field of both schemas keeps its content."""
+    def use_schema(self, active: Schema, resets: bool = False) -> None:
+        """Switch to the schema `active`. Only fields in both schemas keep their content."""
         kept = set() if resets else self._active.state.keys() & active.state.keys()
         self._active, self._converters, self._contents = active, {}, {}
         for each in self._scalars:
@@ -208,7 +208,7 @@ class State:
             if each.stored_name not in kept:
                 _assign(self._instance, each.name, converter.checked(each.default)[2])
         for name, storage in self._tables.items():
-            storage.follow(active)
+            storage.use_schema(active)
             if name not in kept:
                 erased = storage.rows
                 storage.reset()
@@ -227,7 +227,7 @@ class State:
         return [name for name, _ in changed]
 
     def has_assignments(self) -> bool:
-        """Tell whether a field was assigned or deleted since the last command."""
+        """Return whether a field was assigned or deleted since the last command."""
         try:
             return any(map(is_not, self._values, self._read(self._instance)))
         except AttributeError:
@@ -236,7 +236,7 @@ class State:
             return True
 
     def savepoint(self) -> Savepoint:
-        """Return the present point within a command."""
+        """Return a savepoint within the running command, for `roll_back`."""
         return len(self.undo or ()), self._read(self._instance)
 
     def roll_back(self, savepoint: Savepoint | None = None) -> None:
@@ -255,7 +255,7 @@ class State:
         before, values = self._active, self._values
         leaves = {name: each.rows.frozen() for name, each in self._tables.items()}
         try:
-            self.follow(during)
+            self.use_schema(during)
             self.undo = written = _WrittenTables(self)
             for storage in self._tables.values():
                 storage.decode = storage.counting_decode  # type: ignore[method-assign]
@@ -269,7 +269,7 @@ class State:
             for name, storage in self._tables.items():
                 changed, storage.rows = storage.rows, SortedRows.of(*leaves[name])
                 _free(changed)
-            self.follow(before)
+            self.use_schema(before)
             raise
         finally:
             self.undo = None
@@ -281,7 +281,7 @@ class State:
         """Keep the changes of the running command; raise for a bad value.
 
         Args:
-            finish: is called last of all that may raise, and returns further effects.
+            finish: called as the last step that may raise, and returns further effects.
 
         Returns:
             The changed keys, and canonical bytes for the new content of all that was written.
@@ -330,12 +330,12 @@ class State:
             content = converter.encode(stored)
         known, former = self._contents.get(at, (MISSING, b""))
         self._contents[at] = stored, content
-        # By bytes: whether two equal values are one object differs from node to node.
+        # Compare bytes, because whether two equal values are one object differs between nodes.
         is_same = content == (former if known is before else converter.encode(before))
         return stored, None if is_same else content
 
     def snapshot(self, head: list[Any]) -> Iterator[bytes]:
-        """Return the slices of this moment."""
+        """Return the slices of a snapshot of the current state."""
         scalars = [
             (each.stored_name, self._converters[each.stored_name], value)
             for each, value in zip(self._scalars, self._values, strict=False)
@@ -357,10 +357,10 @@ class State:
     def reading(
         self, active: Schema, slices: Iterator[list[Any]], keeps: bool = True
     ) -> Steps[Content]:
-        """Read the slices behind the head, one in each step; raise ValueError if they are cut.
+        """Read the slices after the head, one per step. Raise ValueError if they are truncated.
 
-        The present state stays as it is, because an application may read it meanwhile. Unless it
-        `keeps` the values, the result has only their problems.
+        The current state is not changed, because an application may read it meanwhile. If `keeps`
+        is false, the values are only validated, and the result has only their problems.
         """
         found = Content({name: SortedRows() for name in self._tables if name in active.state})
         fields = {each.stored_name: each for each in self._plan.fields}
@@ -385,7 +385,7 @@ class State:
         raise ValueError("the snapshot is cut off")
 
     def unreadable_fields(self) -> dict[str, str]:
-        """Return, by stored name, the fields with values that this code does not let through."""
+        """Return, by stored name, the problem of each field with a value that this code rejects."""
 
         def rows(storage: TableStorage) -> Iterator[bytes]:
             for _, row in storage.rows.forwards(MISSING):
@@ -405,12 +405,12 @@ class State:
     def replace(
         self, active: Schema, tables: dict[str, SortedRows], scalars: dict[str, Any]
     ) -> list[SortedRows]:
-        """Hold what `reading` has found; return the former rows."""
+        """Install the content that `reading` returned, and return the previous tables' rows."""
         former = [each.rows for each in self._tables.values()]
         for each in self._tables.values():
             each.rows = SortedRows()
         self.put_back_fields()
-        self.follow(active, resets=True)
+        self.use_schema(active, resets=True)
         for name, rows in tables.items():
             self._tables[name].rows = rows
         for name, value in scalars.items():
@@ -425,7 +425,7 @@ class Content:
 
     Attributes:
         scalars: the converter and the bytes of each field that is no table.
-        problems: by stored name, why this code does not let a value of that field through.
+        problems: by stored name, why this code rejects a value of that field.
     """
 
     tables: dict[str, SortedRows]
@@ -434,7 +434,7 @@ class Content:
 
 
 def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -> str:
-    """Return why validators or hooks do not let stored values through, or an empty string."""
+    """Return why validators or hooks reject one of the stored values, or an empty string."""
     try:
         with decimal.localcontext(DECIMALS):
             for each in values if converter.runs_code else ():
@@ -449,7 +449,7 @@ def _problem(field: StateField, converter: Converter, values: Iterable[bytes]) -
 
 
 class _WrittenTables(list[Any]):
-    """Stands for the undo log in a migration, and remembers only which tables were written."""
+    """Replaces the undo log during a migration, and remembers only which tables were written."""
 
     def __init__(self, state: State) -> None:
         self.tables: set[TableStorage] = set()
@@ -476,7 +476,7 @@ def _merged(undo: list[tuple[TableStorage, Any, Any, Any]]) -> list[tuple[Any, A
 
 
 def _batches(all_keys: list[Any], all_rows: list[Any]) -> Iterator[tuple[list[Any], list[bytes]]]:
-    """Yield keys and rows by count and size, whatever the leaves are; each is let go after use."""
+    """Yield keys and rows in batches that do not depend on the leaves, releasing each leaf."""
     keys: list[Any] = []
     rows: list[bytes] = []
     size_bytes = 0

@@ -1,8 +1,8 @@
 """`Table`: the sorted mapping in which a replicated class keeps its rows.
 
-Rows stay encoded, so a snapshot only copies bytes. They stand in small leaves. A leaf is a pair of
-tuples, which a snapshot can keep and the garbage collector does not walk. Only the leaves that were
-changed last are lists.
+Rows stay encoded, so a snapshot only copies bytes. They are stored in small leaves. A leaf is a
+pair of tuples, which a snapshot can keep and the garbage collector does not traverse. Only the most
+recently changed leaves are lists.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ V = TypeVar("V")
 T = TypeVar("T")
 
 LEAF_ROWS: Final = 64
-"""Opening a leaf touches all its keys and rows. In a large table, each of them is a cache miss."""
+"""The most rows in a leaf. Opening a leaf touches them all, and each may be a cache miss."""
 OPEN_LEAVES: Final = 500
 """The most leaves that are lists."""
 
@@ -33,7 +33,7 @@ class Leaf:
         self.keys, self.rows = keys, rows
 
     def freeze(self) -> None:
-        """Let it be tuples."""
+        """Convert the keys and rows to tuples."""
         self.keys, self.rows = tuple(self.keys), tuple(self.rows)
 
 
@@ -41,7 +41,7 @@ class SortedRows:
     """Rows by key, in order. Nothing that can be observed depends on where leaves end.
 
     Attributes:
-        count: of the rows.
+        count: the number of rows.
         changes: the number of keys that were ever added or removed.
     """
 
@@ -50,7 +50,7 @@ class SortedRows:
         self._is_dropped = False
         self._leaves = [Leaf((), ())]
         self._bounds: list[Any] = []
-        """For each leaf but the first, a key that is above all earlier leaves and not above it."""
+        """The lower bound of the keys of each leaf except the first."""
         self._open: deque[Leaf] = deque()
 
     def get(self, key: Any) -> Any:
@@ -159,7 +159,7 @@ class SortedRows:
         self.changes += 1
 
     def dropping(self) -> Iterator[None]:
-        """Free the rows, a leaf in each step. Freeing a million at once would stop the node."""
+        """Free the rows, one leaf per step. Freeing a million at once would stall the node."""
         self._is_dropped, self.count = True, 0
         self.changes += 1
         while self._leaves:
@@ -170,7 +170,7 @@ class SortedRows:
 
 
 class Storage:
-    """How a table keeps its rows: as they are, until a node serves it."""
+    """The storage of a table that no node serves yet, which keeps its values unencoded."""
 
     def __init__(self) -> None:
         self.rows = SortedRows()

@@ -8,8 +8,8 @@ The leader appends `["$timer", name]` for each timer that is due. So each has an
 with its own `context.index`, and `raft skip` can name one that stops the nodes. The empty name
 only records the time, after 10 s without a command.
 
-While the schema in force has these tables, the class's snapshot goes on behind `["$end"]` with a
-snapshot of the coordination machine.
+While the active schema has these tables, a snapshot of the coordination machine follows the
+`["$end"]` of the class's snapshot.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Timers:
         self._timers[name], self._agenda[due, name] = (due, command), None
 
     def cancel(self, name: str) -> bool:
-        """Remove a timer; return whether it was there."""
+        """Remove a timer, and return whether it existed."""
         if (found := self._timers.get(name)) is None:
             return False
         del self._timers[name]
@@ -83,7 +83,7 @@ class Timers:
             del self._agenda[due, name]
 
     def resume(self, name: str, time: float) -> bool:
-        """Let a failing or paused timer be due at once; return whether it was one."""
+        """Make a failing or paused timer due at once, and return whether it was such a timer."""
         if name not in self._failing:
             return False
         self.start(name, time, self._timers[name][1])

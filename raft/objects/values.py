@@ -325,13 +325,13 @@ def _classes(annotation: Any) -> list[type]:
 
 
 def has_post_init(annotation: Any) -> bool:
-    """Tell whether decoding a value runs code of the application that may change it."""
+    """Return whether decoding a value runs application code that may change it."""
     hooks = ("__post_init__", "__attrs_post_init__")
     return any(hasattr(kind, hook) for kind in _classes(annotation) for hook in hooks)
 
 
 def runs_code(annotation: Any) -> bool:
-    """Tell whether decoding a value runs validators or hooks of the application."""
+    """Return whether decoding a value runs the application's validators or hooks."""
     fields = (each for it in _classes(annotation) for each in getattr(it, "__attrs_attrs__", ()))
     return has_post_init(annotation) or any(each.validator for each in fields)
 
@@ -355,7 +355,7 @@ class Converter:
     """
 
     def __init__(self, annotation: Any, path: str, use: Use, own: Shape, active: Shape) -> None:
-        """Convert values of the shape `own`, of which the schema in force has `active`."""
+        """Convert values of the shape `own`, whose shape in the active schema is `active`."""
         self.rules = annotation, None if active == own else active
         self.decode = msgspec.msgpack.Decoder(annotation).decode
         self._path, self._own, self._active = path, own, active
@@ -423,7 +423,7 @@ class Converter:
 
 
 def _agree(pattern: Any, first: Any, second: Any) -> bool:
-    """Tell whether two plain values are the same in the fields that `pattern` has."""
+    """Return whether two plain values are equal in the fields that `pattern` has."""
     if isinstance(pattern, dict) and isinstance(second, dict):
         shared = pattern.keys() & first.keys()
         return all(

@@ -1,17 +1,18 @@
-"""Tools for tests, ours and applications'.
+"""Test tools for applications and for txraft itself.
 
-For applications, and imported when they are first used:
+These names are meant for applications, and are imported on first use:
 
-- `SimCluster`: a whole cluster in one object and in simulated time, for a machine of your own;
-- `check_determinism`: the same commands on several instances and in several processes;
-- `MachineFault`: what both raise;
-- `InProcessCluster`: real nodes and clients whose time a test moves, for programs that use a
-  cluster. It is the pytest fixture `raft_cluster`; `RaftClusterMixin` gives it to `unittest`.
+- `SimCluster` runs your state machine in a whole cluster, in simulated time.
+- `check_determinism` applies the same commands to several instances, in several processes.
+- `MachineFault` is the error that both raise when the state machine misbehaves.
+- `InProcessCluster` runs real nodes and clients on a clock that the test advances, for testing
+  programs that use a cluster. It is the pytest fixture `raft_cluster`, and `RaftClusterMixin`
+  provides it for `unittest`.
 
-Beside them:
+Two more modules are public:
 
-- `raft.testing.linearizability`: judges a history of operations; `raft check` is its command;
-- `raft.testing.processes`: a cluster of real processes on loopback.
+- `raft.testing.linearizability` checks a history of operations, as `raft check` does.
+- `raft.testing.processes` runs a cluster of real processes on loopback.
 """
 
 from __future__ import annotations

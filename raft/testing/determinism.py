@@ -1,10 +1,10 @@
-"""The same commands on several instances of a machine, in this process and in fresh ones.
+"""A determinism check that runs the same commands on several instances of a state machine.
 
     check_determinism(Jobs, [["join", "ann"], ["assign", 1]])
 
-Some of what must not decide is the same for all that runs in one process: hash() of a str, the
-order of a set, the time zone. So fresh processes apply the commands too, each with other hashes and
-in another zone, straight on or with a machine that is restored from a snapshot now and then.
+Some sources of nondeterminism are constant within one process, such as hash() of a str, the order
+of a set, and the time zone. The commands are therefore also applied in fresh processes, each with
+its own hash seed and time zone. Some of the instances are periodically restored from a snapshot.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ from raft.testing.runs import Asked, Ran, Run, run
 from raft.testing.watched import States
 
 STATES: Final = 200
-"""How many times the state is looked at on the way, if there are more commands than that."""
+"""The approximate number of points at which states are compared, if there are more commands."""
 
 RESTORED_EVERY: Final = 5
-"""After how many commands a machine is restored from its snapshot."""
+"""The number of commands between two restores from a snapshot."""
 
 PROCESS_SECONDS: Final = 120.0
-"""How long one fresh process may take, unless told otherwise."""
+"""The default timeout for each fresh process."""
 
-# They are more than a day apart: no two processes agree on the date.
+# These time zones are more than a day apart, so they never agree on the date.
 ZONES: Final = ("AAA-14", "BBB+12")
 
 
@@ -61,30 +61,32 @@ def check_determinism(
     timeout: float = PROCESS_SECONDS,
     version: int | None = None,
 ) -> None:
-    """Apply `commands` several times over, and see that results and states are always the same.
+    """Apply `commands` to several instances, and verify that their results and states agree.
 
     Needs no reactor and no test framework. A fresh process costs about half a second.
 
     Args:
-        machine_factory: makes a machine in its initial state. Fresh processes import it: a
-            class or a function at the top of a module.
-        commands: in their order.
-        codec: of commands and results; fresh processes find it in the factory's module.
-        state: returns what machines are compared by: the bytes of `snapshot()` by default, in
-            whatever order they come. Importable like the factory; a plain value.
-        processes: how many fresh processes there are; 0 for none.
-        timeout: in seconds, for each of them.
-        version: of a machine that has versions: which one all commands are applied as. By default
-            the machine is checked as its oldest one, and once more for each later version, to
-            which the log then switches half way.
+        machine_factory: returns a state machine in its initial state. Fresh processes import it, so
+            it must be a class or function at the top level of a module.
+        commands: the commands to apply, in order.
+        codec: the codec for commands and results. Fresh processes look for it in the factory's
+            module.
+        state: returns the plain value by which state machines are compared, and must be importable
+            like the factory. By default the bytes of `snapshot()` are compared, ignoring their
+            order.
+        processes: the number of fresh processes, which may be 0.
+        timeout: the timeout for each process, in seconds.
+        version: the state machine version with which all commands are applied. By default the
+            oldest version is checked, and then each later version in a run that switches to it
+            halfway.
 
     Raises:
-        MachineFault: names the first command whose result or state differs, and both of them.
-        BadConfiguration: a fresh process cannot import something, or did not end in time.
+        MachineFault: names the first command whose result or state differs, and shows both values.
+        BadConfiguration: a fresh process could not import something, or timed out.
         BadCommand: a command cannot be encoded.
     """
     if is_importing():
-        # A script that is imported by a fresh process does not do again what it did.
+        # A fresh process is importing the calling script, and must not repeat the check.
         return
     names = _names(machine_factory, codec, state) if processes else None
     codec = codec_of(machine_factory, codec)
@@ -104,19 +106,19 @@ def check_determinism(
 def _histories(
     factory: Callable[[], Any], version: int | None, count: int
 ) -> list[list[tuple[int, int]]]:
-    """Return to which versions the log switches, and where, in each of the histories to check."""
+    """Return the version switches of each run to check, as (commands before, version) pairs."""
     versions = Versions.of(adapted(factory()))
     if version is not None:
         if not versions.oldest <= version <= versions.newest:
             can = f"{versions.oldest} to {versions.newest}"
-            raise BadConfiguration(f"version is {version}; the machine can {can}")
+            raise BadConfiguration(f"version is {version}, but the state machine supports {can}")
         return [[(0, version)]]
     later = range(versions.oldest + 1, versions.newest + 1)
     return [[(0, versions.oldest)], *([(0, each - 1), (count // 2, each)] for each in later)]
 
 
 def _version_at(run: Run, at: int) -> int:
-    """Return the version in force when command `at` is applied."""
+    """Return the version that is active when command number `at` is applied."""
     return max(version for after, version in run.switches if after < at)
 
 
@@ -128,7 +130,7 @@ def _checked(
     words: Words,
     states: States,
 ) -> MachineFault | None:
-    """Compare one history of commands and switches on several machines."""
+    """Run one sequence of commands and switches on several instances, and compare them."""
     stride = max(1, len(payloads) // STATES)
     marks = [*range(stride, len(payloads), stride), len(payloads)]
     straight = Run("an instance in this process", payloads, marks, switches=switches)
@@ -149,7 +151,7 @@ def _checked(
 def _compared(
     one: Run, first: Ran, other: Run, second: Ran, words: Words, states: States
 ) -> MachineFault | None:
-    """Return what differs first between two runs, or what a failed command changed."""
+    """Return the first difference between two runs, or a change made by a failed command."""
     advice = second.hint or NOT_DETERMINISTIC
     for at, (seen, also) in enumerate(zip(first.seen, second.seen, strict=False), 1):
         command = words.command(one.payloads[at - 1])
@@ -169,7 +171,9 @@ def _compared(
         if at in one.marks and states.differ(seen.state, also.state):
             left, right = first_difference(seen.state, also.state)
             rows += [(one.name, left), (other.name, right)]
-            text = "the same commands left different states, behind this one or shortly before:"
+            text = (
+                "the same commands left different states, after this command or shortly before it:"
+            )
             advice = f"{advice}\n{DIFFERENT_BYTES}"
             return _fault("state", text, rows, advice, at, command)
     for told, ran in ((one, first), (other, second)):
@@ -203,13 +207,13 @@ def _names(
 def _run_elsewhere(
     asked: Run, names: tuple[Name, Name | None, Name | None], number: int, timeout: float
 ) -> Ran:
-    """Let a fresh process run it, with hashes and a time zone of its own."""
+    """Perform a run in a fresh process with its own hash seed and time zone."""
     request = msgspec.msgpack.encode(Asked(asked, *names, sys.path))
     environment = {**os.environ, "PYTHONHASHSEED": str(number), "TZ": ZONES[number % 2]}
     environment["PYTHONPATH"] = os.pathsep.join(each for each in sys.path if each)
     with tempfile.TemporaryDirectory() as directory:
         answer = Path(directory, "answer")
-        # The machine may print what it likes: the answer goes to a file.
+        # The result goes to a file, because the state machine may print to stdout.
         command = [sys.executable, "-m", "raft.testing.runs", str(answer)]
         try:
             done = subprocess.run(  # noqa: S603
@@ -217,7 +221,8 @@ def _run_elsewhere(
             )
         except subprocess.TimeoutExpired as error:
             raise BadConfiguration(
-                f"a fresh process was not done after {timeout} s; give fewer commands, or timeout="
+                f"a fresh process did not finish within {timeout} s; give fewer commands, or "
+                "raise timeout="
             ) from error
         if done.returncode or not answer.exists():
             said = done.stderr.decode(errors="replace").strip().splitlines()

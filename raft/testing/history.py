@@ -1,14 +1,15 @@
-"""What clients asked and what they were told, written down as it happens.
+"""Recording of client operations and their results, for the linearizability checker.
 
-A `Recorder` notes each operation when it begins and again when it ends, in memory and,
-if asked, as one JSON object a line in a file. `raft.testing.linearizability` then judges
+A `Recorder` records when each operation begins and ends. It keeps the history in memory, and can
+also write it to a file with one JSON object per line. `raft.testing.linearizability` then checks
 whether a single copy of the state could have given these answers.
 
-Every operation ends in one of three ways, and which one is the client's whole truth:
+Every operation ends in one of three ways, according to what the client knows:
 
-- `returned(output)`: done, with this result;
-- `refused()`: definitely not done. It must never show any effect;
-- `unknown()`: perhaps done, perhaps later. So are those still open at `close`.
+- `returned(output)`: it completed with this result.
+- `refused()`: it was definitely not applied, and must never have any visible effect.
+- `unknown()`: it may have been applied, or may be applied later. Operations that are still open at
+  `close` end this way.
 """
 
 from __future__ import annotations
@@ -25,16 +26,16 @@ from raft.interfaces import Value
 
 @frozen
 class Operation:
-    """One thing that one client did.
+    """One operation by one client.
 
     Attributes:
-        client: the caller; a client has one operation open at a time.
-        op: what: "get", "put" (or "set"), "delete", "cas", "append", or as the model names it.
-        key: of what; operations on different keys are independent.
-        value: what is written, or None.
-        expected: what a cas compares with, or None.
+        client: the caller's name. A client has at most one operation open at a time.
+        op: "get", "put" (or "set"), "delete", "cas", "append", or another name of the model.
+        key: the key that it operates on. Operations on different keys are independent.
+        value: the value that is written, or None.
+        expected: the value that a cas compares with, or None.
         output: the result, if it returned.
-        ok: True: it returned; False: definitely not done; None: unknown.
+        ok: True if it returned, False if it was definitely not applied, and None if unknown.
         call_ns: when it began, in nanoseconds of one monotonic clock.
         return_ns: when it ended; None when `ok` is None.
     """
@@ -50,7 +51,7 @@ class Operation:
     return_ns: int | None = None
 
     def to_json(self) -> str:
-        """Return one line of JSON; docs/reference/histories.md says what stands in it."""
+        """Return the operation as one line of JSON, as docs/reference/histories.md specifies."""
         line = {
             "client": self.client,
             "op": self.op,
@@ -66,13 +67,13 @@ class Operation:
 
     @classmethod
     def from_json(cls, line: str) -> Operation:
-        """Return the operation in a line of `to_json`; raise ValueError if there is none."""
+        """Parse a line written by `to_json`. Raise `ValueError` if it is not an operation."""
         try:
             fields = json.loads(line, object_hook=_bytes_from_json)
             times = {"call_ns": fields.pop("call"), "return_ns": fields.pop("return")}
             return cls(**fields, **times)
         except (AttributeError, KeyError, TypeError) as error:
-            raise ValueError(f"no operation: {line.strip()[:200]}") from error
+            raise ValueError(f"not a valid operation: {line.strip()[:200]}") from error
 
     def __str__(self) -> str:
         end = "?" if self.return_ns is None else f"{self.return_ns}"
@@ -86,35 +87,35 @@ class Operation:
 
 @define
 class Open:
-    """An operation that has begun; end it once, with one of its three methods."""
+    """An operation in progress. End it by calling exactly one of its three methods."""
 
     _recorder: Recorder
     _operation: dict[str, Any]
 
     def returned(self, output: Value = None) -> None:
-        """Note that it was done, with this result."""
+        """Record that the operation completed with the result `output`."""
         self._recorder.end(self, {**self._operation, "output": output, "ok": True})
 
     def refused(self) -> None:
-        """Note that it was definitely not done."""
+        """Record that the operation was definitely not applied."""
         self._recorder.end(self, {**self._operation, "ok": False})
 
     def unknown(self) -> None:
-        """Note that it may have been done, or may still be."""
+        """Record that the operation may have been applied, or may still be."""
         self._recorder.end(self, {**self._operation, "ok": None})
 
 
 class Recorder:
-    """Writes a history down.
+    """Records a history of operations.
 
     Attributes:
-        operations: those that have ended, in the order of their ends.
+        operations: the operations that have ended, in the order in which they ended.
     """
 
     def __init__(
         self, file: IO[str] | None = None, clock_ns: Callable[[], int] = time.monotonic_ns
     ) -> None:
-        """Record in memory, and into `file` (text, yours to close) as each operation ends."""
+        """Record in memory, and also to the text file `file`, which the caller must close."""
         self.operations: list[Operation] = []
         self._file = file
         self._clock_ns = clock_ns
@@ -128,7 +129,7 @@ class Recorder:
         value: Value = None,
         expected: Value = None,
     ) -> Open:
-        """Note that an operation begins, right before it is sent."""
+        """Record the start of an operation. Call this immediately before sending it."""
         operation = Open(
             self,
             {
@@ -144,7 +145,7 @@ class Recorder:
         return operation
 
     def end(self, operation: Open, facts: dict[str, Any]) -> None:
-        """Note the end of an open operation; the methods of `Open` call this."""
+        """Record the end of an open operation. The methods of `Open` call this."""
         if self._open.pop(id(operation), None) is None:
             raise ValueError(f"{facts['client']}: {facts['op']} {facts['key']} has ended already")
         if facts["ok"] is not None:
@@ -155,7 +156,7 @@ class Recorder:
             self._file.write(done.to_json() + "\n")
 
     def close(self) -> list[Operation]:
-        """Note that the outcome of all that is still open is unknown; return the history."""
+        """End all open operations with an unknown outcome, and return the history."""
         for operation in list(self._open.values()):
             operation.unknown()
         if self._file is not None:
@@ -164,7 +165,7 @@ class Recorder:
 
 
 def read(lines: Iterable[str]) -> Iterator[Operation]:
-    """Yield the operations in the lines of a recorder's file; raise ValueError at a bad one."""
+    """Yield the operations in a recorder's file. Raise `ValueError` at an invalid line."""
     for line in lines:
         if line.strip():
             yield Operation.from_json(line)
@@ -173,7 +174,9 @@ def read(lines: Iterable[str]) -> Iterator[Operation]:
 def _bytes_to_json(value: object) -> object:
     if isinstance(value, bytes):
         return {"$bytes": value.hex()}
-    raise TypeError(f"{type(value).__name__} is no plain value")
+    raise TypeError(
+        f"{type(value).__name__} is not a plain value, and cannot be written to a history"
+    )
 
 
 def _bytes_from_json(pairs: dict[str, Any]) -> object:

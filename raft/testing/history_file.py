@@ -1,8 +1,8 @@
-"""Histories in files: one operation a line, as JSON; docs/reference/histories.md says how.
+"""The reader of history files, in the JSON Lines format of docs/reference/histories.md.
 
-What is wrong is told with its file, line and field, and what would be right. Lines are read in
-chunks by a fast decoder that knows the shape of a line; only a chunk that it refuses, or that it
-may have misread, is looked at line by line, to say what is wrong with it.
+An error names the file, line and field, and says what is expected. Lines are read in chunks by a
+fast typed decoder. Only a chunk that this decoder rejects, or may have misread, is parsed again
+line by line to produce a precise error.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from attrs import frozen
 from raft.testing.history import Operation
 
 DEPTH: Final = 100
-"""How deep lists and mappings may stand in each other."""
+"""The maximum nesting depth of lists and mappings."""
 
 _CHUNK_BYTES = 1 << 20
 _SHOWN = 60
@@ -29,17 +29,17 @@ _OPTIONAL = ("value", "expected", "output", "ok", "id")
 
 
 class BadHistory(ValueError):
-    """A file holds no history; the text names file, line and field, and what would be right."""
+    """A file is not a valid history. The message names the file, line, field and remedy."""
 
 
 @frozen
 class Needs:
-    """What a line must say for one kind of operation.
+    """The fields that a line must have for one kind of operation.
 
     Attributes:
-        fields: those that must be there, in addition to those of every operation.
-        returned: those that must be there if it returned.
-        output: of which kind the output is: "any", "bool" or "length"; null is always right.
+        fields: the required fields, in addition to those that every operation has.
+        returned: the fields that are required if the operation returned.
+        output: the type of the output: "any", "bool" or "length". Null is always allowed.
     """
 
     fields: tuple[str, ...] = ()
@@ -49,7 +49,7 @@ class Needs:
 
 _READ = Needs(returned=("output",))
 _WRITE = Needs(fields=("value",))
-_TOLD = Needs(output="bool")
+_BOOLEAN = Needs(output="bool")
 
 NEEDS: Final[Mapping[str, Needs]] = {
     "get": _READ,
@@ -57,15 +57,15 @@ NEEDS: Final[Mapping[str, Needs]] = {
     "put": _WRITE,
     "set": _WRITE,
     "write": _WRITE,
-    "delete": _TOLD,
+    "delete": _BOOLEAN,
     "cas": Needs(fields=("expected", "value"), output="bool"),
     "append": Needs(fields=("value",), output="length"),
-    "acquire": _TOLD,
-    "release": _TOLD,
+    "acquire": _BOOLEAN,
+    "release": _BOOLEAN,
     "enqueue": _WRITE,
     "dequeue": _READ,
 }
-"""By the name of the operation."""
+"""The required fields, by operation name."""
 
 
 class _Line(msgspec.Struct, rename={"call_ns": "call", "return_ns": "return"}, gc=False):
@@ -88,14 +88,14 @@ def read_history(file: IO[bytes], name: str, ops: Collection[str]) -> list[Opera
     """Return the operations in a file.
 
     Args:
-        file: open for reading bytes.
-        name: how complaints call it.
-        ops: the operations that the model knows. Where "put" is none of them, all lines may be
-            without a key.
+        file: a file opened for reading bytes.
+        name: the file's name in error messages.
+        ops: the operations that the model knows. Lines need a key only if these include "put" and
+            not "read".
 
     Raises:
-        BadHistory: it holds none.
-        OSError: it cannot be read.
+        BadHistory: the file is not a valid history.
+        OSError: the file cannot be read.
     """
     reader = _Reader(name, ops)
     mark = codecs.BOM_UTF8
@@ -104,14 +104,14 @@ def read_history(file: IO[bytes], name: str, ops: Collection[str]) -> list[Opera
         lines[0], mark = lines[0].removeprefix(mark), b""
         reader.add(lines)
     if not reader.operations:
-        raise BadHistory(f"{name} holds no operation: give one a line, as JSON")
+        raise BadHistory(f"{name} holds no operation: write one JSON object per line")
     reader.keep_last()
     reader.check_clients()
     return reader.operations
 
 
 class _Reader:
-    """Reads chunk after chunk."""
+    """Parses a history file chunk by chunk, and collects its operations."""
 
     def __init__(self, name: str, ops: Collection[str]) -> None:
         self.operations: list[Operation] = []
@@ -119,9 +119,10 @@ class _Reader:
         self._ops = frozenset(ops)
         self._needs_key = "put" in ops and "read" not in ops
         self._line = 0
-        # The line of each operation: an operation itself has no room for it.
+        # The line number of each operation, for which `Operation` has no field.
         self._lines = array("Q")
-        # (position, client, id) of what may stand twice: at its beginning, and at its end.
+        # (position, client, id) of each operation with an id. Such an operation may be listed
+        # twice, once when it begins and once when it ends.
         self._named: list[tuple[int, str, int]] = []
 
     def add(self, lines: Sequence[bytes]) -> None:
@@ -139,7 +140,7 @@ class _Reader:
             self._line += len(lines)
 
     def _fast(self, lines: Sequence[bytes]) -> list[Operation] | None:
-        """Return the operations of a chunk in which nothing can be wrong; else None."""
+        """Return the operations of a chunk that is certainly valid, or None otherwise."""
         chunk = b"".join(lines)
         try:
             read = _DECODER.decode_lines(chunk)
@@ -159,7 +160,7 @@ class _Reader:
         return found
 
     def _understood(self, line: _Line) -> Operation | None:
-        """Return the operation of a line in which nothing can be wrong; else None."""
+        """Return the operation of a line that is certainly valid, or None otherwise."""
         ok, end, unset = line.ok, line.return_ns, msgspec.UNSET
         if end is None:
             ok = None
@@ -198,7 +199,7 @@ class _Reader:
     # -- Line by line ----------------------------------------------------------------------
 
     def _slow(self, line: bytes) -> Operation:
-        """Return the operation of a line, or say what is wrong with it."""
+        """Return the operation of a line, or raise `BadHistory` to say what is wrong with it."""
         fields = self._object(line)
         for field in ("client", "op", "call", "return", *(["key"] if self._needs_key else [])):
             if field not in fields:
@@ -235,7 +236,8 @@ class _Reader:
             text = line.decode().rstrip()
         except UnicodeDecodeError as error:
             raise self._bad(
-                f"byte {error.start + 1} is no UTF-8 ({error.reason}): write the file as UTF-8"
+                f"byte {error.start + 1} is not valid UTF-8 ({error.reason}): write the file "
+                "as UTF-8"
             ) from None
         if text.startswith("\ufeff"):
             raise self._bad("it begins with a byte order mark: write the file without one")
@@ -247,14 +249,15 @@ class _Reader:
             raise self._bad(f"it is nested too deep: at most {DEPTH} levels are read") from None
         except json.JSONDecodeError as error:
             raise self._bad(
-                f"column {error.colno} is no JSON ({error.msg}): write one whole object a line"
+                f"invalid JSON at column {error.colno} ({error.msg}): write one complete "
+                "object per line"
             ) from None
         except ValueError as error:
             raise self._bad(f"{error}") from None
         if not isinstance(fields, _Fields):
-            raise self._bad(f"it is {_shown(fields)}: write one JSON object a line")
+            raise self._bad(f"it is {_shown(fields)}: write one JSON object per line")
         if fields.twice is not None:
-            raise self._bad(f"{fields.twice!r} stands twice: keep one of them")
+            raise self._bad(f"{fields.twice!r} appears twice: keep one of them")
         return fields
 
     def _times(self, fields: Mapping[str, Any]) -> tuple[int, int | None, bool | None]:
@@ -278,7 +281,7 @@ class _Reader:
         needs = NEEDS[op]
         for field in needs.fields:
             if field not in fields:
-                raise self._bad(f"there is no {field!r}: a {op} needs one (null is one)")
+                raise self._bad(f"there is no {field!r}: a {op} needs one, which may be null")
         if not ok:
             return
         for field in needs.returned:
@@ -287,7 +290,7 @@ class _Reader:
         output = fields.get("output")
         if not _is_output(output, needs):
             raise self._bad(
-                f"'output' is {_shown(output)}: that of {op} is "
+                f"'output' is {_shown(output)}: the output of {op} must be "
                 + ("true, false or null" if needs.output == "bool" else "a length from 1, or null")
             )
 
@@ -303,10 +306,10 @@ class _Reader:
     def _bad(self, text: str, line: int | None = None) -> BadHistory:
         return BadHistory(f"{self._name}, line {line or self._line}: {text}")
 
-    # -- All together ----------------------------------------------------------------------
+    # -- The history as a whole ------------------------------------------------------------
 
     def keep_last(self) -> None:
-        """Drop what stands again further down, with the same client and id."""
+        """Keep only the last of the operations that have the same client and id."""
         if not self._named:
             return
         last = {(client, id): position for position, client, id in self._named}
@@ -316,9 +319,9 @@ class _Reader:
         self._lines = array("Q", [self._lines[each] for each in kept])
 
     def check_clients(self) -> None:
-        """Refuse a client that has two operations open at once.
+        """Raise `BadHistory` if a client has two operations open at once.
 
-        An unknown outcome ends nothing and holds up nothing: its client may go on.
+        Operations with an unknown outcome are exempt, because a client may continue after one.
         """
         ends: dict[str, int] = {}
         for each in self.operations:
@@ -347,18 +350,18 @@ class _Reader:
 
 
 _RIGHT: Final = {
-    "client": "write a text or a whole number, one for each concurrent caller",
+    "client": "write a string or an integer, a different one for each concurrent caller",
     "op": "write the operation, such as put",
-    "key": "write a text, or a whole number",
+    "key": "write a string or an integer",
     "call": "write when it began, in whole nanoseconds",
     "return": "write when it ended, in whole nanoseconds, or null where the outcome is unknown",
-    "id": "write a whole number",
+    "id": "write an integer",
     "ok": "write true (it returned), false (definitely not done) or null (unknown)",
 }
 
 
 class _Fields(dict[str, Any]):
-    """A JSON object, with a name that stands in it twice."""
+    """A JSON object. `twice` is the first name that appears in it more than once, or None."""
 
     def __init__(self, pairs: list[tuple[str, Any]]) -> None:
         super().__init__(pairs)
@@ -371,18 +374,20 @@ class _Fields(dict[str, Any]):
 
 
 def _no_constant(name: str) -> None:
-    raise ValueError(f"{name} is no JSON: write a number, or null")
+    raise ValueError(f"{name} is not valid JSON: write a number, or null")
 
 
 def _whole(digits: str) -> int:
     try:
         return int(digits)
     except ValueError:
-        raise ValueError(f"a number has {len(digits)} digits: write it as a text") from None
+        raise ValueError(
+            f"a number has {len(digits)} digits, which is too many: write it as a string"
+        ) from None
 
 
 def _may_repeat(chunk: bytes, read: Sequence[_Line]) -> bool:
-    """Say whether some name may stand twice in an object, which the decoder does not mind."""
+    """Return whether an object may have a duplicate name, which the fast decoder would accept."""
     if any(chunk.count(b'"%s"' % name.encode()) != len(read) for name in _TAKEN):
         return True
     unset = msgspec.UNSET
@@ -408,7 +413,7 @@ def _is_nested(value: object) -> bool:
 
 
 def _plain(value: object, depth: int = 0) -> Any:
-    """Return a value of a file as it was recorded, with its bytes; ValueError if there is none."""
+    """Validate a parsed value and decode its `$bytes` objects. Raise `ValueError` if invalid."""
     if isinstance(value, dict):
         _check_depth(depth)
         if value.keys() == {"$bytes"}:
@@ -418,7 +423,7 @@ def _plain(value: object, depth: int = 0) -> Any:
         _check_depth(depth)
         return [_plain(each, depth + 1) for each in value]
     if isinstance(value, float) and value in (float("inf"), float("-inf")):
-        raise ValueError("a number is too large: write it as a text")
+        raise ValueError("a number is too large: write it as a string")
     return _text(value) if isinstance(value, str) else value
 
 
@@ -440,12 +445,12 @@ def _text(value: str) -> str:
     try:
         value.encode()
     except UnicodeEncodeError:
-        raise ValueError("half of a surrogate pair is no text: write both halves") from None
+        raise ValueError("a string contains half of a surrogate pair: write both halves") from None
     return value
 
 
 def _shown(value: object) -> str:
-    """Return a value as JSON, cut off if it is long."""
+    """Return a value as JSON, truncated if it is long."""
     if isinstance(value, bytes):
         value = {"$bytes": value[:_SHOWN].hex()}
     try:

@@ -1,8 +1,8 @@
-"""What clients of the key-value store were told, to be held against what the cluster has.
+"""A record of the outcomes of key-value writes, to be compared with the cluster's contents.
 
-A write ends in one of three ways, and each promises something about the store afterwards:
-acknowledged, it is there; definitely not applied, it is not; unknown, either. Every write has
-a key of its own, so that the order of writes does not matter.
+Each outcome promises something about the store: an acknowledged write is present, a write that was
+definitely not applied is absent, and a write with an unknown outcome may be either. Every write has
+its own key, so the order of the writes does not matter.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ PAGE: Final = 10_000
 
 @define
 class Ledger:
-    """The writes that have ended, by key, and those that have not.
+    """The writes that have been started, by outcome and key.
 
     Attributes:
-        acknowledged: must be there.
-        unknown: may be there; writes that are still open count as these.
-        refused: must not be there.
+        acknowledged: writes that must be in the store.
+        unknown: writes that may be in the store, including those still in flight.
+        refused: writes that must not be in the store.
     """
 
     acknowledged: dict[str, Value] = Factory(dict)
@@ -41,12 +41,12 @@ class Ledger:
     async def write(
         self, client: RaftClient, key: str, value: Value, timeout: float | None = None
     ) -> bool:
-        """Write `value` under `key`, once, and note how it ended; True if acknowledged.
+        """Write `value` under `key`, record the outcome, and return whether it was acknowledged.
 
-        The same may be written again after it was not acknowledged.
+        A write that was not acknowledged may be repeated with the same key and value.
 
         Raises:
-            Refused: and its leaves, which no outage explains.
+            Refused: or one of its subclasses, which an outage cannot explain.
         """
         self.refused.pop(key, None)
         self.unknown[key] = value
@@ -68,21 +68,21 @@ class Ledger:
         return True
 
     def differences(self, found: Mapping[str, Value]) -> Iterator[str]:
-        """Yield a sentence for each key of `found`, or missing from it, that breaks a promise."""
+        """Yield a message for each key of the store `found` that contradicts a recorded outcome."""
         for key, value in self.acknowledged.items():
             if key not in found:
                 yield f"the acknowledged {key!r} is lost"
             elif found[key] != value:
-                yield f"{key!r} is {found[key]!r}, acknowledged was {value!r}"
+                yield f"{key!r} is {found[key]!r}, but {value!r} was acknowledged"
         for key, value in found.items():
             if key in self.refused:
-                yield f"{key!r} is there and was definitely not applied"
+                yield f"{key!r} is present, although its write was definitely not applied"
             elif key not in self.acknowledged and self.unknown.get(key) != value:
-                yield f"{key!r} is {value!r} and nobody wrote that"
+                yield f"{key!r} is {value!r}, which no client wrote"
 
 
 async def read_everything(client: RaftClient, timeout: float | None = None) -> dict[str, Value]:
-    """Return all pairs whose key is text, in pages of one moment each."""
+    """Return all pairs with string keys. Each page is consistent, but the whole may not be."""
     found: dict[str, Value] = {}
     last: str | None = None
     while True:

@@ -1,19 +1,18 @@
-"""Could a single copy of the state have given these answers?
+"""The linearizability checker for histories of operations.
 
-A history is linearizable if all its operations can be put in one order in which each
-takes effect at one moment between its call and its return, and a lone copy of the state
-would give just those results. The search for that order is Wing and Gong's with Lowe's
-memory of what was tried, and operations are put in order only when a return forces it:
-see `raft.testing.checker.ordering`. It is exponential at worst, and fast on histories that
-a correct system produces.
+A history is linearizable if its operations can be put in one order in which each takes effect at a
+moment between its call and its return, and in which a single copy of the state would give the
+recorded results. The search for that order is Wing and Gong's algorithm with Lowe's memoization,
+and it orders operations only when a return forces it (see `raft.testing.checker.ordering`). It is
+exponential in the worst case, but fast on the histories of a correct system.
 
-- Keys are independent, so each is searched for itself.
+- Keys are independent, so each is searched separately.
 - An operation with an unknown outcome never ends: it may take effect at any time after
   its call, or never.
-- One that was definitely refused takes no part: should it have taken effect, some result
-  that shows it finds no explanation.
-- Searches take turns with a growing budget: a history that is easily refuted on one key
-  is refuted at once, however hard another key is. The first refutation ends all.
+- An operation that was definitely refused is left out. If it did take effect, any result that
+  reveals this cannot be explained.
+- The searches for different keys take turns with a growing budget, so a key that is easy to refute
+  is refuted quickly, however hard another key is. The first refutation ends the check.
 - When the budget is spent, the verdict is UNKNOWN, never OK.
 """
 
@@ -27,7 +26,7 @@ from typing import Final
 
 from attrs import define, evolve, frozen
 
-from raft.testing.checker.counterexample import piece_text, shrunk
+from raft.testing.checker.counterexample import chunk_text, shrunk
 from raft.testing.checker.models import Judged, Model, Step
 from raft.testing.checker.moves import State
 from raft.testing.checker.objects import KEY_VALUE, LOCK, MODELS, QUEUE, REGISTER
@@ -55,13 +54,13 @@ BUDGET_STEPS: Final = 5_000_000
 
 _FIRST_TURN_STEPS = 1_000
 _SLICE_STEPS = 5_000
-"""After how many steps the clock is looked at."""
+"""The number of steps between two checks of the deadline."""
 
 _SHOWN = 40
 
 
 class Verdict(Enum):
-    """What the checker knows."""
+    """The result of a check: linearizable, not linearizable, or undecided within the budget."""
 
     OK = "linearizable"
     ILLEGAL = "not linearizable"
@@ -70,17 +69,18 @@ class Verdict(Enum):
 
 @frozen
 class Report:
-    """The verdict over a history.
+    """The verdict on a history, with its evidence.
 
     Attributes:
         verdict: OK, ILLEGAL or UNKNOWN.
         steps: how many steps the search took.
         key: the key that is not linearizable, or the first that was not decided; None if OK.
-        piece: for ILLEGAL, few operations on that key that are already impossible together.
-        text: for people: the piece, one operation a line.
+        piece: for ILLEGAL, a counterexample: a few operations on that key that contradict each
+            other.
+        text: a readable explanation, which lists the counterexample with one operation per line.
         undecided: for UNKNOWN, all keys that were not decided.
-        operation_count: how many operations were judged, those that took no part included.
-        key_count: on how many keys.
+        operation_count: the number of operations in the history, including those left out.
+        key_count: the number of distinct keys.
     """
 
     verdict: Verdict
@@ -100,50 +100,50 @@ def check(
     budget_seconds: float = math.inf,
     clock: Callable[[], float] = time.monotonic,
 ) -> Report:
-    """Judge a history.
+    """Check whether a history is linearizable.
 
     Args:
-        history: in any order.
-        model: what each key is.
+        history: the operations, in any order.
+        model: the specification that each key must follow.
         budget_steps: how many steps all searches may take together.
-        budget_seconds: how long they may take.
-        clock: tells seconds.
+        budget_seconds: how long all searches may take together.
+        clock: returns the current time in seconds.
 
     Raises:
-        ValueError: an operation is none of the model's, or returns before it is called.
+        ValueError: the model does not know an operation, or one returns before it is called.
     """
     keys: dict[Hashable, list[Operation]] = {}
     for operation in history:
         _checked(operation, model)
         keys.setdefault(operation.key, []).append(operation)
-    purse = _Purse(budget_steps, clock() + budget_seconds, clock)
+    budget = _Budget(budget_steps, clock() + budget_seconds, clock)
     count = sum(map(len, keys.values()))
     report = Report(Verdict.OK, 0, operation_count=count, key_count=len(keys))
     searches: dict[Hashable, Search | None] = dict.fromkeys(keys)
     turn = _FIRST_TURN_STEPS
-    while searches and not purse.is_spent():
+    while searches and not budget.is_spent():
         for key, left in list(searches.items()):
-            # What contradicts itself, or cannot, needs no search.
-            piece = model.contradiction(keys[key]) if left is None else None
-            search = left or _search(keys[key] if piece is None else [], model)
-            outcome = purse.spend(search, turn)
+            # No search is needed if the model finds a contradiction, or rules one out.
+            chunk = model.contradiction(keys[key]) if left is None else None
+            search = left or _search(keys[key] if chunk is None else [], model)
+            outcome = budget.spend(search, turn)
             if outcome is Outcome.NONE:
-                piece = tuple(shrunk(keys[key], model, search.blocked_ns))
-            if piece:
-                text = piece_text(key, piece, model)
-                found = evolve(report, verdict=Verdict.ILLEGAL, steps=purse.steps)
-                return evolve(found, key=key, piece=piece, text=text)
+                chunk = tuple(shrunk(keys[key], model, search.blocked_ns))
+            if chunk:
+                text = chunk_text(key, chunk, model)
+                found = evolve(report, verdict=Verdict.ILLEGAL, steps=budget.steps)
+                return evolve(found, key=key, piece=chunk, text=text)
             searches[key] = search
             if outcome is Outcome.FOUND:
                 del searches[key]
-            if purse.is_spent():
+            if budget.is_spent():
                 break
         turn *= 2
-    return _undecided(evolve(report, steps=purse.steps), tuple(searches))
+    return _undecided(evolve(report, steps=budget.steps), tuple(searches))
 
 
 def _undecided(report: Report, keys: tuple[Hashable, ...]) -> Report:
-    """Return what is known once all searches have ended, or the budget has."""
+    """Return the report with the verdict UNKNOWN if any `keys` remain undecided."""
     if not keys:
         return report
     names = ", ".join(sorted(map(str, keys))[:_SHOWN])
@@ -152,7 +152,7 @@ def _undecided(report: Report, keys: tuple[Hashable, ...]) -> Report:
 
 
 @define
-class _Purse:
+class _Budget:
     """The budget of all searches together, in steps and in time."""
 
     left: int
@@ -161,11 +161,11 @@ class _Purse:
     steps: int = 0
 
     def is_spent(self) -> bool:
-        """Say whether nothing is left, of steps or of time."""
+        """Return whether the steps or the time have run out."""
         return self.left <= 0 or self.clock() >= self.deadline
 
     def spend(self, search: Search, turn: int) -> Outcome:
-        """Let a search take a turn, or what is left of the budget."""
+        """Run a search for `turn` steps, or until it ends or the budget is spent."""
         while True:
             allowed = min(turn, self.left, _SLICE_STEPS)
             outcome = search.run(allowed)
@@ -183,6 +183,6 @@ def _search(operations: list[Operation], model: Model) -> Search:
 
 def _checked(operation: Operation, model: Model) -> None:
     if operation.op not in model.steps:
-        raise ValueError(f"a {model.name} knows no {operation.op!r}: {operation}")
+        raise ValueError(f"the {model.name} model has no operation {operation.op!r}: {operation}")
     if operation.ok and (operation.return_ns is None or operation.return_ns < operation.call_ns):
-        raise ValueError(f"it returned before it was called: {operation}")
+        raise ValueError(f"an operation returned before it was called: {operation}")

@@ -1,4 +1,4 @@
-"""What a machine did wrong, in words for its author."""
+"""`MachineFault`, and the helpers that explain a state machine's fault to its author."""
 
 from __future__ import annotations
 
@@ -13,29 +13,30 @@ from raft.errors import RaftError, from_wire
 from raft.replica.outcomes import Result
 
 SHOWN_CHARACTERS: Final = 300
-"""How much of a value a report shows."""
+"""The maximum number of characters of a value that a report shows."""
 
 NOT_DETERMINISTIC: Final = (
-    "What differs was not decided by the log: look for a clock, chance, the order of a set, hash() "
-    "or id(), the environment, or something that snapshot() leaves out. `context` has time, date, "
-    "random and uuid that are the same everywhere; sorted() makes an order of a set."
+    "The difference does not come from the log: look for a clock, random numbers, the order "
+    "of a set, hash() or id(), the environment, or something that snapshot() leaves out. "
+    "`context` has time, date, random and uuid that are the same on every node, and sorted() "
+    "gives a set a fixed order."
 )
 HALF_CHANGED: Final = (
     "A command that raises must leave the state as it was: check everything first, then change."
 )
-QUERY_CHANGES: Final = "A query must change nothing: it runs on one server only."
+QUERY_CHANGES: Final = "A query must change nothing: it runs on one node only."
 DIFFERENT_BYTES: Final = (
-    "Where the bytes of snapshots may differ though their content is the same, give state=, a "
-    "function from a machine to a value to compare."
+    "If snapshots of equal states can have different bytes, give state=, a function that "
+    "takes the state machine and returns a value to compare."
 )
 
 
 class MachineFault(AssertionError):
-    """The machine breaks a promise of `IStateMachine`; the text tells which, and where.
+    """A state machine broke the contract of `IStateMachine`. The message says how and where.
 
     Attributes:
         kind: "result", "state", "exception", "query", "snapshot" or "stopped".
-        index: of the entry (or the command, from 1 on) at which it showed, or 0.
+        index: the log index, or the command's number from 1, at which the fault appeared; or 0.
         command: that command, or None.
     """
 
@@ -47,22 +48,22 @@ class MachineFault(AssertionError):
         return type(self), (self.kind, str(self)), vars(self)
 
     def replayed_by(self, line: str) -> MachineFault:
-        """Return the same with a line that tells how to see it again."""
+        """Return a copy whose message ends with `line`, which says how to reproduce the fault."""
         return MachineFault(self.kind, f"{self}\n\n{line}", self.index, self.command)
 
 
 @frozen
 class Words:
-    """Words values and outcomes as the application would write them."""
+    """Decodes and formats commands and outcomes for fault reports."""
 
     codec: Codec = PLAIN
 
     def command(self, payload: bytes) -> object:
-        """Return the command in `payload`, as well as it can be read."""
+        """Return the decoded command, or the raw `payload` if it cannot be decoded."""
         return _read(self.codec.decode_trusted, payload)
 
     def outcome(self, outcome: Result) -> str:
-        """Return a result, or an error with its facts."""
+        """Format a command's result, or its error with the error's message."""
         code, encoded = outcome
         if not code:
             return shown(_read(self.codec.decode_result, encoded))
@@ -79,19 +80,19 @@ def _read(decode: Callable[[bytes], Any], encoded: bytes) -> object:
 
 
 def shown(value: object) -> str:
-    """Return the value as Python writes it, cut if it is long."""
+    """Return the `repr` of a value, truncated if it is long."""
     text = repr(value)
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."
 
 
 def table(rows: Sequence[tuple[str, str]]) -> str:
-    """Return lines of names and what belongs to them."""
+    """Format (label, text) pairs as an indented table with two columns."""
     width = max(len(name) for name, _ in rows)
     return "\n".join(f"    {name.ljust(width)}  {text}" for name, text in rows)
 
 
 def first_difference(one: object, other: object) -> tuple[str, str]:
-    """Return what the two show where they first differ; states may be long."""
+    """Format two states for a report. Byte strings are shown around their first difference."""
     if not isinstance(one, bytes) or not isinstance(other, bytes):
         return shown(one), shown(other)
     pairs = zip(one, other, strict=False)
@@ -101,7 +102,7 @@ def first_difference(one: object, other: object) -> tuple[str, str]:
 
 
 def text_keys(machine: object, restored: object) -> str:
-    """Return a hint if keys of a machine's dicts came back as text from its snapshot, else ""."""
+    """Return a hint if a restore turned the keys of a dict into strings, or "" otherwise."""
     for name, kept in getattr(machine, "__dict__", {}).items():
         found = getattr(restored, name, None)
         if not isinstance(kept, dict) or not isinstance(found, dict):
@@ -110,7 +111,8 @@ def text_keys(machine: object, restored: object) -> str:
             if not isinstance(key, str) and key not in found and str(key) in found:
                 return (
                     f"{name} had the key {key!r}, and has {str(key)!r} since the state was "
-                    "restored: JSON makes text of keys. Write the dict as a list of pairs."
+                    "restored: JSON turns keys into strings. Write the dict as a list of "
+                    "pairs."
                 )
     return ""
 

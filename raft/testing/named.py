@@ -1,6 +1,6 @@
-"""Names of what another process is to import: a module, and what is at its top.
+"""References by which a fresh process imports a factory, codec or function.
 
-Nothing is unpickled there. Therefore a factory must stand at the top of a module.
+Nothing is pickled, so the object must be defined at the top level of a module.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raft.errors import BadConfiguration
 
 
 class Name(msgspec.Struct, frozen=True, array_like=True):
-    """Where something is found: in which module, from which file, under what name."""
+    """The location of an object: its module, the module's file, and its qualified name."""
 
     module: str
     path: str
@@ -26,10 +26,10 @@ class Name(msgspec.Struct, frozen=True, array_like=True):
 
 
 def name_of(wanted: object, what: str, home: str) -> Name:
-    """Return the name of `wanted`, its own or that in the module `home`.
+    """Return an importable name for `wanted`: its own, or one bound in the module `home`.
 
     Raises:
-        BadConfiguration: it has none that leads back to it; says what would do.
+        BadConfiguration: no name refers to it. The message gives the remedy.
     """
     module = str(getattr(wanted, "__module__", "") or home)
     qualname = str(getattr(wanted, "__qualname__", ""))
@@ -54,31 +54,32 @@ def _look_up(module: object, qualname: str) -> object:
     return found
 
 
-class _Enough(BaseException):
-    """A script that is imported has all that is wanted of it."""
+class _ImportComplete(BaseException):
+    """Aborts the import of a script once it has defined all the required names."""
 
 
 _wanted: Final[list[tuple[ModuleType | None, list[str]]]] = []
-"""What is being imported by `load`: a script and what is wanted of it; for a module None."""
+"""The imports in progress in `load`: (script, required names), or (None, []) for a module."""
 
 
 def is_importing() -> bool:
-    """Tell whether this process only imports what another one runs.
+    """Return whether this process is importing a module or script on behalf of its parent.
 
-    What starts such processes asks it first: a script may call it without looking at `__name__`.
-    The script is then run no further than its own process had come.
+    A function that starts such processes calls this first, so a script may call that function
+    without a `__name__` guard. Once the script has defined the required names, its import is
+    aborted here.
     """
     for script, names in _wanted:
         if script is not None and all(_look_up(script, name) is not None for name in names):
-            raise _Enough
+            raise _ImportComplete
     return bool(_wanted)
 
 
 def load(names: Sequence[Name | None]) -> list[Any]:
-    """Import what `names` tell, None for None; by its file if a module is not on the path.
+    """Import the named objects, passing None through. A module off the path is loaded by file.
 
     Raises:
-        ImportError: something is not there.
+        ImportError: a module or an object was not found.
     """
     of_script = [name.qualname for name in names if name and name.module == "__main__"]
     modules: dict[str, Any] = {}
@@ -98,7 +99,7 @@ def load(names: Sequence[Name | None]) -> list[Any]:
 
 def _import(name: Name, of_script: list[str]) -> Any:
     if name.module == "__main__":
-        # What a script does under its own name is not done again.
+        # Use another module name, so that the script's `__main__` block does not run again.
         return _load_file("__raft_main__", name.path, of_script)
     _wanted.append((None, []))
     try:
@@ -118,7 +119,7 @@ def _load_file(module: str, path: str, wanted: list[str]) -> Any:
     _wanted.append((found if wanted else None, wanted))
     try:
         spec.loader.exec_module(found)
-    except _Enough:
+    except _ImportComplete:
         pass
     finally:
         _wanted.pop()

@@ -1,4 +1,4 @@
-"""Ports that are free on this machine's loopback, and stay so while a node is down."""
+"""Selection of loopback ports that are free, and that stay free while a node is down."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from raft.errors import BadConfiguration
 HOST: Final = "127.0.0.1"
 FIRST_PORT: Final = 10_000
 EPHEMERAL_FROM: Final = 32_768
-"""Where Linux begins to draw the ports of outgoing connections.
+"""The start of the range from which Linux assigns ports to outgoing connections.
 
-A node's port must lie below: while the node is down, another's connection could be given it, and
-on loopback even connect to itself.
+A node's ports must be below it. Otherwise an outgoing connection could be assigned one of them
+while the node is down, and on loopback could even connect to itself.
 """
 
 
 def free_base_port(nodes: int, above: Sequence[int], rng: random.Random | None = None) -> int:
     """Return a base port such that for each node 1, 2, ... all its ports are free on loopback.
 
-    Node n listens on the ports n + each of `above` higher than the base.
+    Node n listens on the port base + offset + n for each offset in `above`.
 
     Raises:
         BadConfiguration: none was found.
@@ -33,12 +33,13 @@ def free_base_port(nodes: int, above: Sequence[int], rng: random.Random | None =
         if taken_port(base, nodes, above) is None:
             return base
     raise BadConfiguration(
-        f"no free ports were found from {FIRST_PORT} to {EPHEMERAL_FROM}; end what listens there"
+        f"no free ports were found from {FIRST_PORT} to {EPHEMERAL_FROM}; stop some of the "
+        "programs that listen there"
     )
 
 
 def taken_port(base: int, nodes: int, above: Sequence[int]) -> int | None:
-    """Return a port that a node above `base` would need and that is not free, or None."""
+    """Return a port that the nodes would need with this `base` and that is in use, or None."""
     needed = (base + more + n for more in above for n in range(1, nodes + 1))
     return next((port for port in needed if not _is_free(port)), None)
 

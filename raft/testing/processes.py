@@ -1,4 +1,4 @@
-"""A cluster of real `twistd raft` processes on this machine's loopback.
+"""A cluster of real `twistd raft` processes on the loopback interface.
 
     cluster = ProcessCluster(directory)
     try:
@@ -10,13 +10,13 @@
     finally:
         await cluster.stop()
 
-What the demo, the benchmark and the integration tests stand upon. The nodes are what an operator
-would start: files as `raft init` writes them, and `twistd` on each. Only processes that were
-started here are ever signalled, by their process id.
+The demo, the benchmark and the integration tests are built on this module. The nodes run as an
+operator would run them: with the files that `raft init` writes, and one `twistd` for each. Only
+processes that were started here are ever signalled, by their process id.
 
-Nodes do not outlive their parent: `stop` ends them in good order, `destroy` at once, and
-leaving the interpreter calls `destroy`. On Linux the kernel also kills them when their parent is
-killed; elsewhere a parent that is killed with SIGKILL leaves them running.
+Nodes do not outlive their parent. `stop` shuts them down gracefully, `destroy` kills them, and
+`destroy` is called when the interpreter exits. On Linux the kernel also kills them if their parent
+is killed. On other systems, killing the parent with SIGKILL leaves them running.
 """
 
 from __future__ import annotations
@@ -58,14 +58,14 @@ Found = TypeVar("Found")
 Status = dict[str, object]
 
 PORTS_ABOVE: Final = (0, CLIENTS_ABOVE_PEERS, HTTP_ABOVE_PEERS)
-"""A node's ports, as `raft init` spreads them above the base port."""
+"""The offsets of a node's peer, client and HTTP ports, as `raft init` assigns them."""
 
 POLL_SECONDS: Final = 0.02
 ASK_SECONDS: Final = 0.5
-"""How long a node may take to tell its status before it counts as silent."""
+"""How long to wait for a node's status before treating the node as unresponsive."""
 
 STOP_SECONDS: Final = 5.0
-"""How long nodes may take to end in good order before they are killed."""
+"""How long nodes may take to shut down gracefully before they are killed."""
 
 _PR_SET_PDEATHSIG = 1
 _C_LIBRARY = ctypes.CDLL(None) if sys.platform == "linux" else None
@@ -78,10 +78,10 @@ class NodeProcess:
     Attributes:
         place: its id, host and ports.
         config_path: its node.toml.
-        log_path: where its process writes; each start appends.
+        log_path: the file for its process's output, to which each start appends.
         data_directory: its log, snapshots and identity.
-        process: the last one that was started, running or not; None before the first.
-        arguments: what twistd is told; to run the node of `config_path` by default.
+        process: the most recently started process, running or not, or None before the first start.
+        arguments: the arguments for twistd. By default they run the node of `config_path`.
         program: the command that runs twistd.
     """
 
@@ -97,7 +97,7 @@ class NodeProcess:
 
     @property
     def id(self) -> str:
-        """The server's id."""
+        """The node's id."""
         return self.place.id
 
     @property
@@ -112,16 +112,16 @@ class NodeProcess:
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, minus the signal's number if one ended it, or None."""
+        """The exit code, minus the signal number if it was killed, or None if it has not ended."""
         return None if self.process is None else self.process.poll()
 
     @property
     def log(self) -> str:
-        """All that its processes have written so far."""
+        """All output of the node's processes so far."""
         return self.log_path.read_text("utf-8", "replace") if self.log_path.exists() else ""
 
     def start(self, limits: Callable[[], object] | None = None) -> None:
-        """Start its process and return at once; nothing if one runs.
+        """Start the node's process without waiting for it. Do nothing if it is already running.
 
         `limits` runs in the new process before the node does, for a test's `setrlimit`.
         """
@@ -130,7 +130,7 @@ class NodeProcess:
             self.process = start_process(command, self.log_path, limits)
 
     def signal(self, number: int) -> None:
-        """Send a signal to its process; nothing if it has ended."""
+        """Send a signal to the node's process, unless it has ended."""
         if self.process is not None:
             # Popen knows whether the process was waited for: a reused id is never signalled.
             self.process.send_signal(number)
@@ -143,7 +143,7 @@ class NodeProcess:
 
 
 class ProcessCluster:
-    """Nodes of one cluster, each a process of its own, on free ports of the loopback.
+    """A cluster whose nodes each run in their own process, on free loopback ports.
 
     Attributes:
         directory: holds the nodes' files, logs and data directories.
@@ -163,19 +163,19 @@ class ProcessCluster:
         dialled: Callable[[NodePlace], NodePlace] = lambda place: place,
         tls: bool = False,
     ) -> None:
-        """Write the nodes' files into `directory`, which is made if need be; start nothing.
+        """Write the nodes' files into `directory`, creating it if needed. Start no process.
 
         Args:
-            directory: where everything goes; files of nodes must not be there yet.
+            directory: the directory for all files. It must not already contain node files.
             size: how many nodes.
-            machine: what is replicated, as `node.machine` has it.
+            machine: the state machine, as in the setting `node.machine`.
             cluster: the cluster's name.
-            settings: what differs from the defaults, the same on every node, by key:
+            settings: the settings that differ from the defaults on every node, such as
                 `{"snapshot_entries": 1000, "election_timeout": 1.0}`.
-            base_port: node n listens for peers on the port n above it; chosen where None.
+            base_port: node n listens for peers on this port plus n. If None, free ports are chosen.
             reactor: the global one if it is None.
-            dialled: returns a place with the addresses at which a node is dialled, where these
-                are not those at which it listens.
+            dialled: maps a node's `NodePlace` to one with the addresses that others connect to, if
+                these differ from the addresses that it listens on.
             tls: use mutual TLS, as `raft init --tls` does; clients are admins by default.
 
         Raises:
@@ -212,24 +212,24 @@ class ProcessCluster:
             data_directory=self.directory / f"{place.id}-data",
         )
 
-    # -- Life --------------------------------------------------------------------------------
+    # -- Starting and stopping ---------------------------------------------------------------
 
     async def start(self, timeout_seconds: float = 30.0) -> str:
-        """Start every node that does not run; return the leader's id once there is one.
+        """Start every node that is not running, wait for a leader, and return its id.
 
         Raises:
-            Timeout: no leader was elected; the text has the ends of the nodes' logs.
+            Timeout: no leader was elected. The message includes the last lines of the nodes' logs.
         """
         self.start_processes()
         return await self.wait_for_leader(timeout_seconds)
 
     def start_processes(self) -> None:
-        """Start every node that does not run, and wait for nothing."""
+        """Start every node that is not running, without waiting."""
         for node in self.nodes.values():
             node.start()
 
     async def stop(self, timeout_seconds: float = STOP_SECONDS) -> dict[str, int | None]:
-        """End every node by SIGTERM, and by SIGKILL what has not ended in time.
+        """Send SIGTERM to every node, and SIGKILL to those that have not exited in time.
 
         Returns:
             The exit codes by id; None for a node that was never started.
@@ -247,12 +247,12 @@ class ProcessCluster:
         return {id: node.exit_code for id, node in self.nodes.items()}
 
     def terminate(self) -> None:
-        """Tell every node to end; one that is stopped (SIGSTOP) hears it when it is killed."""
+        """Send SIGTERM to every node. A paused node does not act on it while it stays paused."""
         for node in self.nodes.values():
             node.signal(signal.SIGTERM)
 
     def destroy(self) -> None:
-        """Kill every node at once and wait until they are gone. Again: nothing."""
+        """Kill every node and wait until all have exited. This is idempotent."""
         for node in self.nodes.values():
             node.signal(signal.SIGKILL)
         for node in self.nodes.values():
@@ -276,18 +276,18 @@ class ProcessCluster:
             node.destroy()
 
     def pause(self, id: str) -> None:
-        """Stop the process where it stands (SIGSTOP); its connections stay open."""
+        """Suspend a node's process with SIGSTOP. Its connections stay open."""
         self.node(id).signal(signal.SIGSTOP)
 
     def resume(self, id: str) -> None:
-        """Let a paused process go on (SIGCONT)."""
+        """Resume a paused process with SIGCONT."""
         self.node(id).signal(signal.SIGCONT)
 
     async def restart(self, id: str, timeout_seconds: float = 30.0) -> Status:
         """Kill the node if it runs, start it, and return its status once it answers.
 
         Raises:
-            Timeout: it does not answer, or ended; the text has the end of its log.
+            Timeout: the node did not answer, or exited. The message includes the end of its log.
         """
         node = self.node(id)
         node.destroy()
@@ -305,7 +305,7 @@ class ProcessCluster:
         """The ids of the nodes whose process has not ended."""
         return [id for id, node in self.nodes.items() if node.running]
 
-    # -- Questions ---------------------------------------------------------------------------
+    # -- Clients and status ------------------------------------------------------------------
 
     @property
     def addresses(self) -> list[str]:
@@ -313,15 +313,15 @@ class ProcessCluster:
         return [node.address for node in self.nodes.values()]
 
     def client(self, **options: Any) -> RaftClient:
-        """Return a client that knows all nodes; closing it is yours. Options as `RaftClient`."""
+        """Return a `RaftClient` for all nodes with these `options`. The caller must close it."""
         return RaftClient(self.addresses, reactor=self._reactor, **self._client_options | options)
 
     def credentials(self, name: str) -> Credentials:
-        """Return the files of `admin`, `writer`, `reader` or a node, in a cluster with TLS."""
+        """Return the TLS credentials of `admin`, `writer`, `reader` or a node."""
         return Credentials(self.directory / "tls" / f"{name}.pem")
 
     async def status(self, id: str, timeout_seconds: float = ASK_SECONDS) -> Status | None:
-        """Return what node `id` says of itself, or None if it does not answer in time."""
+        """Return the status of node `id`, or None if it does not answer in time."""
         if not self.node(id).running:
             return None
         if self._asking is None:
@@ -334,17 +334,17 @@ class ProcessCluster:
             return None
 
     async def statuses(self, ids: Iterable[str] | None = None) -> dict[str, Status | None]:
-        """Return what nodes say of themselves, asked at once; of all that run by default."""
+        """Return the statuses of the nodes `ids`, or of all running nodes, fetched concurrently."""
         asked = list(self.running if ids is None else ids)
         asking = [Deferred.fromCoroutine(self.status(id)) for id in asked]
-        # The caller may be cancelled, and each of these fails then.
+        # If the caller is cancelled, each of these fails, and its error must be consumed.
         found = await gatherResults(asking, consumeErrors=True)
         return dict(zip(asked, found, strict=True))
 
     async def wait_for_leader(
         self, timeout_seconds: float = 30.0, other_than: str | None = None
     ) -> str:
-        """Return the id of the leader once one leads, and a majority knows it.
+        """Wait until a majority follows one leader, not `other_than`, and return its id.
 
         Raises:
             Timeout: none was elected in time, or too few nodes run to elect one.
@@ -373,11 +373,11 @@ class ProcessCluster:
     ) -> dict[str, Status]:
         """Return the statuses of all nodes once all have applied the same entries.
 
-        Equal are: the last applied index, which is at least `index` and each node's whole
-        log, and the digest of all that was applied.
+        Every node must have applied its whole log, and all must have the same digest and the same
+        last applied index, which must be at least `index`.
 
         Raises:
-            Timeout: they did not become equal; the text has how far each is.
+            Timeout: the nodes did not converge. The message gives each node's progress.
         """
         told = ""
 
@@ -405,11 +405,11 @@ class ProcessCluster:
         otherwise: str,
         nodes: Iterable[NodeProcess] | None = None,
     ) -> Found:
-        """Return what `ask` returns as soon as that is something.
+        """Poll `ask` until it returns a true value, and return that value.
 
         Raises:
-            Timeout: it never was; the text is `otherwise` and the ends of the logs of `nodes`,
-                which are all by default.
+            Timeout: the timeout expired. The message consists of `otherwise` and the last log lines
+                of `nodes`, by default of all nodes.
         """
         deadline = time.monotonic() + timeout_seconds
         while True:
@@ -426,10 +426,10 @@ class ProcessCluster:
 
 
 def with_settings(text: str, settings: Mapping[str, object]) -> str:
-    """Return a file of `raft init` in which the defaults named in `settings` are replaced.
+    """Return the text of a `raft init` configuration file with `settings` filled in.
 
     Raises:
-        BadConfiguration: the file has no such line.
+        BadConfiguration: the file does not have exactly one line for a setting.
     """
     for key, value in settings.items():
         shown = str(value).lower() if isinstance(value, bool) else str(value)
@@ -437,17 +437,19 @@ def with_settings(text: str, settings: Mapping[str, object]) -> str:
         pattern = re.compile(rf"^(# )?{re.escape(key)} = .*$", re.MULTILINE)
         text, count = pattern.subn(lambda _, line=line: line, text)  # type: ignore[misc]
         if not count and key in TimingsTable.__annotations__:
-            # A new file has no line for a timing whose default follows from another one.
+            # A new file has no line for a timing whose default is derived from another timing.
             text, count = re.subn(r"(?m)^\[timings\]$", f"[timings]\n{line}", text)
         if count != 1:
-            raise BadConfiguration(f"settings: {key!r} stands {count} times in a node's file")
+            raise BadConfiguration(
+                f"settings: {key!r} must appear once in a node's file, but appears {count} times"
+            )
     return text
 
 
 def start_process(
     command: list[str], log_path: Path, limits: Callable[[], object] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Start `command` beside its log, to which it appends; it does not outlive this process."""
+    """Start `command` in its log's directory, appending to the log. It dies with this process."""
     parent = os.getpid()
 
     def prepare() -> None:
@@ -456,7 +458,7 @@ def start_process(
             limits()
 
     with log_path.open("ab") as log, warnings.catch_warnings():
-        # From 3.12 on Python warns of a fork beside threads; `prepare` takes no lock of theirs.
+        # Python 3.12 and later warn about forking with threads, but `prepare` takes no locks.
         warnings.simplefilter("ignore", DeprecationWarning)
         return subprocess.Popen(  # noqa: S603
             command,
@@ -464,7 +466,7 @@ def start_process(
             stdout=log,
             stderr=subprocess.STDOUT,
             cwd=log_path.parent,
-            # A Ctrl-C in the terminal is for the parent of the processes, not for them.
+            # A new session keeps a Ctrl-C in the terminal from reaching the child.
             start_new_session=True,
             preexec_fn=prepare,
         )
@@ -479,11 +481,11 @@ def twistd() -> list[str]:
 
 
 def _die_with(parent: int) -> None:
-    """Let the kernel kill this process when `parent` ends; runs between fork and exec."""
+    """Ask the kernel to kill this process when `parent` exits. Runs between fork and exec."""
     if _C_LIBRARY is not None:
         _C_LIBRARY.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() != parent:
-            # It ended before the kernel was told.
+            # The parent exited before the prctl call took effect.
             os._exit(1)
 
 

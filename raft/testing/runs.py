@@ -1,4 +1,4 @@
-"""One run of commands through a machine; as a process too: `python -m raft.testing.runs ANSWER`."""
+"""One run of the determinism check, also runnable as `python -m raft.testing.runs ANSWER`."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ from raft.testing.named import Name, load
 from raft.testing.watched import Ledger, States, WallClock, Watched
 
 STEP_US = 1_000_000
-"""How much of the cluster's time passes from one command to the next."""
+"""The cluster time between two commands, in microseconds."""
 
 SEED = NO_OP_PAYLOAD.pack(b"sixteen bytes...", 1_700_000_000 * STEP_US)
 UNREADABLE: Result = (BadCommand.code, b"\x80")
-"""The outcome of a command that the codec does not decode again: the machine never sees it."""
+"""The outcome of a command that the codec cannot decode, which the state machine never sees."""
 
 
 class Run(msgspec.Struct, array_like=True):
-    """What to run."""
+    """The commands of a run, and the points at which its state is captured."""
 
     name: str
     payloads: list[bytes]
     marks: list[int]
-    """Behind which commands the state is looked at; they count from 1."""
+    """The numbers of the commands, counted from 1, after which the state is captured."""
     restored_every: int = 0
     failing: list[int] = []
-    """Commands that fail: the state is looked at before and after each."""
+    """The numbers of the commands that fail. The state is captured before and after each."""
     switches: list[tuple[int, int]] = []
-    """Behind how many commands the log switches to which version of the machine."""
+    """The version switches, as (number of commands before the switch, version)."""
 
 
 class Seen(msgspec.Struct, array_like=True):
-    """What one command came to."""
+    """The outcome of one command, and the states that were captured around it."""
 
     outcome: Result
     state: Any = None
@@ -51,7 +51,7 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 class Ran(msgspec.Struct, array_like=True):
-    """What a run came to; `failure` is why it has ended early, `hint` what may be wrong."""
+    """The result of a run. `failure` says why it ended early, and `hint` suggests a cause."""
 
     seen: list[Seen]
     failure: str = ""
@@ -59,7 +59,7 @@ class Ran(msgspec.Struct, array_like=True):
 
 
 class Asked(msgspec.Struct, array_like=True):
-    """What a fresh process is asked."""
+    """The request that a fresh process reads from its standard input."""
 
     run: Run
     factory: Name
@@ -69,8 +69,8 @@ class Asked(msgspec.Struct, array_like=True):
 
 
 def run(asked: Run, factory: Callable[[], Any], codec: Codec, states: States) -> Ran:
-    """Apply the commands one by one, as a server does."""
-    # Nobody else writes into this ledger: it takes down the answers.
+    """Apply the commands one by one, as a node does."""
+    # This ledger belongs to one run, and only serves to collect its outcomes.
     ledger = Ledger(Words(codec))
     skew = crc32(asked.name.encode()) / 1e5
 
@@ -101,8 +101,8 @@ def run(asked: Run, factory: Callable[[], Any], codec: Codec, states: States) ->
                 ran.hint = ran.hint or text_keys(machine.machine, replica.machine)
             machine = replica.machine
             before = states.of(machine.machine) if at in failing else None
-            told = ledger.told.get(append(Kind.COMMAND, payload, at * STEP_US))
-            seen = Seen(UNREADABLE if told is None else told.outcome, before=before)
+            answer = ledger.answers.get(append(Kind.COMMAND, payload, at * STEP_US))
+            seen = Seen(UNREADABLE if answer is None else answer.outcome, before=before)
             if at in failing:
                 seen.after = states.of(machine.machine)
             if at in marks:
@@ -117,12 +117,12 @@ def run(asked: Run, factory: Callable[[], Any], codec: Codec, states: States) ->
 
 def _shifted(skew: float) -> Callable[[], float]:
     ticks = iter(range(1 << 62))
-    # At each look some seconds have passed, in each run another number of them.
+    # The clock advances on every reading, by a different amount in each run.
     return lambda: 1_700_000_000.0 + skew * (1 + next(ticks) / 1000)
 
 
 def main(answer: str) -> None:
-    """Run what standard input asks for; write what came of it into the file `answer`."""
+    """Perform the run requested on standard input, and write its result to the file `answer`."""
     asked = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=Asked)
     sys.path[:] = asked.path
     factory, codec, state = load([asked.factory, asked.codec, asked.state])

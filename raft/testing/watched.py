@@ -1,8 +1,8 @@
-"""A machine under watch: what it answers is noted, and its wall clock is not its neighbours'.
+"""A wrapper that records a state machine's results and gives it a skewed wall clock.
 
-Nobody but the log may decide what a machine does. So every machine of a simulated cluster is
-shown another time of day while it is in one of its methods, and what it answers to an entry is
-held against what the others answered.
+Only the log may determine what a state machine does. To expose a dependence on the clock, each
+state machine of a simulated cluster sees a different time of day during its methods. Its result for
+each entry is compared with the results of the other nodes.
 """
 
 from __future__ import annotations
@@ -31,10 +31,11 @@ _NANOSECONDS: Final = 1_000_000_000
 
 
 class WallClock:
-    """While entered, the functions of `time` tell what `now` tells, in seconds since 1970.
+    """A context manager that makes the `time` functions return `now()`, in seconds since 1970.
 
-    What a module has imported by name from `time` is found where `machine` was written.
-    `datetime.now()` cannot be led astray; its microseconds differ by themselves.
+    Functions imported by name from `time` are also patched, in the modules that define the class of
+    `machine` and its bases. `datetime.now()` cannot be patched, but its microseconds differ between
+    nodes anyway.
     """
 
     def __init__(self, now: Callable[[], float], machine: object = None) -> None:
@@ -74,8 +75,8 @@ def _homes(machine: object) -> list[dict[str, Any]]:
 
 
 @frozen
-class Told:
-    """What was answered to a command first, and by which node."""
+class Answer:
+    """The outcome of a command, and the node that produced it."""
 
     outcome: Result
     by: str
@@ -84,23 +85,23 @@ class Told:
 
 @define(eq=False)
 class Ledger:
-    """What the machines of one cluster answered to each entry, and what is wrong with it."""
+    """The first outcome of each entry in a simulated cluster, and the faults found so far."""
 
     words: Words
-    told: dict[int, Told] = Factory(dict)
+    answers: dict[int, Answer] = Factory(dict)
     faults: list[MachineFault] = Factory(list)
-    """In the order in which they were found."""
+    """The faults, in the order in which they were found."""
     hint: str = ""
-    """What may be wrong, as far as it can be told without a fault."""
+    """A likely cause that was noticed along the way, to be added to the report of any fault."""
 
-    def witness(self, index: int, told: Told) -> None:
-        """Hold an answer against those that others gave to the same entry."""
-        first = self.told.setdefault(index, told)
-        if first is told or first.outcome == told.outcome:
+    def witness(self, index: int, answer: Answer) -> None:
+        """Record an entry's outcome, and record a fault if another node's outcome differed."""
+        first = self.answers.setdefault(index, answer)
+        if first is answer or first.outcome == answer.outcome:
             return
         command = self.words.command(first.command)
         rows = [("command", shown(command))]
-        rows += [(each.by, self.words.outcome(each.outcome)) for each in (first, told)]
+        rows += [(each.by, self.words.outcome(each.outcome)) for each in (first, answer)]
         text = (
             f"the machine answered differently to the same command (entry {index}):\n\n"
             f"{table(rows)}\n\n{NOT_DETERMINISTIC}"
@@ -109,12 +110,12 @@ class Ledger:
 
 
 class Watched:
-    """Stands before a machine and passes everything on.
+    """Wraps a state machine, forwards all calls to it, and reports its results to a `Ledger`.
 
     Attributes:
-        machine: the application's.
-        adapted: the same as an `IStateMachine`.
-        name: of the server that it runs on.
+        machine: the application's state machine.
+        adapted: that state machine, adapted to `IStateMachine`.
+        name: the name of the node that it runs on.
     """
 
     def __init__(self, machine: Any, name: str, ledger: Ledger, clock: WallClock) -> None:
@@ -122,7 +123,7 @@ class Watched:
         self.codec: Codec = ledger.words.codec
         self.was_restored, self.origin = False, ""
         self.adapted = adapted(machine)
-        # Commands and answers are watched as plain values.
+        # Hide the encoded interface, so that commands and results pass through as plain values.
         directlyProvides(self, providedBy(self.adapted) - IEncodedStateMachine)
 
     def __getattr__(self, name: str) -> Any:
@@ -137,8 +138,8 @@ class Watched:
             setattr(self.adapted, name, value)
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Let the machine apply, and note what it answers."""
-        # The machine may keep the command, and change it.
+        """Apply a command to the state machine, and record the outcome."""
+        # Encode the command first, because the state machine may modify it.
         payload, index = self.codec.encode_result(command), context.index
         if self.was_restored:
             self.was_restored = False
@@ -147,12 +148,12 @@ class Watched:
             with self.clock:
                 result = self.adapted.apply(command, context)
         except CommandError as error:
-            self._note(index, payload, encoded_error(error))
+            self._record(index, payload, encoded_error(error))
             raise
         except LOCAL_ERRORS:
             raise
         except Exception as error:
-            self._note(index, payload, encoded_error(CommandFailed(type(error).__name__)))
+            self._record(index, payload, encoded_error(CommandFailed(type(error).__name__)))
             raise
         try:
             outcome = "", self.codec.encode_result(result)
@@ -160,30 +161,30 @@ class Watched:
             raise
         except BaseException:
             outcome = unencodable(result)
-        self._note(index, payload, outcome)
+        self._record(index, payload, outcome)
         return result  # type: ignore[no-any-return]
 
-    def _note(self, index: int, payload: bytes, outcome: Result) -> None:
-        self.ledger.witness(index, Told(outcome, f"{self.name}{self.origin}", payload))
+    def _record(self, index: int, payload: bytes, outcome: Result) -> None:
+        self.ledger.witness(index, Answer(outcome, f"{self.name}{self.origin}", payload))
 
     def switch(self, version: int) -> None:
-        """Let the machine go over to a version, if it has any."""
+        """Switch the state machine to `version`, with the skewed clock."""
         with self.clock:
             self.adapted.switch(version)
 
     def query(self, query: Value) -> Value:
-        """Let the machine answer."""
+        """Run a query on the state machine, with the skewed clock."""
         with self.clock:
             return self.adapted.query(query)  # type: ignore[no-any-return]
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Let the machine take a state."""
+        """Restore the state machine from a snapshot, with the skewed clock."""
         self.was_restored = True
         with self.clock:
             self.adapted.restore(chunks)
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        """Let a gradual machine take a state."""
+        """Restore the state machine from a snapshot in steps."""
         self.was_restored = True
         return self.adapted.restoring(chunks)  # type: ignore[no-any-return]
 
@@ -205,16 +206,16 @@ _OWN: Final = frozenset(
 
 @frozen
 class States:
-    """How machines are compared.
+    """Captures and compares the states of state machines.
 
-    Without `read` two states are alike where their snapshots consist of the same bytes, in whatever
-    order: a dict or a set may be written in the order in which it was filled.
+    Without `read`, two states are equal if their snapshots contain the same bytes in any order,
+    because a dict or a set may be written in insertion order.
     """
 
     read: Callable[[Any], object] | None = None
 
     def of(self, machine: Any) -> object:
-        """Return the state of a machine, as it is compared; raise `MachineFault` if it has none."""
+        """Return the comparable state of `machine`. Raise `MachineFault` if reading it fails."""
         try:
             return (
                 b"".join(adapted(machine).snapshot()) if self.read is None else self.read(machine)
@@ -225,7 +226,7 @@ class States:
             raise MachineFault("snapshot", text) from error
 
     def differ(self, one: object, other: object) -> bool:
-        """Tell whether two states differ in more than the order of what is written."""
+        """Return whether two states differ, ignoring the order of the bytes of snapshots."""
         if one == other:
             return False
         if self.read is None and isinstance(one, bytes) and isinstance(other, bytes):

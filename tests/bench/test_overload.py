@@ -51,7 +51,7 @@ def test_what_could_not_be_offered_in_time_is_left_out_and_comes_as_no_wave() ->
     measured = Deferred.fromCoroutine(load.measure(1.0))
     clock.pump([TICK_SECONDS] * 501)
     assert measured.called
-    assert load.told()["offered"] == pytest.approx(1000, abs=5)
+    assert load.extra_results()["offered"] == pytest.approx(1000, abs=5)
 
 
 def test_a_refusal_is_counted_apart_with_its_time_and_other_failures_by_class() -> None:
@@ -66,7 +66,7 @@ def test_a_refusal_is_counted_apart_with_its_time_and_other_failures_by_class() 
     # A connection of its own answers a batch of one.
     second.callback([OutcomeUnknown()])
     assert (list(load.latencies), load.failures) == ([], {"OutcomeUnknown": 1})
-    told = load.told()
+    told = load.extra_results()
     assert (told["refused"], told["refused_p99_ms"]) == (1, pytest.approx(500.0))
 
 

@@ -59,10 +59,10 @@ async def all_of(names: tuple[str, ...], directory: Path) -> None:
     try:
         await run.start()
         stage.unit_seconds = UNIT_SECONDS
-        crowd, notes, history = run.crowd("p1")
+        client_group, notes, history = run.client_group("p1")
         reader = run.direct_reader(notes, history)
         assert reader is not None
-        crowd.start(reactor)
+        client_group.start(reactor)
         try:
             for name in names:
                 if name in unavailable():
@@ -76,8 +76,8 @@ async def all_of(names: tuple[str, ...], directory: Path) -> None:
             await run.heal(notes.phase)
         finally:
             reader.stop()
-            await crowd.stop()
-        await run.judge(notes, history)
+            await client_group.stop()
+        await run.check_phase(notes, history)
         assert stage.violations == []
         assert notes.outcomes["ok"] > 0
     finally:

@@ -15,7 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from raft.tools.chaos.mesh import CLIENTS, Mesh
-from raft.tools.chaos.proxy import STRANGER, Mode
+from raft.tools.chaos.proxy import UNIDENTIFIED, Mode
 from raft.transport.boxes import encode_box
 
 pytestmark = pytest.mark.integration
@@ -66,7 +66,7 @@ class Stand:
         self.reactor = reactor
         self.node = Node(reactor)
         self.mesh = Mesh(reactor)
-        self.doors = self.mesh.add("b", self.node.port, self.node.port)
+        self.proxy_addresses = self.mesh.add("b", self.node.port, self.node.port)
         self.dialled: list[End] = []
 
     async def dial(self, address: str, handshake: bytes = b"") -> End:
@@ -81,7 +81,7 @@ class Stand:
     async def handshake_received(self) -> tuple[End, End]:
         """Return both ends of a connection that the server `a` has dialled."""
         count = len(self.node.ends)
-        near = await self.dial(self.doors.peers, HELLO)
+        near = await self.dial(self.proxy_addresses.peers, HELLO)
         await self.until(lambda: len(self.node.ends) > count)
         far = self.node.ends[count]
         await self.until(lambda: far.received == HELLO)
@@ -144,10 +144,10 @@ async def test_an_open_link_passes_everything_both_ways(stand: Stand) -> None:
 async def test_greetings_tell_who_dials(stand: Stand) -> None:
     await stand.handshake_received()
     assert ("a", "b") in stand.mesh.links
-    await stand.dial(stand.doors.peers, b"\xff" * 300)
-    await stand.dial(stand.doors.clients, b"whatever")
+    await stand.dial(stand.proxy_addresses.peers, b"\xff" * 300)
+    await stand.dial(stand.proxy_addresses.clients, b"whatever")
     await stand.until(lambda: len(stand.node.ends) == 3)
-    assert (STRANGER, "b") in stand.mesh.links
+    assert (UNIDENTIFIED, "b") in stand.mesh.links
     assert (CLIENTS, "b") in stand.mesh.links
 
 
@@ -192,7 +192,7 @@ async def test_nobody_hears_of_an_end_through_a_cut(stand: Stand) -> None:
 async def test_a_black_hole_accepts_and_delivers_late(stand: Stand) -> None:
     link = stand.mesh.link("a", "b")
     link.become(Mode.STALL)
-    near = await stand.dial(stand.doors.peers, HELLO)
+    near = await stand.dial(stand.proxy_addresses.peers, HELLO)
     near.transport.write(b"x" * 5_000_000)
     await stand.until(lambda: stand.node.ends)
     await stand.never(lambda: stand.node.ends[0].received)
@@ -230,7 +230,7 @@ async def test_a_link_that_refuses_resets_old_and_new_connections(stand: Stand) 
     near, far = await stand.handshake_received()
     stand.mesh.link("a", "b").become(Mode.REFUSE)
     await stand.until(lambda: near.is_lost and far.is_lost)
-    again = await stand.dial(stand.doors.peers, HELLO)
+    again = await stand.dial(stand.proxy_addresses.peers, HELLO)
     await stand.until(lambda: again.is_lost)
     assert len(stand.node.ends) == 1
 
@@ -268,6 +268,6 @@ async def test_a_duplicate_says_the_same_on_another_connection(stand: Stand) -> 
 @stands
 async def test_where_nobody_listens_connections_end(stand: Stand) -> None:
     await stand.node.close()
-    near = await stand.dial(stand.doors.clients, b"anyone?")
+    near = await stand.dial(stand.proxy_addresses.clients, b"anyone?")
     await stand.until(lambda: near.is_lost)
     await stand.until(lambda: stand.mesh.connection_count() == 0)

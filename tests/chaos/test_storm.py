@@ -16,7 +16,7 @@ from attrs import define
 from twisted.internet.defer import Deferred, succeed
 
 from raft.tools.chaos import wall_clock
-from raft.tools.chaos.clients import ChaosClient, Notes, stale_reads
+from raft.tools.chaos.clients import ChaosClient, ClientRecords, stale_reads
 from raft.tools.chaos.run import slope
 from raft.tools.chaos.stage import Nobody, Stage
 from raft.tools.chaos.storm import FAULTS, SWARM, FaultSchedule
@@ -58,8 +58,8 @@ def test_who_asks_for_some_faults_gets_all_of_these_and_no_others() -> None:
 
 
 @pytest.fixture
-def notes(tmp_path: Path) -> Iterator[Notes]:
-    notes = Notes("p1", tmp_path / "acknowledged")
+def notes(tmp_path: Path) -> Iterator[ClientRecords]:
+    notes = ClientRecords("p1", tmp_path / "acknowledged")
     notes.acknowledge("p1/ledger/a", 1)
     notes.unknown["p1/ledger/b"] = 2
     notes.refused["p1/ledger/c"] = 3
@@ -67,7 +67,7 @@ def notes(tmp_path: Path) -> Iterator[Notes]:
     notes.close()
 
 
-def test_a_ledger_that_is_kept_has_no_differences(notes: Notes) -> None:
+def test_a_ledger_that_is_kept_has_no_differences(notes: ClientRecords) -> None:
     assert notes.differences({"p1/ledger/a": 1}) == []
     assert notes.differences({"p1/ledger/a": 1, "p1/ledger/b": 2}) == []
 
@@ -75,31 +75,34 @@ def test_a_ledger_that_is_kept_has_no_differences(notes: Notes) -> None:
 @pytest.mark.parametrize(
     ("found", "said"),
     [
-        ({}, "a was acknowledged as 1 and is None"),
-        ({"p1/ledger/a": 2}, "a was acknowledged as 1 and is 2"),
-        ({"p1/ledger/a": 1, "p1/ledger/c": 3}, "c was definitely not applied and is 3"),
+        ({}, "a was acknowledged as 1, but is now None"),
+        ({"p1/ledger/a": 2}, "a was acknowledged as 1, but is now 2"),
+        (
+            {"p1/ledger/a": 1, "p1/ledger/c": 3},
+            "c is 3, although its write was definitely not applied",
+        ),
         ({"p1/ledger/a": 1, "p1/ledger/b": 1}, "b is 1, which nobody wrote"),
         ({"p1/ledger/a": 1, "p1/ledger/d": 1}, "d is 1, which nobody wrote"),
     ],
 )
-def test_a_broken_promise_is_found(notes: Notes, found: dict[str, int], said: str) -> None:
+def test_a_broken_promise_is_found(notes: ClientRecords, found: dict[str, int], said: str) -> None:
     (text,) = notes.differences({**found})
     assert text.endswith(said)
 
 
 def test_a_write_is_noted_without_fdatasync_as_on_macos(
-    notes: Notes, monkeypatch: pytest.MonkeyPatch
+    notes: ClientRecords, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr("os.fdatasync", raising=False)
     notes.acknowledge("p1/ledger/z", 9)
     assert notes.path.read_text().endswith('["p1/ledger/z", 9]\n')
 
 
-def test_what_is_acknowledged_is_on_the_disk_at_once(notes: Notes, tmp_path: Path) -> None:
+def test_what_is_acknowledged_is_on_the_disk_at_once(notes: ClientRecords, tmp_path: Path) -> None:
     assert (tmp_path / "acknowledged").read_text() == '["p1/ledger/a", 1]\n'
 
 
-def done_by(name: str, notes: Notes, result: object) -> ChaosClient:
+def done_by(name: str, notes: ClientRecords, result: object) -> ChaosClient:
     """Return a client whose every call is answered at once."""
     anything: Any = None
     worker = ChaosClient(name, anything, notes, random.Random(1), stale_reads)
@@ -118,7 +121,9 @@ class Answering:
 
 
 @pytest_twisted.ensureDeferred
-async def test_a_reader_that_sees_nothing_after_something_has_gone_back(notes: Notes) -> None:
+async def test_a_reader_that_sees_nothing_after_something_has_gone_back(
+    notes: ClientRecords,
+) -> None:
     """I19, R10: an empty server is the oldest state there is."""
     await stale_reads(done_by("p", notes, None))
     worker = done_by("q", notes, 7)
@@ -133,7 +138,7 @@ async def test_a_reader_that_sees_nothing_after_something_has_gone_back(notes: N
 def test_a_client_that_never_gets_anything_done_is_a_violation() -> None:
     """A run whose clients all fail has shown nothing, and must not end well."""
     asked, done = Counter(p=20, q=20, r=19), Counter(q=1)
-    assert idle(asked, done) == ["client p has begun 20 operations, and none was done"]
+    assert idle(asked, done) == ["client p started 20 operations, and none succeeded"]
 
 
 @pytest_twisted.ensureDeferred
@@ -225,7 +230,7 @@ def test_who_ends_by_itself_is_a_violation_unless_excused(stage: Stage) -> None:
     stage.excused.add("a")
     stage.down.add("b")
     for id in nodes:
-        stage._look_after(id)
+        stage._restart_if_exited(id)
     assert stage.violations == ["c ended by itself with code 1: raft: the disk"]
     assert [nodes[id].starts for id in "abc"] == [1, 0, 1]
 
@@ -245,9 +250,9 @@ CLOCK = """
 import sys, time
 sys.argv = ["wall_clock", sys.argv[1]]
 import runpy
-follow = runpy.run_path({script!r})["follow"]
+install = runpy.run_path({script!r})["install"]
 before, steady = time.time(), time.monotonic()
-follow(sys.argv[1])
+install(sys.argv[1])
 print(round(time.time() - before), round(time.time_ns() / 1e9 - before))
 print(round(time.monotonic() - steady))
 """

@@ -147,16 +147,16 @@ def line(**changes: Any) -> bytes:
 @pytest.mark.parametrize(
     ("bad", "reason"),
     [
-        (b"", "holds no operation: give one a line"),
+        (b"", "holds no operation: write one JSON object per line"),
         (b"\n \n", "holds no operation"),
-        (b"{", r"line 1: column 2 is no JSON"),
-        (b"put x 1", r"line 1: column 1 is no JSON .* write one whole object a line"),
-        (b"[1]", r"line 1: it is \[1\]: write one JSON object a line"),
+        (b"{", r"line 1: invalid JSON at column 2"),
+        (b"put x 1", r"line 1: invalid JSON at column 1 .* one complete object per line"),
+        (b"[1]", r"line 1: it is \[1\]: write one JSON object per line"),
         (b"3", r"line 1: it is 3: write one JSON object"),
         (GOOD + b"\n\xef\xbb\xbf" + GOOD, "line 2: it begins with a byte order mark"),
-        (GOOD + b"\n\xff", r"line 2: byte 1 is no UTF-8 .* write the file as UTF-8"),
-        (GOOD.replace(b'"x"', b'"\xc3("'), r"line 1: byte \d+ is no UTF-8"),
-        (line(client="gone"), "line 1: there is no 'client': write a text or a whole number"),
+        (GOOD + b"\n\xff", r"line 2: byte 1 is not valid UTF-8 .* write the file as UTF-8"),
+        (GOOD.replace(b'"x"', b'"\xc3("'), r"line 1: byte \d+ is not valid UTF-8"),
+        (line(client="gone"), "line 1: there is no 'client': write a string or an integer"),
         (line(op="gone"), "there is no 'op'"),
         (line(key="gone"), "there is no 'key'"),
         (line(call="gone"), "there is no 'call'"),
@@ -169,10 +169,10 @@ def line(**changes: Any) -> bytes:
             "'op' is \"steal\": this model knows append, cas, delete, get, put, set",
         ),
         (line(op=["put"]), r"'op' is \[\"put\"\]"),
-        (line(client=None), "'client' is null: write a text"),
+        (line(client=None), "'client' is null: write a string"),
         (line(client=True), "'client' is true"),
         (line(client=1.5), "'client' is 1.5"),
-        (line(key=None), "'key' is null: write a text, or a whole number"),
+        (line(key=None), "'key' is null: write a string or an integer"),
         (line(key=["x"]), "'key' is"),
         (line(call=1.5), "'call' is 1.5: write when it began, in whole nanoseconds"),
         (line(call="0"), "'call' is \"0\""),
@@ -182,24 +182,27 @@ def line(**changes: Any) -> bytes:
         (line(ok="yes"), "'ok' is \"yes\": write true"),
         (line(ok=1), "'ok' is 1"),
         (line(call=11), "'return' is 10, before 'call', which is 11"),
-        (line(op="delete", output=3), "'output' is 3: that of delete is true, false or null"),
-        (line(op="append", output=0), "'output' is 0: that of append is a length"),
-        (line(op="append", output=True), "'output' is true: that of append is a length"),
-        (line(value=float("nan")), "NaN is no JSON"),
-        (line(value=float("inf")), "Infinity is no JSON"),
+        (
+            line(op="delete", output=3),
+            "'output' is 3: the output of delete must be true, false or null",
+        ),
+        (line(op="append", output=0), "'output' is 0: the output of append must be a length"),
+        (line(op="append", output=True), "'output' is true: the output of append must be a length"),
+        (line(value=float("nan")), "NaN is not valid JSON"),
+        (line(value=float("inf")), "Infinity is not valid JSON"),
         (GOOD.replace(b'"value": 1', b'"value": 1e999'), "'value': a number is too large"),
-        (GOOD.replace(b'"call": 0', b'"call": NaN'), "NaN is no JSON"),
+        (GOOD.replace(b'"call": 0', b'"call": NaN'), "NaN is not valid JSON"),
         (
             GOOD.replace(b'"value": 1', b'"value": ' + b"9" * 5000),
             "line 1: a number has 5000 digits",
         ),
         (GOOD.replace(b'"value": 1', b'"value": ' + b"[" * 200 + b"]" * 200), "nested too deep"),
         (GOOD.replace(b'"value": 1', b'"value": ' + b"[" * 10**5 + b"]" * 10**5), "too deep"),
-        (GOOD.replace(b'"value": 1', b'"value": 1, "value": 2'), "'value' stands twice"),
-        (GOOD.replace(b'"value": 1', rb'"value": 1, "v\u0061lue": 2'), "'value' stands twice"),
+        (GOOD.replace(b'"value": 1', b'"value": 1, "value": 2'), "'value' appears twice"),
+        (GOOD.replace(b'"value": 1', rb'"value": 1, "v\u0061lue": 2'), "'value' appears twice"),
         (GOOD.replace(b'"value": 1', rb'"value": "\ud800"'), "half of a surrogate pair"),
         (line(value={"$bytes": "0"}), r"'value': \$bytes is \"0\": write hexadecimal digits"),
-        (GOOD + GOOD, "line 1: column .* is no JSON"),
+        (GOOD + GOOD, "line 1: invalid JSON at column .*"),
         (GOOD + b"\n" + line(call=4, key="y"), r"line 2: 'client' 'a' has two operations open"),
     ],
 )
@@ -226,7 +229,7 @@ def test_two_fields_of_which_one_is_missing_elsewhere_are_still_two(tmp_path: Pa
     path = tmp_path / "h.jsonl"
     twice = GOOD.replace(b'"value": 1', b'"value": 1, "value": 2')
     path.write_bytes(twice + b"\n" + line(op="get", value="gone", output=None, client="b"))
-    with pytest.raises(BadHistory, match="line 1: 'value' stands twice"), path.open("rb") as file:
+    with pytest.raises(BadHistory, match="line 1: 'value' appears twice"), path.open("rb") as file:
         read_history(file, "h", KEY_VALUE.steps)
 
 

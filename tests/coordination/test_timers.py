@@ -168,7 +168,7 @@ def test_dates_that_make_no_sense_are_named(cluster: InProcessCluster) -> None:
     for text, dates in [
         ("at is None", {"every": 5}),
         ("either every or cron", {"every": 5, "cron": daily}),
-        ("zone goes with cron", {"at": cluster.date, "every": DAY, "zone": BERLIN}),
+        ("zone applies only to cron", {"at": cluster.date, "every": DAY, "zone": BERLIN}),
         ("Bad hour", {"cron": "0 25 * * *"}),
         ("number of fields", {"cron": "@daily"}),
         ("cron is 9", {"cron": 9}),

@@ -89,7 +89,7 @@ async def test_another_machine_is_refused_in_one_line(make_cluster: Any) -> None
     await stack.start()
     ended = await bench(stack, "W1")
     assert ended.returncode == 1
-    assert "the cluster's machine is not the key-value store" in ended.stderr
+    assert "the cluster's state machine is not the key-value store" in ended.stderr
     assert "Traceback" not in ended.stderr
 
 

@@ -16,7 +16,7 @@ from raft.client import RaftClient
 from raft.errors import NotApplied, OutcomeUnknown, RaftError, Timeout
 from raft.testing.ledger import Ledger, read_everything
 from raft.testing.processes import ProcessCluster
-from raft.tools.chaos.clients import Crowd, Notes
+from raft.tools.chaos.clients import ClientGroup, ClientRecords
 from raft.tools.chaos.verdict import judged, kept
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.deadline(200)]
@@ -40,8 +40,11 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
     """S1, S4, sc-P1: what one client was told holds for all, whichever leaders are killed."""
     from twisted.internet import reactor
 
-    notes, history = Notes("failover", tmp_path / "acknowledged"), tmp_path / "history.jsonl"
-    crowd = Crowd(
+    notes, history = (
+        ClientRecords("failover", tmp_path / "acknowledged"),
+        tmp_path / "history.jsonl",
+    )
+    crowd = ClientGroup(
         shared.client, shared.addresses, CLIENTS, notes, history, random.Random(1), leases=False
     )
     crowd.start(reactor)
@@ -81,7 +84,7 @@ async def test_nothing_acknowledged_is_lost_when_the_leader_is_killed_ten_times(
     assert judgement.verdict == "linearizable", judgement.text
 
 
-async def progress(cluster: ProcessCluster, crowd: Crowd) -> None:
+async def progress(cluster: ProcessCluster, crowd: ClientGroup) -> None:
     """Wait until each client has completed another operation; one of them only writes."""
     done, before = crowd.notes.done, crowd.notes.done.copy()
 
@@ -154,8 +157,8 @@ async def test_a_ledger_tells_every_difference() -> None:
     assert list(ledger.differences({"a": 1})) == []
     assert list(ledger.differences({"a": 1, "b": 1, "d": 1})) == []
     assert list(ledger.differences({})) == ["the acknowledged 'a' is lost"]
-    assert list(ledger.differences({"a": 2})) == ["'a' is 2, acknowledged was 1"]
+    assert list(ledger.differences({"a": 2})) == ["'a' is 2, but 1 was acknowledged"]
     assert list(ledger.differences({"a": 1, "c": 1})) == [
-        "'c' is there and was definitely not applied"
+        "'c' is present, although its write was definitely not applied"
     ]
-    assert list(ledger.differences({"a": 1, "b": 2})) == ["'b' is 2 and nobody wrote that"]
+    assert list(ledger.differences({"a": 1, "b": 2})) == ["'b' is 2, which no client wrote"]

@@ -8,7 +8,7 @@ import pytest
 
 from raft.errors import CommandError, StateMachineFailed
 from raft.machines.sqlite.files import KEPT_STATEMENTS, LONG_TEXT
-from raft.machines.sqlite.statements import Room, refusal, run
+from raft.machines.sqlite.statements import ResultBudget, refusal, run
 
 # Every code of sqlite.org/rescode.html that stands for an error. Extended ones go with theirs.
 COMMANDS = {
@@ -77,8 +77,8 @@ def test_long_statements_are_not_kept() -> None:
     connection.execute("SELECT 'an old one'").close()
     kept: list[str] = []
     connection.set_authorizer(lambda *_: kept.append("asked") or sqlite3.SQLITE_OK)  # type: ignore[func-returns-value]
-    run(connection, "SELECT 'a'" + " " * LONG_TEXT, [], Room())
+    run(connection, "SELECT 'a'" + " " * LONG_TEXT, [], ResultBudget())
     kept.clear()
-    run(connection, "SELECT 'a'" + " " * LONG_TEXT, [], Room())
+    run(connection, "SELECT 'a'" + " " * LONG_TEXT, [], ResultBudget())
     connection.close()
     assert len(kept) == 1 + KEPT_STATEMENTS

@@ -96,7 +96,7 @@ def without_line(content: bytes, number: int) -> bytes:
         (lambda content: content.replace(b'version":1', b'version":2'), "of format 2"),
         (lambda content: content[:-20], "cut off"),
         (lambda content: without_line(content, -1), "cut off after line"),
-        (lambda content: without_line(content, 4), "line 5: index 2 stands where 1 must"),
+        (lambda content: without_line(content, 4), "line 5: found index 2, but expected 1"),
         (lambda content: content.replace(b"secret", b"secreT"), "was changed"),
         (lambda content: content.replace(b"secret", b"\xff"), "damaged"),
         (lambda content: content * 2, "was changed"),
@@ -116,7 +116,7 @@ def test_a_recording_of_another_cluster_is_refused(tmp_path: Path, file: Path) -
     """A cluster that is founded again from the same files has the same id."""
     other = write_directory(tmp_path / "other", LOG, cluster_id="other")
     again = write_directory(tmp_path / "again", encoded(COMMANDS, b"another leader!!"))
-    for directory, said in ((other, "of the cluster cluster"), (again, "its entry 2")):
+    for directory, said in ((other, "from cluster cluster"), (again, "its entry 2")):
         ran = replay(directory, "Tally", "--compare", file, "--record", tmp_path / "new")
         assert (ran.code, "of another log" in ran.err, said in ran.err) == (3, True, True)
     assert list(tmp_path.glob("new*")) == []

@@ -143,7 +143,7 @@ def test_what_has_another_name_in_its_module_is_found_there() -> None:
 
 
 def test_a_process_that_does_not_end_is_not_waited_for() -> None:
-    with pytest.raises(BadConfiguration, match="a fresh process was not done"):
+    with pytest.raises(BadConfiguration, match="a fresh process did not finish"):
         check_determinism(Jobs, drawn(3), processes=1, timeout=0.01)
 
 
@@ -222,7 +222,9 @@ def test_a_bug_of_the_next_version_is_found() -> None:
     with pytest.raises(MachineFault) as found:
         check_determinism(SecondWithAWrongSwitch, drawn(40), processes=0)
     assert found.value.kind == "state"
-    with pytest.raises(BadConfiguration, match="version is 3; the machine can 1 to 2"):
+    with pytest.raises(
+        BadConfiguration, match="version is 3, but the state machine supports 1 to 2"
+    ):
         check_determinism(Second, [], version=3)
 
 
@@ -235,9 +237,7 @@ class ForgetsWhatKeysWere(Jobs):
 
 def test_keys_that_came_back_as_text_are_named() -> None:
     """The commonest bug of machines that write JSON, and its reports do not show it."""
-    hint = (
-        "jobs had the key [0-9]+, and has '[0-9]+' since .* was restored: JSON makes text of keys"
-    )
+    hint = "jobs had the key [0-9]+, and has '[0-9]+' since .*: JSON turns keys into strings"
     commands: list[Value] = [["join", "ann"], ["assign", 1], *[["join", "bob"]] * 9, ["finish", 1]]
     with pytest.raises(MachineFault, match=hint):
         check_determinism(ForgetsWhatKeysWere, commands, processes=0)

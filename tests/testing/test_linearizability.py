@@ -345,7 +345,7 @@ def test_the_register_model_knows_its_own_words() -> None:
     assert check(history, REGISTER).verdict is Verdict.OK
     history[2] = evolve(history[2], output=1)
     assert check(history, REGISTER).verdict is Verdict.ILLEGAL
-    with pytest.raises(ValueError, match="knows no 'write'"):
+    with pytest.raises(ValueError, match="has no operation 'write'"):
         check(history, KEY_VALUE)
 
 

@@ -135,10 +135,10 @@ def test_nodes_that_cannot_meet_do_not_settle() -> None:
 @pytest.mark.parametrize(
     ("call", "text"),
     [
-        (lambda cluster: cluster.crash("n9"), "no node 'n9' runs; there are n1, n2, n3"),
-        (lambda cluster: cluster.restart("n1"), "n1 runs; crash it first"),
-        (lambda cluster: cluster.restart("n9"), "no node 'n9'; there are n1, n2, n3"),
-        (lambda cluster: cluster.partition("n9"), "no node 'n9'; there are n1, n2, n3"),
+        (lambda cluster: cluster.crash("n9"), "'n9' is not running; .* are n1, n2, n3"),
+        (lambda cluster: cluster.restart("n1"), "n1 is still running; crash it first"),
+        (lambda cluster: cluster.restart("n9"), "no node 'n9'; the nodes are n1, n2, n3"),
+        (lambda cluster: cluster.partition("n9"), "no node 'n9'; the nodes are n1, n2, n3"),
         (lambda cluster: cluster.drop(1.5), "rate is 1.5; give a probability"),
     ],
 )
@@ -252,7 +252,7 @@ FOUND = [
     (planted.LooksAtTheClock, {"result", "snapshot", "state"}, "context. has time"),
     (planted.CountsSeconds, {"result", "snapshot", "state"}, "context. has time"),
     (planted.TellsTheTime, {"result", "snapshot", "state"}, "context. has time"),
-    (planted.TakesTheFirstOfASet, {"result"}, r"sorted\(\) makes an order of a set"),
+    (planted.TakesTheFirstOfASet, {"result"}, r"sorted\(\) gives a set a fixed order"),
     (planted.DrawsLots, {"result"}, "context. has time, date, random"),
     (planted.ChangesThenChecks, {"exception"}, "check everything first, then change"),
     (planted.Stumbles, {"exception"}, "CommandFailed: .*KeyError"),
@@ -330,7 +330,7 @@ def test_what_is_lost_between_a_snapshot_and_its_restore_is_found_without_a_cras
     cluster = SimCluster(planted.RestoresLess, snapshot_entries=0)
     for _ in range(60):
         cluster.write([])
-    with pytest.raises(MachineFault, match="a machine restored from a snapshot") as found:
+    with pytest.raises(MachineFault, match="machine restored from a snapshot differs") as found:
         cluster.check()
     assert found.value.kind == "snapshot"
     cluster.close()
@@ -397,7 +397,9 @@ def test_a_cluster_switches_when_it_is_told_to() -> None:
         cluster.switch()
         cluster.settle()
         assert {tuple(each.workers) for each in cluster.machines().values()} == {("ann 2 3",)}
-        with pytest.raises(BadConfiguration, match="version is 4; the machine can 1 to 3"):
+        with pytest.raises(
+            BadConfiguration, match="version is 4, but the state machine supports 1 to 3"
+        ):
             cluster.switch(4)
     with SimCluster(Reshaped) as cluster:
         cluster.write(["join", "ann"])

@@ -1,4 +1,4 @@
-"""The rows of the history, and an index of their keys that is built when watches need it."""
+"""Storage for the history of key changes, with key indexes built when watches need them."""
 
 from __future__ import annotations
 
@@ -16,23 +16,23 @@ BLOCK_ROWS: Final = (1024, 32, 1)
 """The sizes of the blocks that are indexed; each begins at a multiple of its size."""
 
 BLOCK_KEYS: Final = 5000
-"""A block of several rows with more keys has no index: smaller ones are used in its place."""
+"""A block of several rows with more keys than this is not indexed. Its smaller blocks are."""
 
 SHORT_BYTES: Final = 4096
-"""A single row of this size is read as fast as its index would be."""
+"""A single row up to this size is not indexed, because reading it is just as fast."""
 
 FORGOTTEN_ROWS: Final = 10_000
-"""The places of this many forgotten rows are given up at once."""
+"""The list is compacted once this many forgotten rows have accumulated at its start."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
 
 
 class SetBatch(msgspec.Struct, frozen=True, gc=False):
-    """The rows of consecutive sets from the number `first` on, in memory only.
+    """The history rows of consecutive `set` commands, from row number `first`. Never persisted.
 
-    `content` has revision, key and value of each in turn. Objects for each row would cost a write
-    more than all else that the machine does for it, by the processor's cache that they fill.
+    `content` is an encoded flat list of the revision, key and value of each. One object per row
+    would fill the CPU cache, and cost a write more than all its other work in the state machine.
     """
 
     first: int
@@ -50,7 +50,7 @@ def row_of_set(revision: int, key: str, value: bytes) -> ChangeRow:
 
 
 def row_in(stored: Stored, number: int) -> ChangeRow:
-    """Return the row of a number, from what the log has in its place."""
+    """Return row `number`, given the row or the batch that is stored at its position."""
     if isinstance(stored, ChangeRow):
         return stored
     at = 3 * (number - stored.first)
@@ -58,27 +58,27 @@ def row_in(stored: Stored, number: int) -> ChangeRow:
 
 
 class BlockIndex(msgspec.Struct, frozen=True, gc=False):
-    """The keys that a block of rows has changed, in order, and the number of the row of each."""
+    """The sorted keys that a block of rows changed, each with the number of its row."""
 
     keys: tuple[str, ...]
     numbers: tuple[int, ...]
 
     def matches(self, name: str) -> list[int]:
         """Return the rows that changed a key, or the keys of a directory."""
-        # No character comes between the slash and the zero.
+        # "0" directly follows "/" in code point order, so it ends a directory's range.
         end = name[:-1] + "0" if name.endswith("/") else name + "\0"
         span = slice(bisect_left(self.keys, name), bisect_left(self.keys, end))
         return sorted(set(self.numbers[span]))
 
 
 class ChangeLog:
-    """Rows that come and go in the order of their numbers, which `Head` keeps.
+    """The history's rows, which are appended and dropped in order. `Head` has the valid range.
 
     Attributes:
-        rows: row `number` stands at `number - offset`; a forgotten one is None.
-        revisions: of the rows, in the same places.
-        sizes: of the rows, in the same places.
-        size_bytes: of the rows that are kept.
+        rows: row `number` is at position `number - offset`. A forgotten row is None.
+        revisions: the revision of each row, at the same positions.
+        sizes: the size of each row, at the same positions.
+        size_bytes: the total size of the rows that are kept.
         indexed_keys: how many keys have been indexed so far; a measure of work.
     """
 
@@ -101,7 +101,7 @@ class ChangeLog:
         self.revisions, self.sizes = array("q", [0]) * count, array("q", [0]) * count
 
     def restore(self, number: int, row: ChangeRow) -> None:
-        """Put a row of a snapshot in its place."""
+        """Store a row from a snapshot at its position."""
         at = number - self.offset
         self.rows[at], self.revisions[at], self.sizes[at] = row, row.revision, row.size_bytes
         self.size_bytes += row.size_bytes
@@ -125,7 +125,7 @@ class ChangeLog:
             self.offset += end
 
     def search(self, name: str, number: int) -> tuple[Sequence[int], int]:
-        """Look at some rows from `number` on; return those that may concern `name`, and their end.
+        """Scan from row `number`. Return the rows that may affect `name`, and where to continue.
 
         Watches that catch up together share the indexes, so each row is decoded once for all.
         """
@@ -158,7 +158,7 @@ class ChangeLog:
         return BlockIndex(*zip(*sorted(pairs), strict=True))
 
     def drain(self, count: int) -> bool:
-        """Drop some of a log that is not used again; tell whether anything is left."""
+        """Free part of a discarded log, and return whether anything is left."""
         if self._indexes:
             self._indexes.popitem()
         else:

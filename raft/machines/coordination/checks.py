@@ -1,4 +1,4 @@
-"""Checks of the words of commands and queries. Each refusal names what would be right."""
+"""Validation of the arguments of commands and queries. Each refusal says what is expected."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PLACE_BYTES: Final = 8
 LARGEST: Final = (1 << 63) - 1
 LONGEST_SECONDS: Final = 10 * 365 * 86_400
 LAST_DATE: Final = 9_000_000_000
-"""In microseconds it is below 2**53, so that tokens are exact in JSON."""
+"""The latest allowed date. In microseconds it is below 2**53, so tokens are exact in JSON."""
 PAGE_ROWS: Final = 10_000
 PAGE_BYTES: Final = 1 << 20
 
@@ -25,7 +25,7 @@ decode: Final[Callable[[bytes | msgspec.Raw], Any]] = msgspec.msgpack.Decoder().
 
 
 class Verbs:
-    """Functions by the first word of a list; they take the state and the other words."""
+    """A dispatch table by a request's first word. Handlers get the state and the other words."""
 
     def __init__(self, functions: Mapping[str, Callable[..., Any]]) -> None:
         self.functions = functions
@@ -36,13 +36,13 @@ class Verbs:
             self._lengths[verb] = range(needed, len(words) + 1)
 
     def shape(self, verb: str) -> str:
-        """Return how a verb is written; a word with a question mark may be left out."""
+        """Return the usage of a verb, with a question mark after each optional argument."""
         _, *words = inspect.signature(self.functions[verb]).parameters.values()
         names = [word.name + ("" if word.default is word.empty else "?") for word in words]
         return "[" + ", ".join([f'"{verb}"', *names]) + "]"
 
     def call(self, state: Tables, words: Any) -> Any:
-        """Call the function that `words` begin with."""
+        """Call the handler for the verb `words[0]`, with the other words as its arguments."""
         verb = words[0] if type(words) is list and words else None
         if type(verb) is not str or verb not in self.functions:
             known = ", ".join(self.functions)
@@ -53,35 +53,35 @@ class Verbs:
 
 
 def name(word: object, least: int = 1) -> str:
-    """Return the name of a key, lock, queue or timer."""
+    """Validate and return the name of a key, lock, queue or timer."""
     if type(word) is str and least <= len(word.encode()) <= NAME_BYTES:
         return word
     raise CommandError("bad-key", f"a name must be a str of {least} to {NAME_BYTES} bytes")
 
 
 def place_key(of: object, place: object) -> str:
-    """Return the key of a place at a lock or queue."""
+    """Return the table key of a place, which is a waiting request for the lock or queue `of`."""
     if type(place) is bytes and len(place) == PLACE_BYTES:
         return place.hex() + name(of)
     raise CommandError("bad-command", f"a place must be {PLACE_BYTES} bytes")
 
 
 def whole(what: str, word: object, least: int = 0, most: int = LARGEST) -> int:
-    """Return an int within bounds."""
+    """Validate and return an integer from `least` to `most`."""
     if type(word) is int and least <= word <= most:
         return word
     raise CommandError("bad-value", f"{what} must be an int from {least} to {most}")
 
 
 def seconds(what: str, word: object, least: float = 0, most: float = LONGEST_SECONDS) -> float:
-    """Return a number of seconds within bounds."""
+    """Validate and return a number of seconds from `least` to `most`."""
     if (type(word) is int or type(word) is float) and least <= word <= most:
         return float(word)
     raise CommandError("bad-value", f"{what} must be seconds from {least} to {most}")
 
 
 def options(word: Any, *known: str) -> dict[str, Any]:
-    """Return the options of a command."""
+    """Validate and return a command's options, which may only have the keys `known`."""
     if word is None:
         return {}
     if type(word) is dict and all(key in known for key in word):
@@ -90,14 +90,14 @@ def options(word: Any, *known: str) -> dict[str, Any]:
 
 
 def value(state: Tables, word: object) -> bytes:
-    """Return an application's value as it is stored."""
+    """Encode an application's value for storage, and enforce the limit on its size."""
     encoded = encode(word)
     state.bound("value_bytes", len(encoded))
     return encoded
 
 
 def owner(state: Tables, lease: object, thing: Owned) -> int:
-    """Return the id of a lease that may own `thing`."""
+    """Return the id of `lease`, after checking that it is valid and may own `thing`."""
     id = whole("lease", lease)
     row = state.leases.get(id)
     if row is None or row.is_revoked:
@@ -109,7 +109,7 @@ def owner(state: Tables, lease: object, thing: Owned) -> int:
 
 
 def page(limit: object, rows: Iterable[list[Any]]) -> list[list[Any]]:
-    """Return the first `limit` rows, or fewer if they have a megabyte."""
+    """Return the first `limit` rows, or fewer if they reach `PAGE_BYTES`."""
     most, found, size = whole("limit", limit, 1, PAGE_ROWS), [], 0
     for row in rows:
         found.append(row)

@@ -18,10 +18,10 @@ from raft.machines.coordination.rows import TimerRow
 from raft.machines.coordination.state import Tables
 
 PLAN_SECONDS: Final = 0.01
-"""A tick gets no further plans after this much processor time."""
+"""The CPU time after which the leader stops computing cron dates for one tick."""
 
 HORIZON_SECONDS: Final = 50 * 366 * 86_400
-"""A search gives up at this distance. An expression may match only local times that are skipped."""
+"""How far a search looks. It needs a limit, as an expression may match only skipped local times."""
 
 NEAR_SECONDS: Final = 2 * 86_400
 """No zone changes its offset twice within this time, or by more than this."""
@@ -34,9 +34,9 @@ _SECOND: Final = timedelta(seconds=1)
 class CronDates:
     """The dates of an expression in a zone, in seconds since 1970.
 
-    cronsim only gets local times without a zone, for which each of its steps makes progress. With a
-    zone it loops for ever if the last hour of a day is skipped, and misses dates after a change of
-    half an hour. A local time is an integer here: the date plus the zone's offset.
+    cronsim is only given naive local times, with which each of its steps makes progress. With a
+    time zone it loops forever if the last hour of a day is skipped, and misses dates after a change
+    of half an hour. Here a local time is an integer: the date plus the zone's offset.
     """
 
     expression: str
@@ -44,7 +44,7 @@ class CronDates:
 
     @classmethod
     def parse(cls, expression: str, zone: str) -> CronDates:
-        """Raise ValueError, with the remedy, for a bad expression or a zone that is unknown."""
+        """Parse an expression and a zone. Raise ValueError with the remedy if one is invalid."""
         try:
             dates = cls(expression, ZoneInfo(zone))
         except (ZoneInfoNotFoundError, ValueError, OSError, TypeError, RecursionError) as error:
@@ -143,7 +143,7 @@ def _plan(row: TimerRow, date: float) -> list[Value]:
         following = dates.after(max(date, math.ceil(row.at) - 1))
         return [_due(row, dates, date, following), following]
     except Exception as error:
-        # Whatever is wrong with one timer, the tick must go on: leases end by it.
+        # An error in one timer must not stop the tick, because ticks also expire leases.
         return [None, None, f"bad-cron: {error}"]
 
 
@@ -156,7 +156,7 @@ def _due(row: TimerRow, dates: CronDates, date: float, following: float | None) 
         return latest
     if not row.planned:
         return None
-    # An earlier leader planned a date that this one's zone data does not have. It stands for the
-    # nearer of this one's dates, so that the run is neither lost nor repeated.
+    # An earlier leader planned a date that does not match in this leader's zone data. Treat it as
+    # the nearer of this leader's dates, so that the run is neither lost nor repeated.
     is_past = following is None or start - latest <= following - start
     return start if is_past or dates.after(start - 1) == start else None

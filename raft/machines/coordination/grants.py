@@ -1,8 +1,8 @@
-"""Grants and deliveries.
+"""Granting of locks and delivery of queue items, at the end of each entry.
 
-They follow all endings of an entry, so that none goes to a lease that ends there, and each token is
-new. One entry could make a hundred thousand of them possible. Those beyond `MOST_CHANGES` are left
-to ticks, in the order of their names.
+This happens after the entry's releases and expiries, so nothing is granted to a lease that ends in
+the same entry, and each token is new. One entry could enable a hundred thousand grants. Those
+beyond `MOST_CHANGES` are left to later ticks, in the order of their names.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def _kinds(state: Tables) -> tuple[tuple[set[str], Blocks[str], Step, Step], ...
 
 
 def settle(state: Tables) -> None:
-    """Grant and deliver what the command has made possible."""
+    """Make the grants and deliveries that the current command has enabled."""
     for stirred, pending, _, serve in _kinds(state):
         for name in sorted(stirred):
             if not serve(state, name):
@@ -34,14 +34,14 @@ def settle(state: Tables) -> None:
 
 
 def catch_up(state: Tables) -> None:
-    """Go on with what earlier entries have left."""
+    """Make the grants and deliveries that earlier entries had to postpone."""
     for _, pending, _, serve in _kinds(state):
         while pending and serve(state, pending.first):
             pending.discard(pending.first)
 
 
 def finding_pending(state: Tables) -> Iterator[None]:
-    """Find, in steps, what was left in a state that has just been restored."""
+    """Find the postponed grants and deliveries in a freshly restored state, in steps."""
     for stirred, pending, is_possible, _ in _kinds(state):
         for number, name in enumerate(stirred, 1):
             if is_possible(state, name):

@@ -1,4 +1,4 @@
-"""The recent changes of keys. A watch is a revision in its client: no server keeps a cursor."""
+"""The history of key changes. Nodes keep no cursors: a watch's client remembers its revision."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from raft.machines.coordination.topics import HISTORY
 from raft.machines.coordination.values import PageValues
 
 LOOK_KEYS: Final = 2000
-"""The changes that one query looks at: a watch that catches up holds up no other."""
+"""The most changes that one query scans, so that a lagging watch does not delay others."""
 
 BATCH_BYTES: Final = 256 << 10
-"""Sets of more bytes get a row each: to read one row of a batch costs as much as all."""
+"""Larger runs of sets get one row each, because reading one row of a batch decodes all of it."""
 
 MOST_DIRECTORIES: Final = 20_000
-"""If the keys of one entry are in more directories, all watches look for themselves."""
+"""If one entry's keys are in more directories than this, all watches are woken to check."""
 
 
 def record(state: Tables) -> None:
-    """Make one row of the keys that the command has written."""
+    """Append one history row with the keys that the current command has written."""
     written = dict(state.written)
     state.written.clear()
     topics = state.topics
@@ -42,7 +42,7 @@ def record(state: Tables) -> None:
 
 
 def record_sets(state: Tables) -> None:
-    """Make the rows of the commands that took the fast path. Call it before the history is used."""
+    """Append the pending history rows of fast-path sets. Call this before using the history."""
     if not (recent := state.recent_sets):
         return
     revisions, keys, values = recent[0::3], recent[1::3], recent[2::3]
@@ -118,7 +118,7 @@ def _search(state: Tables, name: str, start: int, limit: int) -> list[Any]:
 
 
 def awaited(state: Tables, key: str, after: int, limit: int) -> list[str]:
-    """Return the topics of a watch that has nothing to tell."""
+    """Return the topics that a watch must wait for, or [] if it can be answered now."""
     following, found = changes(state, key, after, min(limit, 1))
     if found or following < state.head.revision or after < state.topics.aged:
         return []

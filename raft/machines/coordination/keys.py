@@ -10,11 +10,11 @@ from raft.machines.coordination.rows import KeyRow
 from raft.machines.coordination.state import Owned, Tables
 
 INT_BYTES: Final = 9
-"""No encoded int is longer."""
+"""The maximum size of an encoded integer."""
 
 
 def store(state: Tables, key: str, value: object, options: object = None) -> int:
-    """Store a value; return the revision. The key ends with the option `lease`, or after `ttl`."""
+    """Store a value and return the revision. The option `lease` or `ttl` makes the key expire."""
     checks.name(key)
     given, lease, due = checks.options(options, "lease", "ttl"), 0, 0.0
     if "lease" in given:
@@ -33,7 +33,7 @@ def _write(state: Tables, key: str, value: bytes, lease: int, due: float) -> Non
 
 
 def delete(state: Tables, key: str) -> bool:
-    """Remove a key; return whether it was there."""
+    """Delete a key, and return whether it existed."""
     if state.keys.get(checks.name(key)) is None:
         return False
     state.keys.put(key, None)
@@ -42,7 +42,7 @@ def delete(state: Tables, key: str) -> bool:
 
 
 def add(state: Tables, key: str, amount: int) -> int:
-    """Add to the int under a key, or to 0; return the sum."""
+    """Add `amount` to the integer under a key, which is 0 if absent, and return the sum."""
     checks.whole("amount", amount, -checks.LARGEST - 1)
     old = state.keys.get(checks.name(key)) or KeyRow(checks.encode(0), 0, 0, 0, 0.0)
     number = checks.decode(old.value) if len(old.value) <= INT_BYTES else None

@@ -1,4 +1,4 @@
-"""Leases of programs. To end one late is safe; to end it before its owner knows is not."""
+"""Client leases. Ending one late is safe, but ending it before its owner expects is not."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ MOST_RENEWED: Final = 1000
 
 
 def begin(state: Tables, ttl: float, owner: str = "") -> int:
-    """Open a lease of 1 second to 1 day; return its id. `owner` is a text for people."""
+    """Open a lease of 1 second to 1 day, and return its id. `owner` is a label for operators."""
     ttl = checks.seconds("ttl", ttl, 1, LONGEST_TTL)
     state.leases.put(state.revision, LeaseRow(ttl, state.time + ttl, checks.name(owner, 0)))
     return state.revision
 
 
 def renew(state: Tables, leases: Any) -> list[bool]:
-    """Let up to 1,000 leases last their ttl from now; return for each whether it does."""
+    """Renew up to 1,000 leases for their ttl, and return for each whether it was renewed."""
     if type(leases) is not list or len(leases) > MOST_RENEWED:
         raise CommandError("bad-command", f"expected a list of at most {MOST_RENEWED} leases")
     return [_renewed(state, checks.whole("lease", lease)) for lease in leases]
@@ -40,7 +40,7 @@ def _renewed(state: Tables, lease: int) -> bool:
 
 
 def end(state: Tables, lease: int) -> bool:
-    """End your lease with all that it owns; return whether it was there."""
+    """End a lease and everything that it owns, and return whether it existed."""
     if state.leases.get(checks.whole("lease", lease)) is None:
         return False
     remove(state, lease, counts=True)
@@ -48,7 +48,7 @@ def end(state: Tables, lease: int) -> bool:
 
 
 def revoke(state: Tables, lease: int, now: bool = False) -> bool:
-    """Refuse all renewals of a lease, or end it `now`; return whether it was there."""
+    """Refuse all further renewals of a lease, or end it `now`. Return whether it existed."""
     row = state.leases.get(checks.whole("lease", lease))
     if row is None or now is True:
         return end(state, lease)
@@ -57,7 +57,7 @@ def revoke(state: Tables, lease: int, now: bool = False) -> bool:
 
 
 def remove(state: Tables, lease: int, counts: bool) -> None:
-    """Remove a lease and all that it owns. If it `counts`, its items may lose an attempt."""
+    """Remove a lease and all that it owns. With `counts`, its items may use up an attempt."""
     for thing in sorted(state.owned.get(lease, ()), key=attrgetter("kind", "key")):
         if thing.kind == "key":
             keys.delete(state, thing.key)
@@ -71,10 +71,10 @@ def remove(state: Tables, lease: int, counts: bool) -> None:
 def listed(state: Tables, limit: int, after: int = 0) -> list[list[Any]]:
     """Return a page of `[lease, owner, ttl, left, owned, revoked]`."""
 
-    def told(id: int) -> list[Any]:
+    def describe(id: int) -> list[Any]:
         row = state.leases[id]
         left = round(max(0.0, row.due - state.head.time), 3)
         return [id, row.owner, row.ttl, left, len(state.owned.get(id, ())), row.is_revoked]
 
     checks.whole("after", after)
-    return checks.page(limit, map(told, state.lease_ids.after(after)))
+    return checks.page(limit, map(describe, state.lease_ids.after(after)))

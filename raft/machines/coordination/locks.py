@@ -1,4 +1,7 @@
-"""Locks, semaphores, elections and barriers: places that take shares of a name, in their order."""
+"""Locks, semaphores, elections and barriers, all built on FIFO requests for shares of a name.
+
+A request is called a *place* in the commands, and has an id that its client chooses.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,11 @@ from raft.machines.coordination.topics import ANY_REVISION
 def acquire(
     state: Tables, lease: int, name: str, place: bytes, share: int, size: int, options: Any = None
 ) -> int | None:
-    """Ask for `share` of `size`; return the token, or 0 while the place waits.
+    """Request `share` of a lock of `size`. Return the token, or 0 while the request waits.
 
-    Options: a `value` for all to read; `together` for a barrier; `wait` false to get None in place
-    of 0. A known place changes nothing.
+    The options are `value`, which everyone can read; `together`, for a barrier; and `wait`, which
+    if false returns None instead of waiting. Repeating the command with the same `place` changes
+    nothing.
     """
     key = checks.place_key(name, place)
     checks.owner(state, lease, Owned("place", key))
@@ -52,7 +56,7 @@ def _stand_in_line(state: Tables, name: str, key: str, may_wait: bool) -> int | 
 
 
 def is_behind_others(state: Tables, name: Any = None, *words: Any) -> bool:
-    """Tell whether the words of an `acquire`, after its lease, would wait behind another one."""
+    """Return whether an `acquire` with these arguments would queue behind another waiter."""
     line = state.locks.get(name) if type(name) is str else None
     options = words[3] if len(words) > 3 else None
     may_wait = type(options) is not dict or options.get("wait", True)
@@ -64,7 +68,7 @@ def _first_fits(state: Tables, line: LockLine) -> bool:
 
 
 def may_grant(state: Tables, name: str) -> bool:
-    """Tell whether the first in line could hold."""
+    """Return whether the first waiter can be granted the lock."""
     line = state.locks.get(name)
     if line is None or (line.together and (line.holders or len(line.waiting) < line.size)):
         return False
@@ -72,9 +76,10 @@ def may_grant(state: Tables, name: str) -> bool:
 
 
 def grant(state: Tables, name: str) -> bool:
-    """Let the first in line hold while they fit; return False if some are left to a later entry.
+    """Grant the lock to waiters while they fit. Return False if some are left to a later entry.
 
-    Nobody overtakes, so writers do not starve. The parties of a barrier pass in one entry.
+    Waiters are served in strict order, so writers do not starve. All parties of a barrier are
+    admitted in the same entry.
     """
     if not may_grant(state, name):
         return True
@@ -87,7 +92,7 @@ def grant(state: Tables, name: str) -> bool:
 
 
 def release(state: Tables, lease: int, name: str, place: bytes) -> bool:
-    """Remove a place; return whether it held."""
+    """Release or withdraw a request, and return whether it held the lock."""
     key = checks.place_key(name, place)
     row = state.places.get(key)
     if row is None or row.lease != lease:
@@ -97,7 +102,7 @@ def release(state: Tables, lease: int, name: str, place: bytes) -> bool:
 
 
 def tell(state: Tables, lease: int, name: str, place: bytes, value: object) -> bool:
-    """Replace the value of a place if it holds; return whether it does."""
+    """Replace the value of a request that holds the lock, and return whether it holds it."""
     key = checks.place_key(name, place)
     row = state.places.get(key)
     if row is None or row.lease != lease or not row.token:
@@ -107,23 +112,23 @@ def tell(state: Tables, lease: int, name: str, place: bytes, value: object) -> b
 
 
 def held(state: Tables, name: str, token: int, place: bytes | None = None) -> bool:
-    """Tell whether a place, or the given one, holds `name` with this token."""
+    """Return whether any request, or the given `place`, holds `name` with this token."""
     checks.whole("token", token, 1)
     if place is not None:
-        # Shares that are granted together have one token.
+        # Shares that are granted in the same entry have the same token.
         return token_of(state, name, place) == token
     line = state.locks.get(checks.name(name))
     return line is not None and token in line.tokens
 
 
 def token_of(state: Tables, name: str, place: bytes) -> int | None:
-    """Return the token of a place, 0 or None for an unknown one. Waits while it is 0."""
+    """Return a request's token, 0 if it is waiting, or None if unknown. Waits while it is 0."""
     row = state.places.get(checks.place_key(name, place))
     return None if row is None else row.token
 
 
 def awaited_place(state: Tables, name: str, place: bytes) -> list[str]:
-    """Return the topic of a place that waits: its own, so that a release wakes no herd."""
+    """Return a waiting request's own topic, so that a release wakes only the new holders."""
     return ["place " + checks.place_key(name, place)] if token_of(state, name, place) == 0 else []
 
 
@@ -140,8 +145,8 @@ def _mark(state: Tables, name: str) -> int:
 def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[Any]:
     """Return `[mark, [[token, value], ...], waiting, revision]`.
 
-    `mark` is the revision of the last grant or `tell`, 0 if nobody holds. Waits until it is another
-    one, and the revision is at least `seen`.
+    `mark` is the revision of the last grant or `tell`, or 0 if nobody holds the lock. The query
+    waits until the mark differs from the given one, and the revision is at least `seen`.
     """
     checks.whole("mark", mark or 0)
     checks.whole("seen", seen)
@@ -155,7 +160,7 @@ def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) ->
 
 
 def awaited_holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[str]:
-    """Return the topic of a caller that knows the holders already, or later ones."""
+    """Return the topics to wait for if the caller already knows these holders, or later ones."""
     if state.head.revision < seen:
         return [ANY_REVISION]
     return ["holders " + name] if _mark(state, name) == mark else []
@@ -164,10 +169,10 @@ def awaited_holders(state: Tables, name: str, mark: int | None = None, seen: int
 def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
     """Return a page of `[name, size, tokens, leases, waiting]`."""
 
-    def told(name: str) -> list[Any]:
+    def describe(name: str) -> list[Any]:
         line, rows = state.locks[name], _holding(state, name)
         tokens, leases = [row.token for row in rows], [row.lease for row in rows]
         return [name, line.size, tokens, leases, len(line.waiting)]
 
     checks.name(after, 0)
-    return checks.page(limit, map(told, state.lock_names.after(after)))
+    return checks.page(limit, map(describe, state.lock_names.after(after)))

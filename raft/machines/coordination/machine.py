@@ -1,4 +1,4 @@
-"""The table of commands and queries, and the order within an entry: first it, then grants."""
+"""`CoordinationMachine` and its tables of verbs. Each entry runs its command, and then grants."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ from raft.machines.overlaid import POUR_KEYS
 from raft.scanning import Steps
 
 RECENT_WORDS: Final = 3 * 128
-"""The length of `Tables.recent_sets` at which its rows of the history are made."""
+"""The length of `Tables.recent_sets` at which it is flushed to the history."""
 
 
 def set_limits(state: Tables, limits: object) -> dict[str, int]:
-    """Change the limits that a dict names; return all of them."""
+    """Change the limits given in a dict, and return all limits."""
     given = checks.options(limits, *LIMITS)
     state.head.limits |= {name: checks.whole(name, most, 1) for name, most in given.items()}
     state.history.trim(state.head)
@@ -137,7 +137,7 @@ class CoordinationMachine:
     def __init__(self) -> None:
         self._state = Tables(1)
         self._wall_clock = WallClockCheck()
-        # A subclass may look into commands, or have queries of its own.
+        # A subclass may inspect commands or add queries, so it needs decoded values.
         if type(self) is CoordinationMachine:
             alsoProvides(self, interfaces.IEncodedStateMachine)
 
@@ -157,13 +157,13 @@ class CoordinationMachine:
         return self._state
 
     def switch(self, version: int) -> None:
-        """Change nothing: each state of version 1 is one of version 2."""
+        """Do nothing, because every state of version 1 is also valid in version 2."""
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Carry out one of `COMMANDS`. A refused one leaves no trace.
+        """Apply one of `COMMANDS`. A refused command changes nothing.
 
-        A `set` without options takes a fast path. That changes nothing before all limits are
-        checked, so it needs no undo log, and it leaves every refusal to the general one.
+        A `set` without options takes a fast path. It checks all limits before it changes anything,
+        so it needs no undo log, and it leaves every refusal to the general path.
         """
         if type(command) is not list or len(command) < 3 or command[0] != "set":
             return self._apply(command, context)
@@ -202,7 +202,8 @@ class CoordinationMachine:
         try:
             result: Value = state.atomically(commands.call, command)
         except Exception:
-            # A node that takes a snapshot in must grant as this one does.
+            # Forget the candidates for grants. A node that restores a snapshot here would not have
+            # them, and must make the same grants as this one.
             state.stirred_locks.clear()
             state.stirred_queues.clear()
             raise
@@ -235,7 +236,7 @@ class CoordinationMachine:
         return answer
 
     def prepare(self, query: Value, may_work: bool) -> bool:
-        """Put keys in order before a scan."""
+        """Sort the keys before a scan; see `IPreparingStateMachine`."""
         rows = self._state.keys.rows
         return _verb(query) != "scan" or bool(rows.prepare(POUR_KEYS if may_work else 0))
 
@@ -255,7 +256,7 @@ class CoordinationMachine:
     def wants_tick(self, time: float, date: float) -> bool:
         """See `ITimedStateMachine`."""
         state, date = self._state, _possible(date)
-        self._wall_clock.look(state.head, time, date)
+        self._wall_clock.observe(state.head, time, date)
         if ticking.is_wanted(state, time):
             return True
         if not self._wall_clock.trusts(state.head, date):
@@ -265,7 +266,7 @@ class CoordinationMachine:
         return ticking.timers_want_tick(state, date)
 
     def tick(self, date: float) -> Value:
-        """Return the leader's command. It moves no timer if this node's clock is in doubt."""
+        """Return the leader's tick command. It runs no timer if this node's clock is suspect."""
         state, date = self._state, _possible(date)
         if not self._wall_clock.trusts(state.head, date):
             return ["tick", state.head.date if state.version == 1 else None]
@@ -273,22 +274,22 @@ class CoordinationMachine:
         return ["tick", date, plans] if plans else ["tick", date]
 
     def revived(self, context: Context) -> None:
-        """End all leases and watches: their owners know a history that is lost."""
-        ticking.end_life(self._state)
+        """End all leases and watches after a restore, since their owners saw lost history."""
+        ticking.suspend_after_restore(self._state)
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the state of this moment; one snapshot at a time."""
+        """Return a snapshot of the current state. Only one may be open at a time."""
         return TablesView(self._current)
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Replace everything; raise ValueError for bytes that are no whole snapshot."""
+        """Replace the state. Raise ValueError if the chunks are not a complete snapshot."""
         state = Tables(self.active_version)
         for _ in filling(state, chunks):
             pass
         self._state = state
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        """Do what `restore` does, in small steps; the old rows go first."""
+        """Restore like `restore`, but in small steps, and free the old rows first."""
         state = Tables(self.active_version)
         steps = filling(state, chunks)
         next(steps)
@@ -299,5 +300,5 @@ class CoordinationMachine:
 
 
 def _possible(date: float) -> float:
-    """Return a date that a tick may have: leases must end even if the clock is absurd."""
+    """Clamp a date to the valid range, since leases must expire even if the clock is absurd."""
     return min(max(date, 0.0), checks.LAST_DATE)

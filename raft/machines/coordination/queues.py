@@ -1,4 +1,4 @@
-"""Queues: the oldest ready item goes to the taker that has waited longest."""
+"""Work queues. The oldest ready item goes to the *taker*, or request, that has waited longest."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raft.machines.coordination.state import Owned, Queued, Tables
 ATTEMPTS: Final = 5
 
 DECODED_BYTES: Final = 16 << 10
-"""A longer list or dict stays encoded in the result of `take`: the digest would sort its dicts."""
+"""A larger container stays encoded in the result of `take`, or the digest would sort its dicts."""
 
 
 def put(state: Tables, queue: str, value: object, options: object = None) -> int:
@@ -41,7 +41,7 @@ def _offer(state: Tables, id: int, row: ItemRow, delay: float) -> None:
 
 
 def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True) -> None:
-    """End an item's delivery or delay. A delivery that `counts` was one of its attempts."""
+    """End an item's delivery or delay. With `counts`, the delivery uses up an attempt."""
     row = state.items[id]
     if row.taker:
         state.takers.put(row.taker, None)
@@ -49,7 +49,7 @@ def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True)
 
 
 def take_back(state: Tables, id: int) -> None:
-    """End a delay, or a delivery of which the worker has said nothing."""
+    """End an item's delay, or a delivery that its worker neither finished nor gave back."""
     row = state.items[id]
     if not row.taker or state.version == 1:
         offer_again(state, id)
@@ -61,11 +61,12 @@ def take_back(state: Tables, id: int) -> None:
 
 
 def _may_have_begun(state: Tables, row: ItemRow) -> bool:
-    """Tell whether a program may have seen a delivery.
+    """Return whether a worker may have seen this delivery, which then counts as an attempt.
 
-    Workers that die together stay in line until their leases end. Of those that do not confirm,
-    only the first costs an attempt: the others were not heard of since that one got the item. An
-    item that kills its workers still fails, because each of them was alive after the one before.
+    Workers that die together stay queued until their leases end. Among takers that do not confirm
+    deliveries, only the first uses up an attempt, because the others have shown no sign of life
+    since it got the item. A poison item still fails eventually, because each worker that it kills
+    was alive after the previous one.
     """
     taker = state.takers[row.taker]
     return not taker.confirms and max(taker.asked, state.leases[taker.lease].heard) >= row.lost
@@ -74,10 +75,10 @@ def _may_have_begun(state: Tables, row: ItemRow) -> bool:
 def take(
     state: Tables, lease: int, queue: str, place: bytes, seconds: float, confirms: bool = False
 ) -> Any:
-    """Ask to have an item for `seconds`; return as the query `given` does.
+    """Request an item for `seconds`. The result is that of the query `given`.
 
-    If a place that `confirms` has to wait, its item is only reserved, and loses no attempt until
-    this command is repeated.
+    If a request with `confirms` has to wait, its item is only reserved, and uses up no attempt
+    until this command is repeated.
     """
     key = checks.place_key(queue, place)
     checks.owner(state, lease, Owned("taker", key))
@@ -98,7 +99,7 @@ def _in_result(value: bytes) -> Any:
 
 
 def may_deliver(state: Tables, queue: str) -> bool:
-    """Tell whether an item is ready and a taker waits."""
+    """Return whether an item is ready and a taker is waiting."""
     counts = state.counts_of(queue)
     return bool(counts.ready and counts.waiting)
 
@@ -118,7 +119,7 @@ def deliver(state: Tables, queue: str) -> bool:
 
 
 def leave(state: Tables, lease: int, queue: str, place: bytes) -> None:
-    """Remove a place. An item that it got meanwhile goes back, and loses no attempt."""
+    """Withdraw a request. An item that it has received is returned without using up an attempt."""
     key = checks.place_key(queue, place)
     taker = state.takers.get(key)
     if taker is not None and taker.lease == lease:
@@ -142,7 +143,7 @@ def _is_at(state: Tables, queue: str, item: int, stage: str) -> bool:
 
 
 def is_given(state: Tables, queue: str, item: int, token: int) -> bool:
-    """Tell whether the delivery with this token has not ended."""
+    """Return whether the delivery with this token is still in progress."""
     return _is_at(state, queue, item, "given") and state.items[item].token == token
 
 
@@ -156,7 +157,7 @@ def done(state: Tables, queue: str, item: int, token: int) -> bool:
 
 
 def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> bool:
-    """Count a failed attempt, and offer the item again after `delay`; return as `done` does."""
+    """Count a failed attempt and offer the item again after `delay`. Returns as `done` does."""
     if not is_given(state, queue, item, token):
         return False
     offer_again(state, item, checks.seconds("delay", delay))
@@ -164,7 +165,7 @@ def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> 
 
 
 def extend(state: Tables, queue: str, item: int, token: int, seconds: float) -> bool:
-    """Let a delivery end `seconds` from now; return as `done` does."""
+    """Extend a delivery to `seconds` from now. The result is as for `done`."""
     if not is_given(state, queue, item, token):
         return False
     due = state.time + checks.seconds("seconds", seconds, 1)
@@ -189,10 +190,10 @@ def drop(state: Tables, queue: str, item: int) -> bool:
 
 
 def delivery(state: Tables, queue: str, place: bytes) -> Any:
-    """Return `[item, value, token, attempt, due]`, 0 or None for an unknown place.
+    """Return `[item, value, token, attempt, due]`, 0 while waiting, or None for an unknown `place`.
 
-    Waits while it is 0. `due` is the date of the timer that put the item, or None. An item that
-    is only reserved has the value None and the attempt 0.
+    The query waits while the answer is 0. `due` is the date of the timer that put the item, or
+    None. An item that is only reserved has the value None and the attempt 0.
     """
     return _delivery(state, checks.place_key(queue, place), checks.decode)
 
@@ -215,12 +216,12 @@ def awaited(state: Tables, queue: str, place: bytes) -> list[str]:
 
 
 def counted(state: Tables, queue: str) -> dict[str, int]:
-    """Count the items that are `ready`, `delayed`, `given` and `failed`, and places `waiting`."""
+    """Count the `ready`, `delayed`, `given` and `failed` items, and the `waiting` requests."""
     return asdict(state.counts_of(checks.name(queue)))
 
 
 def failed(state: Tables, queue: str, limit: int, after: int = 0) -> list[list[Any]]:
-    """Return a page of `[item, value]` that have no attempt left."""
+    """Return a page of `[item, value]` for the items that have no attempts left."""
     later = state.failed_items.after(Queued(checks.name(queue), checks.whole("after", after)))
     ids = (each.id for each in takewhile(lambda each: each.queue == queue, later))
     return values.page(limit, ([id, state.items[id].value] for id in ids), 1)

@@ -1,9 +1,9 @@
 """The rows of the machine's tables. Snapshots hold them as arrays: add fields only at the end.
 
-Released nodes pass over fields that they do not know, so in version 1 those keep their defaults.
+Released nodes ignore fields that they do not know, so in version 1 those keep their defaults.
 
-A row is replaced and never changed, so a snapshot copies nothing. Values of applications stay
-encoded. `due` is cluster time, or 0 for never; a date is in seconds since 1970.
+Rows are replaced and never modified, so a snapshot copies nothing. Applications' values stay
+encoded. `due` is in cluster time, or 0 for never. A date is in seconds since 1970.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from msgspec import Raw, Struct
 
 
 class TableRow(Struct, frozen=True, array_like=True, gc=False):
-    """A row. The garbage collector never walks over a million of them."""
+    """Base class of rows. The garbage collector does not track them, as there may be millions."""
 
 
 class KeyRow(TableRow, frozen=True):
@@ -54,7 +54,7 @@ class PlaceRow(TableRow, frozen=True):
 class TakerRow(TableRow, frozen=True):
     """A request for an item, made at the revision `asked`. It waits while its item is 0.
 
-    While it `confirms`, an item is only reserved for it: its worker has not seen that item.
+    While `confirms` is true, an item is only reserved for it, and its worker has not seen the item.
     """
 
     queue: str
@@ -69,8 +69,8 @@ class ItemRow(TableRow, frozen=True):
     """An item of a queue, under its id.
 
     Attributes:
-        date: of the timer's run that put it.
-        lost: the token of the last attempt that ended without a word from its worker.
+        date: the date of the timer run that put the item, or None.
+        lost: the token of the last delivery that ended without an answer from its worker.
     """
 
     queue: str
@@ -92,10 +92,10 @@ class TimerRow(TableRow, frozen=True):
         at: its first date. A cron timer has no date before it.
         planned: its next date; 0 for a cron timer until the leader has computed one.
         last: the date of its last run, which was refused if there is an `error`.
-        revision: at which its dates last changed.
+        revision: the revision at which its dates last changed.
         planned_on: the date of the tick that planned it.
         retry: the date at which the leader tries again to compute its dates, or 0.
-        spans: (first, last) of the dates for which it has run, in order.
+        spans: the sorted ranges (first, last) of the dates for which it has run.
     """
 
     at: float
@@ -118,12 +118,12 @@ class TimerRow(TableRow, frozen=True):
 
     @property
     def dates(self) -> tuple[float, int | None, str, str]:
-        """All that defines its dates."""
+        """The fields that define its schedule."""
         return self.at, self.every, self.cron, self.zone
 
 
 class FinishedRow(TableRow, frozen=True):
-    """The run of a single timer, under its date and name."""
+    """The record that a one-shot timer has run, keyed by its date and name."""
 
     at: float
 
@@ -131,8 +131,9 @@ class FinishedRow(TableRow, frozen=True):
 class ChangeRow(TableRow, frozen=True):
     """The keys that one entry changed, with their values; None for a deleted one.
 
-    The pairs stay encoded. Tuples that come as fast as they go start no garbage collection, until a
-    snapshot holds the old ones: then one collection would walk over the whole history.
+    The pairs stay encoded. Tuples that are created and freed at the same rate trigger no garbage
+    collection. But once a snapshot kept the old ones alive, a single collection would traverse the
+    whole history.
     """
 
     revision: int
@@ -141,17 +142,17 @@ class ChangeRow(TableRow, frozen=True):
 
 
 class Head(Struct, array_like=True):
-    """The state beside the tables.
+    """The part of the replicated state that is not in a table.
 
     Attributes:
-        revision: of the last command; the index of its entry plus `base`.
-        time: of the last command.
-        is_ready: false from a cut of the history to the next tick.
-        date: the latest by which timers ran. The last tick with a date came at the time `dated_at`,
-            which is None while there is no such date.
+        revision: the revision of the last command, which is the index of its entry plus `base`.
+        time: the cluster time of the last command.
+        is_ready: false after a restore or disaster recovery, until ticks have ended the old leases.
+        date: the latest wall-clock date by which timers have run. `dated_at` is the cluster time of
+            the last tick that had a date, or None if there is no such date.
         cut: changes up to this revision are forgotten.
-        first_change: the history's rows have the numbers from this one to `end_change`.
-        forgotten: runs of single timers up to this date may be forgotten.
+        first_change: the number of the oldest history row. `end_change` follows the newest.
+        forgotten: runs of one-shot timers up to this date may no longer be recorded.
     """
 
     limits: dict[str, int]

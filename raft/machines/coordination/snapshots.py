@@ -1,4 +1,4 @@
-"""A snapshot of the coordination machine is a row of slices, as that of the key-value store.
+"""Snapshots of the coordination machine, which are sequences of slices (`raft.machines.slices`).
 
 The first is `["coordination 2", head]`, with the version of the machine that is in force. Then each
 table follows: a slice with its number of rows, and slices of keys and encoded rows in turn. The
@@ -30,7 +30,8 @@ class TablesView:
     """The chunks of all tables as they were at one moment."""
 
     def __init__(self, state: Tables) -> None:
-        # The last view is the last to be free: if a snapshot is being read, nothing is opened.
+        # Open the last table first. It is the last to be released, so if another snapshot is still
+        # being read, this fails before any view has been opened.
         self._views: list[OverlaidView] = [
             each.rows.view(lambda rows: _chunks(len(rows), rows.items()))
             for each in reversed(state.all)
@@ -58,7 +59,7 @@ class TablesView:
 
 
 def _taken(end: int, rows: list[Stored]) -> Iterator[tuple[int, ChangeRow]]:
-    """Yield the rows before the number `end`, the newest first, and let go of each."""
+    """Yield the rows before number `end`, newest first, and drop the reference to each."""
     for number in range(end - 1, end - 1 - len(rows), -1):
         yield number, row_in(rows.pop(), number)
 
@@ -75,7 +76,7 @@ def filling(state: Tables, chunks: Iterator[bytes]) -> Iterator[None]:
     """Fill empty tables, a slice in each step; the first step only reads the head.
 
     Raises:
-        ValueError: the bytes are no whole snapshot of this machine.
+        ValueError: the chunks are not a complete snapshot of this state machine.
     """
     slices = unpacked(chunks)
 

@@ -1,7 +1,8 @@
-"""The machine's state: a head and its tables, and the indexes that follow from their rows.
+"""The coordination machine's state: a head, its tables, and the indexes derived from their rows.
 
-No index depends on the order in which rows came, so a restored state behaves as the original. What
-there can be a million of is made of objects that the garbage collector does not track.
+No index depends on the order in which rows were added, so a restored state behaves like the
+original. Anything that can number in the millions is made of objects that the garbage collector
+does not track.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 from raft.errors import CommandError
 from raft.machines.coordination import rows
 from raft.machines.coordination.change_log import ChangeLog
-from raft.machines.coordination.tables import RowTable, Undo, note
+from raft.machines.coordination.tables import RowTable, Undo, update_index
 from raft.machines.coordination.topics import ChangedTopics
 from raft.machines.overlaid import POUR_KEYS
 from raft.machines.sorted_keys import Blocks
@@ -44,10 +45,10 @@ LIMITS: Final = {
 """The default of each limit, and what it counts."""
 
 MOST_CHANGES: Final = 2000
-"""An entry that has changed as many rows leaves further grants and deliveries to the next tick."""
+"""Once an entry has changed this many rows, further grants and deliveries wait for a tick."""
 
 QUEUE_SHARDS: Final = 64
-"""The dicts with the counts of queues. A single one would grow in the same step as the items."""
+"""The number of dicts for queue counts. A single one would resize in the same step as the items."""
 
 
 class IndexEntry(Struct, frozen=True, order=True, gc=False):
@@ -55,7 +56,7 @@ class IndexEntry(Struct, frozen=True, order=True, gc=False):
 
 
 class Due(IndexEntry, frozen=True):
-    """A "key", "lease" or "item" whose time is over `at` a cluster time."""
+    """A "key", "lease" or "item" that expires at the cluster time `at`."""
 
     at: float
     kind: str
@@ -77,12 +78,12 @@ class Queued(IndexEntry, frozen=True):
 
 
 class LockLine(Struct, gc=False):
-    """The places of one name.
+    """The holders and the waiters of one lock.
 
     Attributes:
-        holders: the rows of those that hold, by key.
-        tokens: how many of them have each token.
-        waiting: (revision, key) of the others, in order.
+        holders: the rows of the holders, by key.
+        tokens: the number of holders with each token.
+        waiting: the sorted (revision, key) of the waiters.
     """
 
     size: int
@@ -124,26 +125,27 @@ def _stand(waiting: list[tuple[int, str]], place: tuple[int, str], sign: int) ->
 
 
 class Tables:
-    """The whole state.
+    """The whole state, with its indexes and the scratch data of the current command.
 
     Attributes:
-        version: of the machine, which is in force.
-        agenda: all that ends by cluster time.
+        version: the active state machine version.
+        agenda: everything that expires by cluster time, in order of expiry.
         calendar: (date, name) of the timers.
         plannings: (date of its planning, name) of the timers that repeat.
-        finished_dates: (date, key) of the runs of single timers.
+        finished_dates: (date, key) of the runs of one-shot timers.
         ttls: (ttl, id) of the leases.
-        owned: all that belongs to each lease.
+        owned: the keys and requests that each lease owns.
         idle_takers: (queue, revision, key) of the takers that wait.
-        pending_locks: the names at which a grant is left to a tick, and perhaps others.
-        pending_queues: the same for items.
-        recent_sets: revision, key and value, in turn, of the sets that the history lacks so far.
-        revision: of the command that is being applied.
-        time: of that command.
+        pending_locks: the locks whose grants were postponed to a tick, and possibly others.
+        pending_queues: the same for the deliveries of queues.
+        recent_sets: a flat list of the revision, key and value of each fast-path `set` that is not
+            in the history yet.
+        revision: the revision of the command that is being applied.
+        time: the cluster time of that command.
         written: the keys that it has changed.
-        stirred_locks: the names at which it may have made a grant possible.
-        stirred_queues: the same for items.
-        compared_bytes: of the lists and dicts that its conditions have decoded.
+        stirred_locks: the locks for which that command may have enabled a grant.
+        stirred_queues: the same for the deliveries of queues.
+        compared_bytes: the size of the lists and dicts that its conditions have decoded.
         timer_date: the planned date, while a timer's operation runs.
     """
 
@@ -200,11 +202,11 @@ class Tables:
 
     @property
     def is_spent(self) -> bool:
-        """Whether the entry that is being applied has done enough."""
+        """Whether the current entry has used up its budget of `MOST_CHANGES` changed rows."""
         return len(self.undo) >= MOST_CHANGES and self.version > 1
 
     def draining(self) -> Iterator[None]:
-        """Empty a state that is not used again, in steps: all at once would stop the node."""
+        """Free a discarded state in steps, because freeing it at once would stall the node."""
         ordered = [each for each in vars(self).values() if isinstance(each, Blocks)]
         for part in (*(table.rows for table in self.all), self.history, *ordered):
             while part.drain(POUR_KEYS):
@@ -218,7 +220,7 @@ class Tables:
                 yield
 
     def atomically(self, change: Callable[..., T], *arguments: object) -> T:
-        """Call `change`; take all of it back if it raises, or grows beyond a limit."""
+        """Call `change`, and undo all its changes if it raises or exceeds a limit."""
         undone, written, last_item = len(self.undo), len(self.written), self.head.last_item
         before = self.used.copy()
         try:
@@ -241,11 +243,11 @@ class Tables:
             raise CommandError("full", limit)
 
     def counts_of(self, queue: str) -> QueueCounts:
-        """Return the counts of a queue, also of one that has nothing."""
+        """Return the counts of a queue, which are all zero for an unknown one."""
         return self._queues[hash(queue) % QUEUE_SHARDS].get(queue, NO_QUEUE)
 
     def admit_first(self, line: LockLine) -> None:
-        """Let the first in line hold. A barrier needs it faster than `places.put` would do it."""
+        """Grant the lock to its first waiter. This bypasses `places.put`, to keep barriers fast."""
         _, key = line.waiting.pop(0)
         waiting = self.places[key]
         row = replace(waiting, token=self.revision, mark=self.revision)
@@ -270,13 +272,13 @@ class Tables:
         if row.lease:
             self._own(row.lease, Owned("key", key), sign)
         if row.due:
-            note(self.agenda, Due(row.due, "key", key), sign)
+            update_index(self.agenda, Due(row.due, "key", key), sign)
 
     def _index_lease(self, id: int, row: rows.LeaseRow, sign: int) -> None:
         self.used["leases"] += sign
-        note(self.agenda, Due(row.due, "lease", id), sign)
-        note(self.ttls, (row.ttl, id), sign)
-        note(self.lease_ids, id, sign)
+        update_index(self.agenda, Due(row.due, "lease", id), sign)
+        update_index(self.ttls, (row.ttl, id), sign)
+        update_index(self.lease_ids, id, sign)
 
     def _index_place(self, key: str, row: rows.PlaceRow, sign: int) -> None:
         self.used["places"] += sign
@@ -302,7 +304,7 @@ class Tables:
         self.used["places"] += sign
         self._own(row.lease, Owned("taker", key), sign)
         if not row.item:
-            note(self.idle_takers, (row.queue, row.asked, key), sign)
+            update_index(self.idle_takers, (row.queue, row.asked, key), sign)
             self.topics.touch("taker " + key)
             self._count(row.queue, "waiting", sign)
 
@@ -310,10 +312,10 @@ class Tables:
         self.used["items"] += sign
         self.used["bytes"] += sign * len(row.value)
         if row.due:
-            note(self.agenda, Due(row.due, "item", id), sign)
+            update_index(self.agenda, Due(row.due, "item", id), sign)
         else:
             items = self.ready_items if row.stage == "ready" else self.failed_items
-            note(items, Queued(row.queue, id), sign)
+            update_index(items, Queued(row.queue, id), sign)
         self._count(row.queue, row.stage, sign)
 
     def _count(self, queue: str, what: str, sign: int) -> None:
@@ -332,11 +334,11 @@ class Tables:
     def _index_timer(self, name: str, row: rows.TimerRow, sign: int) -> None:
         self.used["timers"] += sign
         self.used["bytes"] += sign * len(row.operation)
-        note(self.timer_names, name, sign)
-        note(self.calendar, (row.retry or row.planned, name), sign)
+        update_index(self.timer_names, name, sign)
+        update_index(self.calendar, (row.retry or row.planned, name), sign)
         if row.planned_on:
-            note(self.plannings, (row.planned_on, name), sign)
+            update_index(self.plannings, (row.planned_on, name), sign)
 
     def _index_finished(self, key: str, row: rows.FinishedRow, sign: int) -> None:
         self.finished_count += sign
-        note(self.finished_dates, (row.at, key), sign)
+        update_index(self.finished_dates, (row.at, key), sign)

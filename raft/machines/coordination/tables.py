@@ -1,4 +1,4 @@
-"""Tables that keep their indexes right, and whose changes can be taken back."""
+"""Tables that maintain their indexes, and record their changes in an undo log."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ Undo = list[tuple["RowTable[Any, Any]", Any, Any]]
 """For each change of a command: the table, the key, and the row that was there or None."""
 
 
-def note(values: Blocks[T], value: T, sign: int) -> None:
-    """Add `value` to an index if `sign` is 1; remove it if that is -1."""
+def update_index(values: Blocks[T], value: T, sign: int) -> None:
+    """Add `value` to an index if `sign` is 1, or remove it if `sign` is -1."""
     if sign > 0:
         values.add(value)
     else:
@@ -26,10 +26,10 @@ def note(values: Blocks[T], value: T, sign: int) -> None:
 
 
 class RowTable(Generic[K, R]):
-    """Rows by key."""
+    """A table of rows by key."""
 
     def __init__(self, kind: type[R], index: Callable[[K, R, int], None], undo: Undo) -> None:
-        """Call `index` with 1 for each row that comes, and with -1 for each that goes."""
+        """`index` is called with 1 for each row that is added, and with -1 for each one removed."""
         self.kind = kind
         self.rows: Any = Overlaid()
         self.get: Callable[[K], R | None] = self.rows.get
@@ -47,7 +47,7 @@ class RowTable(Generic[K, R]):
         self._undo.append((self, key, self.exchange(key, row)))
 
     def exchange(self, key: K, row: R | None) -> R | None:
-        """Do as `put` does, for good; return the row that was there."""
+        """Replace a row like `put`, but without an undo record, and return the previous row."""
         old = self.get(key)
         if old is not None:
             self._index(key, old, -1)

@@ -1,4 +1,4 @@
-"""Ticks: only they end what is over and start what is due. Other commands pay nothing for that."""
+"""Ticks: the leader's commands that expire things and run timers, which no other command does."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from raft.machines.coordination.state import Tables
 from raft.machines.coordination.wall_clock import STEP_SECONDS
 
 MOST_THINGS: Final = 1000
-"""What one tick ends; but always a whole lease."""
+"""The most things that one tick expires, except that a lease is always expired as a whole."""
 
 SILENCE_SECONDS: Final = 60.0
 
 
 def is_wanted(state: Tables, time: float) -> bool:
-    """Tell whether a tick would do something, apart from timers."""
+    """Return whether a tick is needed for anything other than timers."""
     if not state.head.is_ready or state.pending_locks or state.pending_queues:
         return True
     if not state.agenda:
         return False
-    # A new leader goes on from the time of the last entry. If that is old, elections could keep an
-    # abandoned lease alive for ever.
+    # A new leader resumes cluster time from the last entry. If that entry is old, repeated
+    # elections could keep an abandoned lease alive forever.
     silence = min(SILENCE_SECONDS, state.ttls.first[0] / 10) if state.ttls else SILENCE_SECONDS
     return state.agenda.first.at < time or time - state.head.time > silence
 
 
 def timers_want_tick(state: Tables, date: float) -> bool:
-    """Tell whether a timer is pending, or the date by which clocks are checked is old."""
+    """Return whether a timer is pending, or the reference date for clock checks is stale."""
     head = state.head
     if not state.calendar:
         return False
@@ -37,26 +37,27 @@ def timers_want_tick(state: Tables, date: float) -> bool:
 
 
 def tick(state: Tables, date: float | None, plans: object = None) -> int:
-    """End what is over and run timers; return how many things. The leader appends it.
+    """Expire what is due, run timers, and return how many there were. The leader appends this.
 
-    With the `date` None no timer runs. `plans` has the dates of cron timers.
+    If `date` is None, no timer runs. `plans` has the dates that the leader computed for cron
+    timers.
     """
     planned = {} if plans is None else timers.checked_plans(plans)
     if date is not None or not state.head.is_ready:
         date = checks.seconds("date", date, 0, checks.LAST_DATE)
     if date is not None and not state.head.is_ready:
         if not _end_leases(state):
-            # Indexes repeat after a cut, and the revision must not go back.
+            # Log indexes repeat after a restore, but the revision must not decrease.
             state.revision = state.head.revision
             return 0
-        begin_life(state, date)
+        resume_after_restore(state, date)
     count = expire(state) + (0 if date is None else timers.run_due(state, date, planned))
     grants.catch_up(state)
     return count
 
 
 def expire(state: Tables) -> int:
-    """End the leases, keys, delays and deliveries whose time is over; return how many things."""
+    """Expire the leases, keys, delays and deliveries that are due, and return their number."""
     count = 0
     while state.agenda and state.agenda.first.at < state.time and count < MOST_THINGS:
         _, kind, key = astuple(state.agenda.first)
@@ -71,29 +72,30 @@ def expire(state: Tables) -> int:
     return count
 
 
-def end_life(state: Tables) -> None:
-    """End all leases after a cut of the history. Commands are refused until ticks have finished."""
+def suspend_after_restore(state: Tables) -> None:
+    """Start ending all leases after a restore. Commands are refused until ticks have finished."""
     _end_leases(state)
     state.undo.clear()
     state.head.is_ready, state.head.dated_at = False, None
 
 
 def _end_leases(state: Tables) -> bool:
-    """End as many leases as one entry may; tell whether none is left."""
+    """End as many leases as one entry's budget allows, and return whether none is left."""
     while state.lease_ids and not state.is_spent:
         leases.remove(state, state.lease_ids.first, counts=False)
-    # No watch goes on, and nothing is granted to the leases that are left.
+    # No watch survives a restore, and nothing may be granted to the remaining leases.
     state.written.clear()
     state.stirred_locks.clear()
     state.stirred_queues.clear()
     return not state.lease_ids
 
 
-def begin_life(state: Tables, date: float) -> None:
-    """Let revisions go on from the date in microseconds.
+def resume_after_restore(state: Tables, date: float) -> None:
+    """Resume service after a restore, with revisions that start at the date in microseconds.
 
-    Indexes repeat after a cut, and a token that is given twice fences nothing. No cluster appends
-    a million entries a second, so this is above all tokens of the lost history.
+    Log indexes repeat after a restore, and a fencing token that is issued twice protects nothing.
+    No cluster appends a million entries per second, so the new revisions exceed all tokens of the
+    lost history.
     """
     head = state.head
     revision = max(int(date * 1_000_000), head.revision + 1, state.revision)

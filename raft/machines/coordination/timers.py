@@ -1,7 +1,7 @@
 """Timers. They run by the date that each tick brings from the leader's wall clock.
 
-A timer runs at most once for each of its dates, whatever that clock does. The dates of a cron timer
-come with the tick too: hosts differ in their zone data, so `apply` never computes one.
+A timer runs at most once for each of its dates, however that clock jumps. The tick also carries the
+dates of cron timers, because hosts differ in their zone data and `apply` must not compute them.
 """
 
 from __future__ import annotations
@@ -23,29 +23,29 @@ NEVER: Final = 2.0 * checks.LAST_DATE
 
 MOST_RUNS: Final = 250
 RUN_BYTES: Final = 64 << 10
-"""A tick runs no further timer after this many, or after these bytes of operations."""
+"""A tick stops running timers after `MOST_RUNS` of them, or after this many bytes of operations."""
 
 MOST_FINISHED: Final = 100_000
-"""The runs of single timers that are remembered."""
+"""The number of runs of one-shot timers that are remembered."""
 
 MOST_SPANS: Final = 8
 
 JUMP_SECONDS: Final = 60.0
-"""A clock that differs by more from what a timer expects has jumped."""
+"""A clock that differs by more than this from what a timer expects is considered to have jumped."""
 
 RETRY_SECONDS: Final = 60.0
-"""The pause after a leader could not compute the dates of a cron timer."""
+"""The backoff after a leader has failed to compute the dates of a cron timer."""
 
 Date = Annotated[float, msgspec.Meta(ge=0, le=checks.LAST_DATE)]
 
 
 class Plan(msgspec.Struct, array_like=True, frozen=True):
-    """The leader's dates for the cron timer `name`, as that was at `revision`.
+    """The dates that the leader computed for the cron timer `name`, as of its `revision`.
 
     Attributes:
         due: the date for which it runs in this tick, if any.
-        following: its first date after the tick's, if any.
-        error: why there are no dates.
+        following: its first date after the tick's date, if any.
+        error: the reason why the dates could not be computed, or "".
     """
 
     name: str
@@ -56,10 +56,11 @@ class Plan(msgspec.Struct, array_like=True, frozen=True):
 
 
 def schedule(state: Tables, name: str, at: float, every: int | None, operation: object) -> int:
-    """Plan a `set`, `delete`, `add` or `put`; return the revision.
+    """Schedule a `set`, `delete`, `add` or `put`, and return the revision.
 
-    It runs at the date `at`, in seconds since 1970, and then `every` whole seconds unless that is
-    None. It replaces the timer of that name, and does not run again for a date for which that ran.
+    It runs at the date `at`, in seconds since 1970, and then at intervals of `every` seconds,
+    unless that is None. It replaces any timer of the same name, and skips the dates for which that
+    timer has already run.
     """
     at = checked_dates(at, every)
     rehearse(state, operation)
@@ -67,7 +68,7 @@ def schedule(state: Tables, name: str, at: float, every: int | None, operation: 
     if every is None and state.finished.get(_run_key(name, at)):
         unschedule(state, name)
         return state.revision
-    # A clock that was ahead must not keep dates of the future from being scheduled.
+    # A clock that was once ahead must not prevent future dates from being scheduled.
     forgotten = min(state.head.forgotten, state.head.date)
     if every is None and at <= forgotten and (old is None or old.at != at):
         text = f"it is no longer known whether {name} ran at that date; give one after {forgotten}"
@@ -78,7 +79,7 @@ def schedule(state: Tables, name: str, at: float, every: int | None, operation: 
 def cron(
     state: Tables, name: str, expression: str, zone: str, at: float | None, operation: object
 ) -> int:
-    """Do as `schedule` does, for the dates of a cron expression in an IANA time zone.
+    """Schedule an operation like `schedule`, by a cron expression in an IANA time zone.
 
     The dates begin at `at`, or now if that is None. The leader computes them; if it cannot, the
     timer shows the error.
@@ -112,7 +113,7 @@ def checked_dates(at: object, every: object) -> float:
 
 
 def rehearse(state: Tables, operation: object) -> None:
-    """Try the operation and take it back: a mistake in it is told today, not at night."""
+    """Run the operation and undo it, so that a malformed one is refused when it is scheduled."""
 
     def attempt(state: Tables) -> None:
         TIMED.call(state, operation)
@@ -126,7 +127,7 @@ def rehearse(state: Tables, operation: object) -> None:
 
 
 def unschedule(state: Tables, name: str) -> bool:
-    """Remove a timer; return whether it was there."""
+    """Remove a timer, and return whether it existed."""
     if state.timers.get(checks.name(name)) is None:
         return False
     state.timers.put(name, None)
@@ -136,14 +137,14 @@ def unschedule(state: Tables, name: str) -> bool:
 
 
 def are_due(state: Tables, date: float) -> bool:
-    """Tell whether `pending` would yield a timer. The leader asks after each command."""
+    """Return whether `pending` would yield a timer. The leader calls this after each command."""
     if state.calendar and state.calendar.first[0] <= date:
         return True
     return bool(state.plannings) and state.plannings.last[0] >= date + JUMP_SECONDS
 
 
 def pending(state: Tables, date: float) -> Iterator[str]:
-    """Yield the timers for a tick: those that are due, or whose clock was set back since."""
+    """Yield the timers that are due, and those that were planned before the clock was set back."""
     due = takewhile(lambda entry: entry[0] <= date, state.calendar)
     set_back = state.plannings.since((date + JUMP_SECONDS, ""))
     return (name for _, name in islice(chain(due, set_back), MOST_RUNS))
@@ -177,7 +178,7 @@ def run_due(state: Tables, date: float, plans: dict[str, Plan]) -> int:
         elif not row.cron:
             _finish(state, name)
         elif name in plans and plans[name].revision == row.revision:
-            _follow(state, date, plans[name])
+            _apply_plan(state, date, plans[name])
         else:
             continue
         count, size = count + 1, size + len(row.operation)
@@ -186,10 +187,10 @@ def run_due(state: Tables, date: float, plans: dict[str, Plan]) -> int:
     return count
 
 
-def _follow(state: Tables, date: float, plan: Plan) -> None:
+def _apply_plan(state: Tables, date: float, plan: Plan) -> None:
     row = state.timers[plan.name]
     if plan.error:
-        # The planned date stays, so a leader that can compute the dates makes up for it.
+        # Keep the planned date, so that a leader which can compute the dates still runs it.
         row = replace(row, error=plan.error, planned_on=date, retry=date + RETRY_SECONDS)
         state.timers.put(plan.name, row)
         return
@@ -210,7 +211,7 @@ def _advance(state: Tables, name: str, date: float, due: float | None, following
 def _finish(state: Tables, name: str) -> None:
     row = state.timers[name]
     if not _has_run(state, name, row.at) and (error := perform(state, row, row.at)):
-        # A single run that was refused stays in the list, so that its error can be seen.
+        # A one-shot timer that was refused stays in the list, so that its error can be seen.
         state.timers.put(name, replace(row, planned=NEVER, last=row.at, error=error))
         return
     unschedule(state, name)
@@ -222,7 +223,7 @@ def _finish(state: Tables, name: str) -> None:
 
 
 def perform(state: Tables, row: TimerRow, date: float) -> str:
-    """Do the operation of a timer for `date`; return the text of its refusal, if any."""
+    """Run a timer's operation for `date`, and return the text of its refusal, or ""."""
     state.timer_date = date
     try:
         state.atomically(TIMED.call, checks.decode(row.operation))
@@ -248,7 +249,10 @@ def _spans(row: TimerRow) -> tuple[tuple[float, float], ...]:
 
 
 def _spans_with(row: TimerRow, date: float) -> tuple[tuple[float, float], ...]:
-    """Add a date. Those that a jump of the clock passed over stay free, in case it is set back."""
+    """Return the spans with `date` added. Dates that a clock jump skipped are left out.
+
+    The timer can then still run for them if the clock is set back.
+    """
     before = [span for span in _spans(row) if span[0] < date]
     after = _spans(row)[len(before) :]
     first = before.pop()[0] if before and date - row.planned <= JUMP_SECONDS else date
@@ -264,7 +268,7 @@ def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
     For a cron timer, `every` is a dict of its `cron` and its `zone`.
     """
 
-    def told(name: str) -> list[Any]:
+    def describe(name: str) -> list[Any]:
         row = state.timers[name]
         is_planned = row.planned <= checks.LAST_DATE and (row.planned or not row.cron)
         every = {"cron": row.cron, "zone": row.zone} if row.cron else row.every
@@ -272,4 +276,4 @@ def listed(state: Tables, limit: int, after: str = "") -> list[list[Any]]:
         return [name, planned, every, row.operation, row.last, row.error]
 
     checks.name(after, 0)
-    return values.page(limit, map(told, state.timer_names.after(after)), 3)
+    return values.page(limit, map(describe, state.timer_names.after(after)), 3)

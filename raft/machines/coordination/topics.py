@@ -1,4 +1,7 @@
-"""What one node notes for the queries that wait at it. No replicated state depends on it."""
+"""A node's local bookkeeping for its waiting queries. No replicated state depends on it.
+
+A *topic* is a string that a query waits for; see `IWaitingStateMachine`.
+"""
 
 from __future__ import annotations
 
@@ -19,16 +22,17 @@ HISTORY: Final = "history"
 
 @define(eq=False)
 class ChangedTopics:
-    """The topics that have changed, and the revisions in which watched names have not.
+    """The topics that have changed, and the revision ranges in which watched names did not change.
 
-    Other keys may push the whole history out while a watch waits. The note that its name was quiet
-    lets it go on all the same, and spares it the search through those revisions. Only this
-    node has that note, so the watch also gets a newer revision before the history passes its own.
+    Writes to other keys may replace the whole history while a watch waits. The record that its name
+    did not change lets the watch continue anyway, and saves searching those revisions. Only this
+    node has that record, so the watch is also sent a newer revision before its own leaves the
+    history.
 
     Attributes:
-        aged: a watch that knows an older revision is answered without waiting.
-        rows_left: the rows that the history may get until that happens again.
-        bytes_left: the same for their size.
+        aged: a watch at a revision older than this is answered without waiting.
+        rows_left: the number of rows that the history may gain before `aged` is advanced again.
+        bytes_left: the same limit in bytes.
     """
 
     aged: int = 0
@@ -36,10 +40,10 @@ class ChangedTopics:
     bytes_left: int = 0
     _changed: dict[str, None] | None = Factory(lambda: {ANY_REVISION: None})
     quiet: OrderedDict[str, tuple[int, int | None]] = Factory(OrderedDict)
-    """A name had no change after the first revision, up to the second one; None is up to now."""
+    """By name, the revisions (after, until) without a change. An `until` of None means now."""
 
     def touch(self, topic: str) -> None:
-        """Note that `topic` has changed."""
+        """Record that `topic` has changed."""
         if self._changed is not None:
             self._changed[topic] = None
             if len(self._changed) > MOST_TOPICS:
@@ -51,18 +55,18 @@ class ChangedTopics:
         return changed
 
     def forget(self) -> None:
-        """Count everything as changed."""
+        """Treat every topic as changed, and drop the records of unchanged names."""
         self._changed = None
         self.quiet.clear()
 
     def age(self, revision: int, limits: dict[str, int]) -> None:
-        """Let all watches learn of `revision`."""
+        """Wake all watches, so that their clients advance to `revision`."""
         self.aged = revision
         self.rows_left, self.bytes_left = limits["history"] // 2, limits["history_bytes"] // 2
         self.touch(HISTORY)
 
     def watch(self, name: str, after: int) -> str:
-        """Note that `name` has not changed after a revision; return its topic."""
+        """Record that `name` has not changed since revision `after`, and return its topic."""
         since, until = self.quiet.pop(name, (after, None))
         self.quiet[name] = (min(since, after) if until is None else after), None
         if len(self.quiet) > MOST_TOPICS:
@@ -75,7 +79,7 @@ class ChangedTopics:
         return after if after < since else max(after, newest if until is None else until)
 
     def wrote(self, key: str, revision: int) -> None:
-        """End the quiet of `key` and of its directories."""
+        """Record a write to `key`, which ends the unchanged ranges of it and of its directories."""
         name = key
         while self.quiet:
             since, until = self.quiet.get(name, (0, 0))

@@ -1,4 +1,4 @@
-"""Transactions: conditions, and the operations that follow from them, in one revision."""
+"""Transactions, which check conditions and then run operations, all in one revision."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raft.scanning import Cursor
 
 _ABSENT: Final = KeyRow(checks.encode(None), 0, 0, 0, 0.0)
 _INCOMPARABLE: Final = object()
-"""It equals nothing, and is neither smaller nor greater."""
+"""A value that equals nothing, and is neither smaller nor greater than anything."""
 
 _LONG_STRINGS: Final = {0xDA: 3, 0xDB: 5}
 """The first byte of an encoded string of 256 bytes or more, and the size of its header."""
@@ -38,19 +38,19 @@ def _row(state: Tables, key: str) -> KeyRow:
 def by_value(state: Tables, key: str, sign: str, other: object) -> bool:
     """Compare a key's value, None if it is absent, by `==`, `!=`, `<` or `>`.
 
-    Of two lists or dicts that must be decoded for this, the larger counts towards
-    `transaction_bytes`, up to three times if it consists of further lists and dicts.
+    If two lists or dicts must be decoded for the comparison, the larger one counts towards the
+    limit `transaction_bytes`, up to threefold if it consists of nested lists and dicts.
     """
     stored = _row(state, key).value
     if header := _LONG_STRINGS.get(stored[0]):
-        # UTF-8 has the order of the code points.
+        # UTF-8 bytes sort in the same order as code points.
         encoded = other.encode() if isinstance(other, str) else _INCOMPARABLE
         return _compare(stored[header:], sign, encoded)
     if values.is_container(stored):
         given = checks.encode(other)
         if not _may_compare(stored, sign, given):
             return _compare(_INCOMPARABLE, sign, other)
-        # Equal values differ in size at most as 1 and 1.0 do.
+        # Equal values differ in encoded size by at most a factor of 9, as 1 and 1.0 do.
         is_longer = sign in ("==", "!=") and len(given) > 9 * len(stored)
         state.compared_bytes += max(_cost(stored), 0 if is_longer else _cost(given))
         if state.version > 1:
@@ -63,7 +63,7 @@ def by_value(state: Tables, key: str, sign: str, other: object) -> bool:
 
 
 def _may_compare(stored: bytes, sign: object, given: bytes) -> bool:
-    """Tell whether the outcome for a stored list or dict depends on what is in it."""
+    """Return whether a comparison with a stored list or dict depends on its content."""
     if (entered := Cursor(given).enter()) is None:
         return False
     _, is_dict = entered
@@ -100,7 +100,7 @@ OPERATIONS: Final = checks.Verbs({**TIMED.functions, "done": queues.done})
 
 
 def are_true(state: Tables, conditions: list[Any]) -> bool:
-    """Tell whether all conditions are true; each is checked, so that a bad one is refused."""
+    """Return whether all conditions are true. All are evaluated, so that any bad one is refused."""
     state.bound("operations", len(conditions))
     state.compared_bytes = 0
     truths = [CONDITIONS.call(state, condition) for condition in conditions]
@@ -108,7 +108,7 @@ def are_true(state: Tables, conditions: list[Any]) -> bool:
 
 
 def commit(state: Tables, conditions: Any, then: Any, otherwise: Any = None) -> list[Any]:
-    """Do `then` if all conditions are true, else `otherwise`; return `[were true, results]`.
+    """Run `then` if all conditions are true, else `otherwise`; return `[were true, results]`.
 
     Both are lists of `set`, `delete`, `add`, `put` and `done`. If the delivery of a `done` has
     ended, the whole transaction is refused with `no-lease`.

@@ -1,7 +1,7 @@
-"""Stored values on their way out. They stay encoded where decoding would be too much work.
+"""Stored values in answers, which stay encoded where decoding them would be too expensive.
 
-A value of 256 KiB can hold as many lists, and each of them becomes an object. The codec writes a
-`Raw` as the value that it holds, so callers get the same answer either way.
+A value of 256 KiB can hold 256,000 lists, and decoding creates an object for each. The codec writes
+a `Raw` as the value that it contains, so callers get the same answer either way.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from raft.machines.coordination import checks
 from raft.scanning import CONTAINERS
 
 MOST_DECODED_BYTES: Final = 100_000
-"""The size of the lists and dicts that are decoded for one page."""
+"""The most bytes of lists and dicts that are decoded for one page."""
 
 
 def is_container(encoded: bytes) -> bool:
-    """Tell whether a value is a list or a dict."""
+    """Return whether an encoded value is a list or a dict."""
     return encoded[0] in CONTAINERS
 
 
 def most_containers(encoded: bytes) -> int:
-    """Return how many lists and dicts a value has at most."""
+    """Return an upper bound on the number of lists and dicts in an encoded value."""
     return len(encoded) - len(encoded.translate(None, CONTAINERS))
 
 
@@ -46,7 +46,7 @@ class PageValues:
 
 
 def page(limit: object, rows: Iterable[list[Any]], value_at: int) -> list[list[Any]]:
-    """Do as `checks.page` does, for rows that have an encoded value in one column."""
+    """Return a page like `checks.page`, for rows with an encoded value in column `value_at`."""
     values = PageValues()
 
     def decoded(row: list[Any]) -> list[Any]:

@@ -1,10 +1,10 @@
-"""The commands that version 1 of the machine has in another form.
+"""The commands that behave differently in version 1 of the coordination machine.
 
 Logs and released nodes depend on every result here, and on the texts of refusals, which name the
-verbs and their arguments. Smaller differences stand where `Tables.version` is read.
+verbs and their arguments. Smaller differences are handled wherever `Tables.version` is read.
 
-In this version timers run by `Head.date`. That never goes back, and gains at most an hour in a
-second.
+In this version timers run by `Head.date`, which never decreases, and advances by at most one hour
+per second.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ RUN_BYTES: Final = 1 << 20
 
 
 def take(state: Tables, lease: int, queue: str, place: bytes, seconds: float) -> Any:
-    """Ask for an item."""
+    """Request an item, without the reservations of version 2."""
     return queues.take(state, lease, queue, place, seconds)
 
 
 def schedule(state: Tables, name: str, at: float, every: int | None, operation: object) -> int:
-    """Plan an operation."""
+    """Schedule an operation, with the rules of version 1."""
     at = timers.checked_dates(at, every)
     timers.rehearse(state, operation)
     row = state.timers.get(checks.name(name))
@@ -39,15 +39,15 @@ def schedule(state: Tables, name: str, at: float, every: int | None, operation: 
 
 
 def tick(state: Tables, date: float) -> int:
-    """End what is over and run timers."""
+    """Expire what is due, and run timers."""
     date = checks.seconds("date", date, 0, checks.LAST_DATE)
     if not state.head.is_ready:
-        ticking.begin_life(state, date)
+        ticking.resume_after_restore(state, date)
     return ticking.expire(state) + _run_due(state, date)
 
 
 def timers_want_tick(state: Tables, time: float, date: float) -> bool:
-    """Tell whether a timer is due, or the date must move."""
+    """Return whether a timer is due, or `Head.date` must advance."""
     head = state.head
     if not state.calendar or head.dated_at is None:
         return bool(state.calendar)
@@ -70,7 +70,10 @@ def _run_due(state: Tables, date: float) -> int:
 
 
 def _reach(state: Tables, date: float) -> bool:
-    """Move towards `date`; tell whether it is reached. Timers wait for that, and so run once."""
+    """Advance `Head.date` towards `date`, and return whether it has arrived.
+
+    Timers wait until it has, so that each runs only once for the dates that it missed.
+    """
     head = state.head
     if head.dated_at is None:
         head.date = date

@@ -1,8 +1,9 @@
 """The leader's check of its own wall clock. No replicated state depends on it.
 
-A clock that is far ahead of the timers' date is wrong, or the cluster was down. The leader uses it
-after a second for each hour of the difference. So the outage of a day is made up in 24 seconds, and
-a clock that is wrong by years can be corrected before it has changed anything.
+If the clock is far ahead of the timers' date, either it is wrong or the cluster was down. The
+leader waits one second for each hour of the difference before it trusts the clock. An outage of a
+day therefore delays timers by 24 seconds, and a clock that is wrong by years can be corrected
+before it has any effect.
 """
 
 from __future__ import annotations
@@ -18,24 +19,24 @@ from raft.machines.coordination.rows import Head
 _log = Logger()
 
 STEP_SECONDS: Final = 3600.0
-"""A clock may be this far ahead at once. While there are timers, a tick comes as often."""
+"""How far ahead a clock is trusted at once, and the longest gap between ticks if timers exist."""
 
 WARN_SECONDS: Final = 60.0
 
 LOOK_SECONDS: Final = 5.0
-"""A longer time between two looks does not count in full: another node may have led meanwhile."""
+"""The most time that counts between two checks, since another node may have led in between."""
 
 
 @define(eq=False)
 class WallClockCheck:
-    """For how long this node has led with a clock that is far ahead."""
+    """Tracks how long this node has been the leader with a clock that is far ahead."""
 
     _waited_seconds: float = 0.0
     _ahead_at: float | None = None
     _warned_at: float = -math.inf
 
-    def look(self, head: Head, time: float, date: float) -> None:
-        """Note that the wall clock shows `date` at the cluster's `time`."""
+    def observe(self, head: Head, time: float, date: float) -> None:
+        """Record that the wall clock shows `date` at the cluster time `time`."""
         ahead = _ahead_seconds(head, date)
         if ahead <= STEP_SECONDS:
             self._waited_seconds, self._ahead_at = 0.0, None
@@ -47,7 +48,7 @@ class WallClockCheck:
             self._warn(time, ahead)
 
     def trusts(self, head: Head, date: float) -> bool:
-        """Tell whether timers may run by `date`."""
+        """Return whether timers may run by the wall-clock time `date`."""
         return _ahead_seconds(head, date) <= STEP_SECONDS * (1 + self._waited_seconds)
 
     def _warn(self, time: float, ahead: float) -> None:

@@ -1,7 +1,7 @@
-"""Wide commands, taken apart in steps. The application's values in them stay encoded.
+"""Stepwise decoding of wide commands, which have many values. Application values stay encoded.
 
-A long list or dict is opened only where a command has its own structure. Elsewhere it remains a
-`Raw`, which is stored as it is, or refused like any other word of the wrong type.
+A long list or dict is decoded only where it is part of the command's own structure. Elsewhere it
+remains a `Raw`, which is stored as it is, or refused like any other argument of the wrong type.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _DECODED: Final = frozenset(
 
 
 def opening(encoded: bytes | Raw | memoryview) -> Steps[Any]:
-    """Return a command, an operation or a condition from its normal bytes."""
+    """Decode a command, an operation or a condition from its normalized encoding, in steps."""
     count, is_dict = Cursor(encoded).enter() or (0, True)
     if not is_dict and count > FEW_VALUES:
         return PLAIN.decode_long(bytes(encoded))

@@ -1,8 +1,8 @@
 """Calls from SQLite into Python, and the exceptions that Python's sqlite3 drops in them.
 
-The handler of a signal runs wherever Python code runs next, which during a statement is a callback.
-If it raises, sqlite3 drops the exception and fails the statement, as if the statement were too long
-or not allowed. No other node has that failure, so it must never become a command's result.
+A signal handler runs wherever Python code runs next, which during a statement is in a callback. If
+the handler raises, sqlite3 drops the exception and fails the statement, as if it were too long or
+not allowed. No other node has that failure, so it must never become a command's result.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ Result = TypeVar("Result")
 
 
 class FunctionRefused(Exception):
-    """A function of SQL does not take its arguments, on any node."""
+    """An SQL function rejects its arguments, as it does on every node."""
 
 
 class Callbacks:
-    """Wraps the callbacks of one connection, and notices if one of them did not end."""
+    """Wraps the callbacks of one connection, and detects exceptions that sqlite3 has dropped."""
 
     def __init__(self) -> None:
         """Begin without a lost exception."""

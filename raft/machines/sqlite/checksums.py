@@ -24,7 +24,7 @@ from raft.replica.checksums import ChecksumAbandoned, IChecksumView
 
 _ROWS_BETWEEN_CHECKS: Final = 1000
 _COLUMNS_AT_ONCE: Final = 1000
-"""A table may have as many columns as a result, which then has no place for the row id."""
+"""A table may have as many columns as a result can, which would leave none for the rowid."""
 
 _USERS: Final = r"name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name != '_raft_notes'"
 _SCHEMA: Final = f"SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE {_USERS}"  # noqa: S608
@@ -51,7 +51,8 @@ class ChecksumView:
         self._reader = connection(path, any_thread=True)
         try:
             self._reader.execute("BEGIN")
-            # A transaction's moment is that of its first read. This one does not parse the schema.
+            # A transaction takes its snapshot at its first read. This read does not parse the
+            # schema.
             self._reader.execute("PRAGMA user_version").fetchall()
         except BaseException:
             self._reader.close()
@@ -62,7 +63,7 @@ class ChecksumView:
         with self._in_use:
             self._check()
             scans = list(self._scans())
-            # A text need not be UTF-8, and must differ from a blob of the same bytes.
+            # Text may be invalid UTF-8, and must hash differently from a blob of the same bytes.
             self._reader.text_factory = partial(msgspec.msgpack.Ext, 0)
             return sum(self._sum_of(label, sql) for label, sql in scans) % 2**64
 
@@ -103,7 +104,7 @@ class ChecksumView:
                 raise ChecksumAbandoned(f"too much was written to {self._wal} meanwhile")
 
     def interrupt(self) -> None:
-        """End `checksum` after its present row."""
+        """Stop `checksum` after its current row."""
         self._is_interrupted = True
 
     def close(self) -> None:

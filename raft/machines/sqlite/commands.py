@@ -1,9 +1,9 @@
-"""The limits of a command's statements, from version 2 of the machine on.
+"""The restrictions on a command's statements, from version 2 of the state machine on.
 
-Healthy servers hold the same rows, yet in files of their own: one has applied every command,
-another began with a snapshot. Version 1 lets a command see such differences, and lets SQLite choose
-ids by chance; that stays as it is until every server has version 2. `docs/reference/sqlite.md` has
-the list of what a command may use.
+Healthy nodes hold the same rows, but their files differ: one node has applied every command, and
+another started from a snapshot. Version 1 lets a command observe such differences, and lets SQLite
+pick random rowids. That behaviour remains until every node supports version 2.
+`docs/reference/sqlite.md` lists what a command may use.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from raft.machines.sqlite.tables import Execute, quoted, row_id_of
 from raft.machines.sqlite.tokens import called, deferrals, generating, tokens, unquoted
 
 COMMAND_STEPS: Final = 250_000_000
-"""The most steps of SQLite's machine for a command: some seconds."""
+"""The most steps of SQLite's virtual machine for one command, which take a few seconds."""
 
 STEPS_BETWEEN: Final = 10_000
-"""The number of steps after which they are counted."""
+"""The number of steps between two calls of the progress handler, which counts them."""
 
 LARGEST_ID: Final = 2**63 - 1
 
@@ -37,8 +37,8 @@ _EXPLAIN: Final = re.compile(
     r"(?:[\s;\ufeff]|--[^\n]*+|/\*(?>.*?\*/|.*))*+explain\b", re.IGNORECASE | re.DOTALL
 )
 
-# These tell the places of pages, and the past of a connection (sqlite.org/vtablist.html). PRAGMA is
-# refused itself.
+# These tables reveal the page layout and the history of a connection (sqlite.org/vtablist.html).
+# PRAGMA is refused separately.
 _INSPECTING_TABLES: Final = frozenset(
     "dbstat sqlite_dbpage sqlite_stmt bytecode tables_used fts3tokenize".split()
 )
@@ -70,7 +70,7 @@ _DEFINITIONS: Final = (
 
 
 def refuse_explanation(sql: str) -> None:
-    """Raise `CommandError` for EXPLAIN, which tells of pages and of the build."""
+    """Raise `CommandError` for EXPLAIN, whose output depends on the page layout and the build."""
     if _EXPLAIN.match(sql):
         raise CommandError("sql", "a command must not be EXPLAIN; use a query")
 
@@ -89,28 +89,29 @@ def refuse_reserved(sql: str) -> None:
 def refuse_deferral(sql: str) -> None:
     """Raise `CommandError` for a deferred constraint.
 
-    It would fail when the batch is committed: too late to tell which command broke it.
+    It would fail only when the batch is committed, too late to determine which command violated it.
     """
     if deferrals(sql):
         raise CommandError("sql", "a foreign key must not be INITIALLY DEFERRED; leave that out")
 
 
 class Unclear(Exception):
-    """The outcome may depend on what was prepared before: the command must run with new statements.
+    """The outcome may depend on cached statements, so the command must be rerun with fresh ones.
 
-    A prepared statement goes on counting its steps, and may name tables of dropped triggers.
+    A cached statement keeps its step count from earlier runs, and may refer to the tables of
+    dropped triggers.
     """
 
 
 @define
 class Inspected:
-    """A statement, and the questions of SQLite's authorizer about it.
+    """A statement, and what SQLite's authorizer callbacks have revealed about it.
 
     Attributes:
-        text: the statement, in a form of its own: SQLite asks only when it is prepared.
-        failing: functions that only fail. Newer versions of SQLite ask about those in a column's
-            default too, at each use of the column.
-        version: of the machine, whose rules apply.
+        text: the statement with a unique prefix, since SQLite authorizes only when it prepares.
+        failing: the functions that are replaced by ones that always fail. Newer versions of SQLite
+            also authorize those in a column's default, at each use of the column.
+        version: the state machine version whose rules apply.
         written: the tables that it inserts into or updates, by itself or by triggers, each with an
             expression for its ids, or "" until that is known.
         indexed: the tables in which it may add entries to indexes or generate columns.
@@ -130,8 +131,10 @@ class Inspected:
     _is_dropping: bool = False
     _is_altering: bool = False
 
-    def judge(self, action: int, first: str | None, second: str | None, schema: str | None) -> int:
-        """Answer the authorizer's question (sqlite.org/c3ref/set_authorizer.html)."""
+    def authorize(
+        self, action: int, first: str | None, second: str | None, schema: str | None
+    ) -> int:
+        """Allow or deny one action of the statement (sqlite.org/c3ref/set_authorizer.html)."""
         if action == sqlite3.SQLITE_FUNCTION and (second or "").lower() in self.failing:
             return sqlite3.SQLITE_OK
         if self.version < 4:
@@ -185,9 +188,9 @@ class Inspected:
         return _DENIALS_4.get(action) or reserved(first, second)
 
     def check_ids(self, own: Execute) -> str:
-        """Return a refusal if a table that was written holds the largest id, or else "".
+        """Return a refusal if a written table contains the maximum rowid, or else "".
 
-        SQLite would choose the next ones by chance (sqlite.org/autoinc.html).
+        SQLite would pick further rowids at random (sqlite.org/autoinc.html).
         """
         for table, known in list(self.written.items()):
             key = self.written[table] = known or _id_of(own, table, self.version)
@@ -204,10 +207,11 @@ class Inspected:
         return ""
 
     def stored_present(self, own: Execute, functions: set[str]) -> str:
-        """Return why the date `functions` must not have been given the present time, if so.
+        """Return a refusal if one of the date `functions` may have stored the current time, or "".
 
-        An index entry of the present time could not be found later, and SQLite would take the file
-        for damaged. Its own functions refuse that, but ours cannot tell who calls them.
+        An index entry computed from the current time could not be found later, and SQLite would
+        consider the file corrupt. Its own date functions refuse this, but our replacements cannot
+        see who calls them.
         """
         for table in sorted(self.indexed):
             for kind, name, sql in own(_DEFINITIONS, (table,)):
@@ -255,7 +259,7 @@ def _stored_calls(kind: str, sql: str) -> frozenset[str]:
     words = list(tokens(sql))
     if kind == "table":
         return frozenset(called(generating(words)))
-    # The name of the table stands before the first parenthesis.
+    # Skip the table's name, which precedes the first parenthesis.
     return frozenset(called(words[words.index("(") :]))
 
 
@@ -267,7 +271,7 @@ def _id_of(own: Execute, table: str, version: int) -> str:
 
 
 def has_row(own: Execute, table: str, condition: str) -> bool:
-    """Tell whether a row of `table` meets `condition`."""
+    """Return whether any row of `table` meets `condition`."""
     return bool(list(own(f"SELECT 1 FROM main.{quoted(table)} WHERE {condition} LIMIT 1")))  # noqa: S608
 
 

@@ -1,9 +1,9 @@
 """The database's files: private to the user, and closed by SQLite alone while it has them open.
 
 POSIX drops every lock that a process has on a file as soon as the process closes any descriptor of
-that file (sqlite.org/howtocorrupt.html, 2.2). So only SQLite may close a database that it has
-open in this process, or its `-shm`. Otherwise another program that reads the database would take it
-for abandoned, and remove the `-wal` file.
+that file (sqlite.org/howtocorrupt.html, 2.2). So only SQLite may close a database that it has open
+in this process, or its `-shm`. Otherwise another program that reads the database would consider it
+abandoned, and remove the `-wal` file.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ KEPT_STATEMENTS: Final = 32
 """The number of statements that a connection keeps prepared."""
 
 LONG_TEXT: Final = 16 * 1024
-"""A longer statement is not kept: prepared it has some thirty times as many bytes."""
+"""A longer statement is not cached, because it is about thirty times as large when prepared."""
 
 SYNC_BYTES: Final = 4 << 20
-"""A restore syncs its file after this many bytes, so that no sync has to write a whole database."""
+"""A restore fsyncs after this many bytes, so that no single fsync has to write a whole database."""
 
 _GENERATION: Final = re.compile(r"database-([0-9]{10})\.sqlite")
 _OWN_NAME: Final = re.compile(
@@ -41,7 +41,7 @@ def newest_generation(directory: Path) -> int:
 
 
 def is_foreign(path: Path) -> bool:
-    """Tell whether a file holds anything that did not come from a log. Its content stays.
+    """Return whether a file holds data that did not come from a log. The file is not modified.
 
     A node stores its notes in the same transaction as every change of the schema.
     """
@@ -66,7 +66,7 @@ def remove_leftovers(current: Path) -> None:
         if found is None or found["database"] == current.name:
             continue
         database = current.with_name(found["database"])
-        # A file that cannot be examined or removed stays, and is not in the way.
+        # A file that cannot be examined or removed does no harm, so leave it.
         with suppress(sqlite3.Error, OSError):
             if database.suffix == ".tmp" or not is_foreign(database):
                 current.with_name(name).unlink()
@@ -84,7 +84,8 @@ def writing(path: Path, chunks: Iterator[bytes]) -> Iterator[None]:
     with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600), "wb") as file:
         for chunk in chunks:
             unsynced_bytes += file.write(chunk)
-            # If these steps are dropped, a late close must not write into the next ones' file.
+            # Flush now: if this generator is abandoned, its late close must not write into the file
+            # of the next restore.
             file.flush()
             if unsynced_bytes >= SYNC_BYTES:
                 os.fsync(file.fileno())
@@ -112,11 +113,12 @@ def connection(path: Path, any_thread: bool = False) -> sqlite3.Connection:
 
 
 def _place_temporary_files(opened: sqlite3.Connection, directory: Path) -> None:
-    """Let SQLite's temporary files be in `directory`, which is writable even if /tmp is not.
+    """Put SQLite's temporary files in `directory`, which is writable even if /tmp is not.
 
-    A statement that changes many rows writes them (sqlite.org/tempfiles.html). The place is one for
-    the whole process, and must not change while another thread may read it: the first one stays,
-    and SQLite passes by one that is gone (sqlite.org/pragma.html#pragma_temp_store_directory).
+    A statement that changes many rows writes such files (sqlite.org/tempfiles.html). The setting is
+    global to the process, and must not change while another thread may read it. So the first
+    directory stays in use, and SQLite skips it if it no longer exists
+    (sqlite.org/pragma.html#pragma_temp_store_directory).
     """
     ask = "PRAGMA temp_store_directory"
     if not opened.execute(ask).fetchall():
@@ -124,7 +126,7 @@ def _place_temporary_files(opened: sqlite3.Connection, directory: Path) -> None:
         with suppress(sqlite3.OperationalError, UnicodeEncodeError):
             opened.execute(f"{ask} = '{name}'")
         if not opened.execute(ask).fetchall():
-            # The name is no Unicode, or SQLite was built without this deprecated setting.
+            # The name is not valid Unicode, or SQLite was built without this deprecated setting.
             opened.execute("PRAGMA temp_store = MEMORY")
 
 
@@ -149,7 +151,7 @@ class Descriptor:
 
 
 _descriptors: Final[dict[tuple[int, int], Descriptor]] = {}
-"""By device and inode. Locks belong to the process, so these outlive a machine if they must."""
+"""The open descriptors by device and inode. Locks belong to the process, so this is global."""
 
 
 def descriptor_of(path: Path) -> Descriptor:
@@ -176,8 +178,8 @@ def forget_statements(connection: sqlite3.Connection) -> None:
 def whole_connection(path: Path) -> sqlite3.Connection:
     """Open a database whose file holds all that is committed, with no `-wal` beside it.
 
-    `close` does not tell whether a `-wal` was written into the file: on a full disk it stays where
-    it is (sqlite.org/wal.html, "The WAL File"). Without one a commit that fails raises.
+    `close` does not report whether the `-wal` file was merged into the database, and on a full disk
+    it is not (sqlite.org/wal.html, "The WAL File"). Without a `-wal` file, a failed commit raises.
     """
     opened = connection(path)
     try:

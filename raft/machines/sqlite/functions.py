@@ -1,4 +1,4 @@
-"""The functions of a command that SQLite's own must not answer: time and chance are the log's.
+"""Deterministic replacements for SQLite's functions, which take time and randomness from the log.
 
 Their results and refusals are replicated, so each version of the machine keeps its own.
 """
@@ -26,7 +26,7 @@ CURRENT_FUNCTIONS: Final = {
 """The functions behind these keywords, each with its part of `LogAnswers.date`."""
 
 _SUBSECOND: Final = ("subsec", "subsecond")
-"""Newer versions of SQLite take these for the present time too (sqlite.org/lang_datefunc.html)."""
+"""Newer versions of SQLite also treat these as the current time (sqlite.org/lang_datefunc.html)."""
 _NOW_OR_ZONE: Final = re.compile(r"\b(now|localtime|utc)\b", re.IGNORECASE)
 _ZONE: Final = re.compile(r"\b(localtime|utc)\b", re.IGNORECASE)
 
@@ -38,34 +38,34 @@ _REMEDIES: Final = {
 
 
 @define
-class Told:
-    """What the log has answered to one command: its date, and all other answers in order."""
+class ContextValues:
+    """The values that one command got from its context: its date, and all others in order."""
 
     date: str = ""
     values: list[Scalar] = Factory(list)
 
 
 class LogAnswers:
-    """The log's answers to the functions of one command, which may be run again.
+    """Supplies a command's functions with values from its context, and replays them on a rerun.
 
     Attributes:
-        told: those to the latest command.
+        told: the values given to the latest command.
     """
 
     def __init__(self) -> None:
         """Begin without a command."""
-        self.told = self._running = Told()
+        self.recorded = self._running = ContextValues()
         self._again: list[Scalar] = []
         self._context: Context | None = None
 
     def begin(self, context: Context) -> None:
         """Begin a command."""
         self._context, self._again = context, []
-        self.told = self._running = Told()
+        self.recorded = self._running = ContextValues()
 
-    def repeat(self, told: Told) -> None:
-        """Give the answers in `told` again, before any new ones."""
-        self._running, self._again = told, told.values[::-1]
+    def repeat(self, recorded: ContextValues) -> None:
+        """Give the answers in `recorded` again, before any new ones."""
+        self._running, self._again = recorded, recorded.values[::-1]
 
     def _command(self) -> Context:
         if self._context is None:
@@ -82,8 +82,8 @@ class LogAnswers:
         """Return what `ask` takes from the command's context, or what it took the first time."""
         if self._again:
             return self._again.pop()
-        self.told.values.append(ask(self._command()))
-        return self.told.values[-1]
+        self.recorded.values.append(ask(self._command()))
+        return self.recorded.values[-1]
 
 
 _FROM_THE_LOG: Final[dict[str, Callable[[Context], Scalar]]] = {
@@ -101,7 +101,8 @@ class Functions:
         failing: the functions of SQLite that no command may call, as of version 2. They are
             replaced, because the authorizer is not asked about the default of a column.
         refusal: why a function has failed, until the caller resets it.
-        used_now: the date functions that were asked for the present, until the caller resets it.
+        used_now: the date functions that were called for the current time, until the caller resets
+            it.
     """
 
     def __init__(
@@ -111,7 +112,7 @@ class Functions:
         version: Callable[[], int],
         callbacks: Callbacks,
     ) -> None:
-        """Let the functions behave as the `version` of each call says."""
+        """Install the functions, which behave according to `version()` at the time of each call."""
         wrap = callbacks.wrap
         self._log, self._version = log, version
         self._calculator = sqlite3.connect(":memory:", isolation_level=None)
@@ -171,7 +172,7 @@ class Functions:
                 raise FunctionRefused("neither is a time zone")
 
     def _at_the_logs_date(self, name: str, arguments: list[Scalar]) -> list[Scalar]:
-        """Return the time and its modifiers, with the log's date in the place of the present."""
+        """Return the time and its modifiers, with the log's date in place of the current time."""
         time, *modifiers = arguments or ["now"]
         for modifier in modifiers:
             if zone := _ZONE.search(_as_read(modifier)):

@@ -1,8 +1,9 @@
-"""Commands that reach the largest id of a table, although no row has it afterwards.
+"""Detection of commands that reach a table's maximum rowid, even if no row has it afterwards.
 
-With AUTOINCREMENT, SQLite then says SQLITE_FULL, as a full disk does. Without it, SQLite chooses
-the next id by chance (sqlite.org/autoinc.html). If either may have happened, the command is tried
-again with temporary triggers that fail before. They are too slow to stay there.
+With AUTOINCREMENT, SQLite then reports SQLITE_FULL, as it does for a full disk. Without it, SQLite
+picks the next rowid at random (sqlite.org/autoinc.html). If either may have happened, the command
+is rerun with temporary triggers that abort it first. These triggers are too slow to keep
+permanently.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from raft.machines.sqlite.commands import LARGEST_ID, Inspected, code_of, has_ro
 from raft.machines.sqlite.tables import Execute, quoted, row_id_of
 
 _MANY: Final = 2**32
-"""More rows than a statement can insert, and less than nearly every id that chance chooses."""
+"""More rows than a statement can insert, yet less than almost every random rowid."""
 
 _NO_IDS: Final = "SQLITE_FULL: the largest id was used"
 _GUARD: Final = """CREATE TEMP TRIGGER "_raft_guard_{number}" {time} INSERT ON main.{table}
@@ -35,7 +36,7 @@ IS_NEAR_THE_LARGEST: Final = " OR ".join(
 
 
 def is_full(error: BaseException) -> bool:
-    """Tell whether SQLite said that there is no room, on the disk or among the ids of a table."""
+    """Return whether SQLite reported SQLITE_FULL, for either the disk or a table's rowids."""
     return code_of(error) & 0xFF == sqlite3.SQLITE_FULL
 
 
@@ -64,9 +65,9 @@ def may_have_random_ids(own: Execute, statement: Inspected) -> Iterator[str]:
 def meets_guard(
     own: Execute, tables: Iterable[str], time: str, condition: str, repeat: Callable[[], object]
 ) -> bool:
-    """Tell whether `repeat` inserts into one of `tables` while `condition` holds.
+    """Return whether `repeat` inserts into one of `tables` while `condition` holds.
 
-    `time` is BEFORE or AFTER the insert. The caller must take back all changes.
+    `time` is "BEFORE" or "AFTER" the insert. The caller must roll back all changes.
     """
     for number, table in enumerate(tables):
         if (key := row_id_of(own, table)) is not None:

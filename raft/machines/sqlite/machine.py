@@ -1,4 +1,4 @@
-"""A replicated SQLite database: commands are statements, run by every server on its own file.
+"""A replicated SQLite database, whose commands are statements that each node runs on its own file.
 
 Commands and their results:
 
@@ -15,17 +15,17 @@ command, `sql` with SQLite's own error, `too-large` for more than 10,000 rows or
 `too-long` for a command that takes too many steps, or a query that outlasts its timeout.
 
 Version 4 lets a migration rebuild a table and set `user_version`: see
-`raft.machines.sqlite.migrations`. It also names the cause of each refusal.
-Version 3 takes the present time from the log, refuses keywords only where they are keywords, and
-says more in its refusals. Version 2 refuses or hides all that differs between healthy servers, and
-its bounds hold for a whole command: see `raft.machines.sqlite.commands`. Version 1 behaves like the
+`raft.machines.sqlite.migrations`. It also names the cause of each refusal. Version 3 takes the
+current time from the log, refuses keywords only where they are used as keywords, and has more
+detailed refusals. Version 2 refuses or hides everything that differs between healthy nodes, and its
+limits apply to a whole command: see `raft.machines.sqlite.commands`. Version 1 behaves like the
 first release.
 
-The database is durable by itself: a batch of commands, the progress in the log and the sessions
-are one transaction. It lives in a directory of its own, as
-`database-<generation>.sqlite` in WAL mode; a restored snapshot is the next generation. Other
-processes may read the newest one. All servers should run the same version of SQLite: its refusals
-and their texts are part of the replicated results.
+The database is durable by itself: a batch of commands, the applied index and the sessions are
+committed in one transaction. It lives in its own directory, as `database-<generation>.sqlite` in
+WAL mode, and a restored snapshot becomes the next generation. Other processes may read the newest
+one. All nodes should run the same version of SQLite, because its refusals and their texts are part
+of the replicated results.
 """
 
 from __future__ import annotations
@@ -82,24 +82,24 @@ from raft.machines.sqlite.files import (
 from raft.machines.sqlite.files import connection as _connection
 from raft.machines.sqlite.files import sync as _sync
 from raft.machines.sqlite.files import whole_connection as _whole_connection
-from raft.machines.sqlite.functions import Functions, LogAnswers, Told
+from raft.machines.sqlite.functions import ContextValues, Functions, LogAnswers
 from raft.machines.sqlite.migrations import Migration, migration_of
 from raft.machines.sqlite.parameters import Parameters, Statement
 from raft.machines.sqlite.portability import doubtful_definitions
 from raft.machines.sqlite.queries import Queries
 from raft.machines.sqlite.rules import may_command, refuse_words
 from raft.machines.sqlite.snapshots import snapshot_of
-from raft.machines.sqlite.statements import Room, checked_parameters, run, run_portably
+from raft.machines.sqlite.statements import ResultBudget, checked_parameters, run, run_portably
 from raft.replica.backups import IBackupCheckingStateMachine
 from raft.replica.checksums import IChecksummedStateMachine, IChecksumView
 from raft.replica.durable import IPreviewingStateMachine, NeedsNewBatch
 
 QUERY_STEPS: Final = 1_000_000
 QUERY_SECONDS: Final = 1.0
-"""The bounds of a query that has no timeout of its own, and holds up the caller's thread."""
+"""The limits of a query that has no timeout of its own, and that blocks the caller's thread."""
 
 WAL_BYTES: Final = 256 << 20
-"""The size of the `-wal` file from which on long queries let SQLite start it again."""
+"""The `-wal` size above which new long queries wait, so that SQLite can reset the file."""
 _KEPT_WAL_BYTES: Final = 64 << 20
 
 # What statements do depends on these, and a build of SQLite may have other defaults
@@ -125,7 +125,7 @@ Opened = TypeVar("Opened", sqlite3.Connection, sqlite3.Cursor, Queries, Function
 
 @define
 class _Command:
-    """A command, with its entry and the version in force at it."""
+    """A command, with its log index and the state machine version that is active at that index."""
 
     index: int
     statements: list[Statement]
@@ -144,19 +144,19 @@ class _Command:
     IBackupCheckingStateMachine,
 )
 class SQLiteDatabase:
-    """The machine; the module docstring lists its commands and queries."""
+    """The SQLite state machine. The module docstring lists its commands and queries."""
 
     machine_name = "sqlite"
     version = 4
     active_version = 4
-    """A replica sets it to 1 before a log begins; without a replica no server must agree."""
+    """A replica resets it to 1 for a new log. Without a replica, no other node has to agree."""
     progress = 0
-    """It grows while a command uses up its steps."""
+    """A counter that grows while a command runs; see `IProgressingStateMachine`."""
     engine = f"SQLite {sqlite3.sqlite_version}"
     """The library that runs the commands, with its version."""
 
     def __init__(self, directory: str | Path, query_steps: int | None = None) -> None:
-        """Name the directory, which is made when it is opened and belongs to this machine.
+        """Use `directory`, which `open` creates and which belongs to this state machine alone.
 
         `query_steps` limits the steps of SQLite for each query, besides the caller's timeout.
         """
@@ -170,8 +170,8 @@ class SQLiteDatabase:
         self._functions: Functions | None = None
         self._restored: Path | None = None
         self._log = LogAnswers()
-        self._done: list[tuple[_Command, Told]] = []
-        """The commands of the present batch, each with the log's answers to it."""
+        self._done: list[tuple[_Command, ContextValues]] = []
+        """The commands of the current batch, each with the values that it got from its context."""
         self._inspected = Inspected("", frozenset(), self.version)
         self._known: dict[str, Inspected] = {}
         self._callbacks = Callbacks()
@@ -179,7 +179,7 @@ class SQLiteDatabase:
         self._index_without_keys = self._postponed_index = -1
         """The entries of this batch that turned foreign keys off, and that need the next batch."""
         self._suspects: set[str] = set()
-        """The tables in which the present command may have let SQLite choose an id by chance."""
+        """The tables in which the current command may have made SQLite pick a random rowid."""
         self._count = 0
         self._steps = math.inf
         # The authorizer is not asked about the machine's own statements. They carry a mark that no
@@ -241,7 +241,7 @@ class SQLiteDatabase:
         if self._is_own:
             return sqlite3.SQLITE_OK
         if self.active_version >= 2:
-            return self._inspected.judge(action, first, second, more[0])
+            return self._inspected.authorize(action, first, second, more[0])
         return sqlite3.SQLITE_OK if may_command(action, first, second) else sqlite3.SQLITE_DENY
 
     def _is_too_long(self) -> bool:
@@ -266,7 +266,7 @@ class SQLiteDatabase:
             self._is_own = False
 
     def close(self) -> None:
-        """Close the database; uncommitted changes are taken back."""
+        """Close the database, and roll back any uncommitted changes."""
         for each in (self._queries, self._database, self._functions):
             if each is not None:
                 each.close()
@@ -342,9 +342,9 @@ class SQLiteDatabase:
         try:
             results = self._attempt(command)
         except Unclear:
-            self._log.repeat(self._log.told)
+            self._log.repeat(self._log.recorded)
             results = self._attempt(command, is_exact=True)
-        self._done.append((command, self._log.told))
+        self._done.append((command, self._log.recorded))
         return results
 
     def _set_up_connection(self, has_foreign_keys: bool, index: int) -> None:
@@ -355,7 +355,7 @@ class SQLiteDatabase:
         """
         if self._postponed_index >= 0:
             raise NeedsNewBatch
-        # Earlier versions let `CREATE TABLE temp.x` pass, and a node that has restarted lacks it.
+        # Earlier versions allowed `CREATE TABLE temp.x`, whose table a restarted node lacks.
         is_stale = False
         if self.active_version < 4:
             self._may_have_temporary = True
@@ -389,7 +389,7 @@ class SQLiteDatabase:
     def _attempt(
         self, command: _Command, is_exact: bool = False, is_cleared: bool = False
     ) -> list[Value]:
-        # To take back the first command of a batch is to take back the transaction.
+        # The first command of a batch needs no savepoint, since the transaction can be rolled back.
         has_savepoint = (
             bool(self._done) or command.version < 4 or not _open(self._database).in_transaction
         )
@@ -411,7 +411,7 @@ class SQLiteDatabase:
             self._take_back(has_savepoint)
             if self._meets_guard(command, suspects, "BEFORE", ids.HOLDS_THE_LARGEST):
                 raise CommandError("sql", "a row was inserted behind the largest id of its table")
-            self._log.repeat(self._log.told)
+            self._log.repeat(self._log.recorded)
             return self._attempt(command, is_exact=True, is_cleared=True)
         if has_savepoint:
             self._own("RELEASE command")
@@ -422,19 +422,19 @@ class SQLiteDatabase:
             return [self._run_unlimited(*each) for each in command.statements]
         count, migration = len(command.statements), command.migration
         results: list[Value] = []
-        room = Room()
-        # A prepared statement that is used again goes on counting its steps, and so may count this
-        # many too much.
+        budget = ResultBudget()
+        # A cached statement keeps its step count from earlier runs, so the count may be too high by
+        # up to this much.
         spare = 0 if is_exact else count * STEPS_BETWEEN
         self._steps = COMMAND_STEPS + spare
         try:
             steps = migration.steps(self._own, is_exact) if migration else command.statements
             for sql, given in steps:
-                results.append(self._run_inspected(sql, given, room, is_exact))
+                results.append(self._run_inspected(sql, given, budget, is_exact))
         except CommandError as error:
             if 0 <= self._steps < spare:
                 raise Unclear from error
-            # The statement at which the steps run out depends on those that are spare.
+            # Which statement exhausts the steps depends on `spare`, so "too-long" does not name it.
             is_placed = count not in (1, len(results)) and error.reason != "too-long"
             if self.active_version < 3 or not is_placed:
                 raise
@@ -450,15 +450,17 @@ class SQLiteDatabase:
 
     def _run_unlimited(self, sql: str, given: Parameters) -> Value:
         refuse_words(sql)
-        return self._execute(sql, given, Room())
+        return self._execute(sql, given, ResultBudget())
 
-    def _run_inspected(self, sql: str, given: Parameters, room: Room, is_exact: bool) -> Value:
+    def _run_inspected(
+        self, sql: str, given: Parameters, budget: ResultBudget, is_exact: bool
+    ) -> Value:
         functions = _open(self._functions)
         functions.refusal = ""
         functions.used_now.clear()
         inspected = self._inspected = self._inspect(sql, is_exact)
         try:
-            result = self._execute(inspected.text, given, room)
+            result = self._execute(inspected.text, given, budget)
         except CommandError as error:
             # Python never uses a prepared statement again after it failed.
             self._known.pop(sql, None)
@@ -475,7 +477,7 @@ class SQLiteDatabase:
             reason := inspected.stored_present(self._own, functions.used_now)
         ):
             raise CommandError("sql", reason) if is_exact else Unclear
-        room.take(0, RESULT_BYTES)
+        budget.take(0, RESULT_BYTES)
         return result
 
     def _inspect(self, sql: str, is_exact: bool) -> Inspected:
@@ -495,11 +497,11 @@ class SQLiteDatabase:
                 del self._known[next(iter(self._known))]
         return found
 
-    def _execute(self, sql: str, parameters: Parameters, room: Room) -> dict[str, Any]:
+    def _execute(self, sql: str, parameters: Parameters, budget: ResultBudget) -> dict[str, Any]:
         database = _open(self._database)
         before = database.total_changes
         rows, _ = (run if self.active_version < 4 else run_portably)(
-            database, sql, parameters, room
+            database, sql, parameters, budget
         )
         # SQLite's counter has 32 bits and starts with the process.
         return {"changes": (database.total_changes - before) % 2**32, "rows": rows}
@@ -507,9 +509,9 @@ class SQLiteDatabase:
     def _take_back(self, has_savepoint: bool) -> None:
         """Restore the state before the command.
 
-        If a statement that writes is interrupted, says OR ROLLBACK or finds no room, SQLite may
-        take back the whole transaction (sqlite.org/lang_transaction.html, 3.1): then the commands
-        before this one run again, and get the same answers from the log.
+        If a writing statement is interrupted, uses OR ROLLBACK or runs out of space, SQLite may
+        roll back the whole transaction (sqlite.org/lang_transaction.html, 3.1). The batch's earlier
+        commands then run again, with the same values from their contexts.
         """
         if _open(self._database).in_transaction:
             if has_savepoint:
@@ -522,9 +524,9 @@ class SQLiteDatabase:
         self._own("SELECT 1 FROM sqlite_schema LIMIT 1")
         version = self.active_version
         try:
-            for command, told in self._done:
+            for command, recorded in self._done:
                 self.active_version = command.version
-                self._log.repeat(told)
+                self._log.repeat(recorded)
                 self._run(command, is_exact=True)
         except CommandError as error:
             raise StateMachineFailed(f"a command failed when it was repeated: {error}") from error
@@ -538,7 +540,7 @@ class SQLiteDatabase:
 
     def _meets_guard(self, command: _Command, tables: list[str], time: str, condition: str) -> bool:
         self._own("SAVEPOINT command")
-        self._log.repeat(self._log.told)
+        self._log.repeat(self._log.recorded)
         found = ids.meets_guard(
             self._own, tables, time, condition, lambda: self._run(command, True)
         )
@@ -555,10 +557,10 @@ class SQLiteDatabase:
         return _open(self._queries).quick(query)
 
     def read_view(self) -> IReadView | None:
-        """Return the committed rows of this moment, for long queries.
+        """Return a view of the currently committed rows, for long queries.
 
-        SQLite cannot start its `-wal` file again while a view needs it. If views kept overlapping
-        it would grow for ever, so from `WAL_BYTES` on the next one waits for the others to end.
+        SQLite cannot reset its `-wal` file while a view needs it. If views kept overlapping, the
+        file would grow forever, so above `WAL_BYTES` a new view waits for the others to end.
         """
         queries = _open(self._queries)
         if wal_of(self.path).stat().st_size > WAL_BYTES:
@@ -568,7 +570,7 @@ class SQLiteDatabase:
         return queries.view(self._query_steps)
 
     def checksum_view(self) -> IChecksumView | None:
-        """Return the committed rows of this moment, for the node to compare with other nodes.
+        """Return a view of the currently committed rows, for comparison with other nodes.
 
         Returns None while the database is closed or is being restored.
         """
@@ -602,12 +604,12 @@ class SQLiteDatabase:
         return snapshot_of(self.path, self._checkpoint)
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Take a snapshot's database; it replaces the present one when it is committed."""
+        """Receive a snapshot's database, which replaces the current one at the next `commit`."""
         for _ in self._receiving(chunks):
             pass
 
     def restoring(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        """Do what `restore` does, one chunk in each step."""
+        """Restore like `restore`, but one chunk per step."""
         if type(self).restore is SQLiteDatabase.restore:
             yield from self._receiving(chunks)
         else:

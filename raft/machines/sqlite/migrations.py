@@ -1,9 +1,9 @@
 """What a migration needs, from version 4 on: settings for one command, and a safe DROP TABLE.
 
 SQLite's way to change a table is to turn foreign keys off, copy the table, drop it and rename the
-copy (sqlite.org/lang_altertable.html#otheralter). A setting of a connection is in no snapshot, so
-here it holds for one command only. A caller cannot look at `PRAGMA foreign_key_check` before the
-commit, so the machine does.
+copy (sqlite.org/lang_altertable.html#otheralter). Snapshots do not include a connection's settings,
+so here a setting lasts for one command only. A client cannot inspect `PRAGMA foreign_key_check`
+before the commit, so the state machine does that.
 """
 
 from __future__ import annotations
@@ -64,7 +64,8 @@ class Migration:
 
         Raises:
             CommandError: the command is refused.
-            Unclear: some keys are broken, and only an exact run counts those from before.
+            Unclear: some foreign keys are violated, and only an exact run counts the earlier
+                violations.
         """
         is_counted = is_exact and not self.has_foreign_keys
         before = _BrokenKeys.find(own) if is_counted else _BrokenKeys({}, [])
@@ -177,7 +178,7 @@ def _parents(own: Execute, table: str) -> Iterator[tuple[str, str]]:
 
 
 def _guard_others(own: Execute, dropped: set[str]) -> list[str]:
-    """Let each change of a table that is not `dropped` fail; return the triggers that do it.
+    """Create triggers that abort any change to a table not in `dropped`; return their names.
 
     DROP TABLE deletes the table's rows first. Actions and triggers can carry that to any table.
     """
@@ -212,7 +213,7 @@ def _count(own: Execute, source: str, *parameters: str) -> int | None:
 
 @frozen
 class _BrokenKeys:
-    """The foreign keys that do not hold.
+    """The violations of foreign keys in the database.
 
     Attributes:
         rows: by table, the number of references that lead to no row.
@@ -238,7 +239,7 @@ class _BrokenKeys:
         return found
 
     def refusal(self, before: _BrokenKeys) -> str:
-        """Return why a command must not leave these; a loaded database may have had some."""
+        """Return a refusal if there are more violations than `before`, as after a load, or ""."""
         if len(self.mismatched) > len(before.mismatched):
             table = next(each for each in self.mismatched if each not in before.mismatched)
             return f"a foreign key of {table} would refer to columns that are missing or not unique"

@@ -1,7 +1,7 @@
 """The definitions of a schema that an older version of SQLite may be unable to parse.
 
-SQLite opens no database with such a definition. It reads the schemas of all earlier versions, and
-its grammar has grown in expressions, queries, numbers and the options of a table.
+SQLite refuses to open a database with such a definition. It can read the schemas of all earlier
+versions, but its grammar has grown in expressions, queries, numbers and table options.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _EXPRESSION: Final = -2
 
 
 def doubtful_definitions(backup: Execute, present: Execute) -> Iterator[str]:
-    """Yield kind and name of each one in `backup`; all members can parse those in `present`."""
+    """Yield the kind and name of each doubtful definition in `backup` that `present` lacks."""
     known = {sql for _, _, sql in present(_DEFINITIONS)}
     for kind, name, sql in list(backup(_DEFINITIONS)):
         if sql not in known and not _is_plain(backup, kind, name, sql):
@@ -28,7 +28,7 @@ def doubtful_definitions(backup: Execute, present: Execute) -> Iterator[str]:
 
 
 def _is_plain(execute: Execute, kind: str, name: str, sql: str) -> bool:
-    """Tell whether this is a table or an index without any expression or option."""
+    """Return whether this is a table or an index without any expression or option."""
     if kind not in ("table", "index"):
         return False
     for word, following in pairwise([*tokens(sql), ""]):

@@ -1,9 +1,10 @@
 """Queries: small ones in the reactor's thread, all others on a read view in another thread.
 
-SQLite can be interrupted between two steps of its machine only (sqlite.org/c3ref/interrupt.html),
-and one step may take seconds: LIKE with a long pattern, or hex of a large value. So a query is
-given up in the reactor's thread as soon as it meets such a function or a long value, or takes many
-steps. A read view is a read transaction, which in WAL mode holds up no write.
+SQLite can be interrupted only between two steps of its virtual machine
+(sqlite.org/c3ref/interrupt.html), and one step may take seconds, such as LIKE with a long pattern
+or hex of a large value. So the reactor's thread abandons a query as soon as it meets such a
+function or a long value, or takes many steps. A read view is a read transaction, which in WAL mode
+blocks no write.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ from raft.machines.sqlite.files import connection
 from raft.machines.sqlite.parameters import Statement
 from raft.machines.sqlite.rules import LENGTH_LIMIT_BYTES, query_refusal
 from raft.machines.sqlite.schema_check import check_schema
-from raft.machines.sqlite.statements import Room, checked_parameters, run_portably
+from raft.machines.sqlite.statements import ResultBudget, checked_parameters, run_portably
 
-# The reactor's thread tries only queries of few steps, none of which takes longer than to copy a
-# value. This text bounds the steps between which SQLite cannot be interrupted.
+# The reactor's thread tries only queries of few steps, none of which takes longer than copying a
+# value. The limit on the query's length bounds the steps during which SQLite cannot be interrupted.
 _SMALL_TEXT: Final = 1000
 _SMALL_STEPS: Final = 2000
 _SMALL_VALUE_BYTES: Final = 64 * 1024
@@ -39,7 +40,7 @@ _SMALL_FUNCTIONS: Final = frozenset(
 _COUNTED_STEPS: Final = 10_000
 """The steps between two checks of a query with a limit on its steps."""
 _UNCOUNTED_STEPS: Final = 1_000_000
-"""The same without a limit. Each check waits for Python's lock, which the reactor may hold."""
+"""The same for an unlimited query. Each check waits for the GIL, which the reactor may hold."""
 
 _UNDECODABLE: Final = re.compile(r"Could not decode to UTF-8 (column '.*?') with")
 
@@ -96,7 +97,9 @@ class _Reader:
     def ask(self, statement: Statement) -> Value:
         self._denial = ""
         try:
-            rows, columns = run_portably(self.connection, statement[0], statement[1], Room())
+            rows, columns = run_portably(
+                self.connection, statement[0], statement[1], ResultBudget()
+            )
         except CommandError as error:
             if self._denial and error.reason == "sql":
                 raise CommandError("sql", f"SQLITE_ERROR: {self._denial}") from error
@@ -108,7 +111,7 @@ class _Reader:
 
 @implementer(IReadView)
 class ReadView:
-    """The committed rows of the moment at which it was made."""
+    """A view of the rows that were committed when it was opened."""
 
     def __init__(self, queries: Queries, reader: _Reader, most_steps: int | None) -> None:
         """Begin a read transaction; `reader` goes back to `queries` in the end."""
@@ -118,7 +121,7 @@ class ReadView:
         self._steps = self._deadline = math.inf
         self._is_interrupted = False
         reader.own("BEGIN")
-        # A transaction's moment is that of its first read.
+        # A transaction takes its snapshot at its first read.
         reader.own("SELECT 1 FROM sqlite_schema LIMIT 1")
         reader.connection.set_progress_handler(self._is_too_long, self._steps_between)
 
@@ -146,7 +149,7 @@ class ReadView:
         return self._steps < 0 or self._is_late
 
     def interrupt(self) -> None:
-        """End the query that runs after its present step, and refuse later ones."""
+        """Stop the running query after its current step, and refuse later ones."""
         # SQLite forgets an interrupt that comes just before a statement begins.
         self._is_interrupted = True
         self._reader.connection.interrupt()
@@ -184,7 +187,7 @@ class Queries:
         small.set_progress_handler(self._is_not_small, _SMALL_STEPS)
 
     def _is_not_small(self) -> bool:
-        # A prepared statement goes on counting its steps: one report tells nothing.
+        # A cached statement keeps its earlier step count, so the first call may come early.
         self._pauses += 1
         return self._pauses > 1
 

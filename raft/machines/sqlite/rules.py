@@ -1,9 +1,9 @@
-"""The limits of a replicated SQL statement: nothing in it may differ between servers.
+"""The rules for replicated SQL statements, whose effects must be the same on every node.
 
-Every server runs each statement by itself, and all must come to the same rows. SQLite asks an
-*authorizer* about each action of a statement while it is prepared. Allowed are the actions
-listed here: functions whose result follows from their arguments, tables, indexes, views and
-triggers of the one database. Time and chance come from the log, through functions of the machine.
+Every node runs each statement itself, and all must end up with the same rows. SQLite asks an
+*authorizer* about each action of a statement while preparing it. The allowed actions are listed
+here: deterministic functions, and the tables, indexes, views and triggers of the one database. Time
+and randomness come from the log, through functions that the state machine provides.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ LENGTH_LIMIT_BYTES: Final = 16 * 1024 * 1024
 FORBIDDEN_WORDS: Final = re.compile(r"\b(rollback|deferred)\b", re.IGNORECASE)
 """Words that versions 1 and 2 allow in no statement, not even in a literal.
 
-OR ROLLBACK would take back the commands before this one, and a deferred constraint would
-fail at a moment when it is too late to tell which command broke it.
+OR ROLLBACK would roll back the batch's earlier commands, and a deferred constraint would fail too
+late to determine which command violated it.
 """
 
 
@@ -45,7 +45,7 @@ FUNCTIONS: Final = frozenset(
 """Functions whose result follows from their arguments."""
 
 DATE_FUNCTIONS: Final = frozenset("date time datetime julianday strftime unixepoch".split())
-"""Functions that know the present time, unless one is given: others replace them."""
+"""Functions that use the current time unless given a time. The state machine replaces them."""
 
 _RENAMING = frozenset(
     """sqlite_rename_table sqlite_rename_column sqlite_rename_test sqlite_rename_quotefix
@@ -89,7 +89,7 @@ _READING = frozenset((sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE
 
 
 def may_command(action: int, first: str | None, second: str | None) -> bool:
-    """Tell whether a command may do `action`, whose arguments are the authorizer's."""
+    """Return whether a command may perform `action`, given the authorizer's arguments."""
     if action == sqlite3.SQLITE_FUNCTION:
         return (second or "").lower() in COMMAND_FUNCTIONS
     return (action in _READING or action in _WRITING) and not reserved(first, second)

@@ -23,7 +23,7 @@ from raft.machines.sqlite.functions import (
     zone_refusal,
 )
 from raft.machines.sqlite.rules import DATE_FUNCTIONS
-from raft.machines.sqlite.statements import Room, run_portably
+from raft.machines.sqlite.statements import ResultBudget, run_portably
 from raft.machines.sqlite.tokens import tokens, unquoted
 
 
@@ -56,15 +56,19 @@ def check_schema(statements: list[Value], is_late: Callable[[], bool]) -> Value:
 
 def _create(database: sqlite3.Connection, statement: Inspected) -> None:
     def authorize(action: int, first: str | None, second: str | None, *more: str | None) -> int:
-        # CREATE TABLE AS SELECT could fill the memory, and stands in no schema.
+        # CREATE TABLE AS SELECT could exhaust memory, and never appears in a stored schema.
         is_select = action == sqlite3.SQLITE_SELECT
-        return sqlite3.SQLITE_DENY if is_select else statement.judge(action, first, second, more[0])
+        return (
+            sqlite3.SQLITE_DENY
+            if is_select
+            else statement.authorize(action, first, second, more[0])
+        )
 
     refuse_deferral(statement.text)
     refuse_reserved(statement.text)
     database.set_authorizer(authorize)
     try:
-        run_portably(database, statement.text, [], Room())
+        run_portably(database, statement.text, [], ResultBudget())
     except CommandError as error:
         raise CommandError("sql", statement.denial or error.detail) from error
 

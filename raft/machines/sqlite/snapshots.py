@@ -1,10 +1,10 @@
-"""Snapshots: the pages of the database at one moment, read in place while it goes on changing.
+"""Snapshots of the database's pages at one moment, read in place while it continues to change.
 
-SQLite's backup would need a second copy on the disk. Instead a read transaction holds the moment
+SQLite's backup API would need a second copy on disk. Instead, a read transaction pins the state
 (sqlite.org/fileformat2.html#the_write_ahead_log): while it lasts, no checkpoint writes a later page
-into the database file, and the frames of the `-wal` file that it may need stay where they are. So a
-page is its last frame that was committed and not yet checkpointed at that moment, if there is one,
-and otherwise the page in the database file.
+into the database file, and the frames of the `-wal` file that it may need are not overwritten. So
+the content of a page is its last frame that was committed but not yet checkpointed at that moment,
+if there is one, and otherwise the page in the database file.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ CHUNK_BYTES: Final = 256 * 1024
 
 _FRAMES_AT_ONCE: Final = 1000
 _WAL_HEADER: Final = struct.Struct(">16x8s8x")
-"""Has the salt, which each frame repeats until the file is used again from its beginning."""
+"""The `-wal` header's salt, which each frame repeats until the file is reset."""
 _FRAME_HEADER: Final = struct.Struct(">I4x8s8x")
-"""Has the number of the page, from 1 on, and the salt."""
+"""A frame header's page number, counted from 1, and its salt."""
 
 Checkpoint = Callable[[], tuple[int, int]]
 """Runs a passive checkpoint; returns the number of frames that are checkpointed, and of all."""
@@ -34,7 +34,7 @@ Checkpoint = Callable[[], tuple[int, int]]
 def snapshot_of(path: Path, checkpoint: Checkpoint) -> Iterator[bytes]:
     """Return the bytes of the database as it is committed at this call; empty chunks are pauses.
 
-    Close the iterator if it is given up.
+    Close the iterator if you abandon it.
     """
     chunks = _chunks(path, checkpoint)
     next(chunks)
@@ -46,7 +46,7 @@ def _chunks(path: Path, checkpoint: Checkpoint) -> Generator[bytes, None, None]:
         opened.callback(close_unused_descriptors)
         reader = opened.enter_context(closing(connection(path, any_thread=True)))
         reader.execute("BEGIN")
-        # A transaction's moment is that of its first read.
+        # A transaction takes its snapshot at its first read.
         reader.execute("SELECT count(*) FROM sqlite_schema").fetchone()
         (page_bytes,) = reader.execute("PRAGMA page_size").fetchone()
         (page_count,) = reader.execute("PRAGMA page_count").fetchone()
@@ -75,12 +75,12 @@ class _Frames:
     def __init__(self, file: BinaryIO, page_bytes: int) -> None:
         self._file, self._page_bytes = file, page_bytes
         self._offsets: dict[int, int] = {}
-        """The place of the last frame of each page, by the page's number."""
+        """The file offset of the last frame of each page, by page number."""
         header = os.pread(file.fileno(), _WAL_HEADER.size, 0)
         (self._salt,) = _WAL_HEADER.unpack(header.ljust(_WAL_HEADER.size, b"\0"))
 
     def find(self, start: int, end: int) -> None:
-        """Note the pages of the frames [start, end); call it in the order of the frames."""
+        """Record the pages of the frames [start, end). Call this in the order of the frames."""
         for frame in range(start, end):
             offset = _WAL_HEADER.size + frame * (_FRAME_HEADER.size + self._page_bytes)
             self._offsets[self._read(offset, 0)[0]] = offset

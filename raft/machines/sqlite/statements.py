@@ -1,4 +1,4 @@
-"""One statement of a client: its rows within bounds, or the reason for its refusal."""
+"""Execution of one client statement, with limits on its rows and deterministic refusals."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ ROWS_LIMIT: Final = 10_000
 ROWS_BYTES: Final = 1024 * 1024
 """The most bytes of these rows."""
 
-# Errors of this computer, its disk or its memory, by primary code (sqlite.org/rescode.html). All
-# others follow from the statement and the rows, on every server.
+# The primary codes of errors that are local to this host, its disk or its memory
+# (sqlite.org/rescode.html). All others follow from the statement and the rows, and so occur on
+# every node.
 _LOCAL_CODES: Final = frozenset(
     (
         *(sqlite3.SQLITE_INTERNAL, sqlite3.SQLITE_PERM, sqlite3.SQLITE_BUSY),
@@ -47,21 +48,21 @@ Row = tuple[Scalar, ...]
 
 
 @define
-class Room:
+class ResultBudget:
     """The rows and bytes that may still be returned."""
 
     rows: int = ROWS_LIMIT
     size_bytes: int = ROWS_BYTES
 
     def take(self, rows: int, size_bytes: int) -> None:
-        """Use up `rows` and `size_bytes`; raise `CommandError` if there is no room for them."""
+        """Deduct `rows` and `size_bytes`. Raise `CommandError` if that exceeds the budget."""
         self.rows -= rows
         self.size_bytes -= size_bytes
         if self.rows < 0 or self.size_bytes < 0:
             raise CommandError("too-large", f"more than {ROWS_LIMIT} rows or {ROWS_BYTES} bytes")
 
     def rows_of(self, cursor: Iterable[Row]) -> list[Value]:
-        """Take all rows of `cursor`; raise `CommandError` if there is no room for them."""
+        """Fetch all rows of `cursor`. Raise `CommandError` if they exceed the budget."""
         rows: list[Any] = []
         for row in cursor:
             rows.append(list(row))
@@ -73,7 +74,7 @@ class Room:
 
 
 def checked_parameters(given: Any) -> Parameters:
-    """Return the value that follows a statement's text; raise `CommandError` if it is unfit."""
+    """Validate and return a statement's parameters. Raise `CommandError` if they are invalid."""
     if isinstance(given, (list, dict)):
         for each in given if isinstance(given, list) else given.values():
             if not isinstance(each, _SCALARS):
@@ -84,19 +85,19 @@ def checked_parameters(given: Any) -> Parameters:
 
 
 def run(
-    connection: sqlite3.Connection, sql: str, parameters: Parameters, room: Room
+    connection: sqlite3.Connection, sql: str, parameters: Parameters, budget: ResultBudget
 ) -> tuple[list[Value], list[Value]]:
     """Return the rows and names of columns of one statement.
 
     Raises:
-        CommandError: it is refused, as it would be on every server.
-        StateMachineFailed: SQLite failed on this computer.
+        CommandError: the statement is refused, as it would be on every node.
+        StateMachineFailed: SQLite failed on this host.
     """
     try:
         cursor = connection.execute(sql, parameters)
         try:
             description = cursor.description
-            return room.rows_of(cursor), [each[0] for each in description] if description else []
+            return budget.rows_of(cursor), [each[0] for each in description] if description else []
         finally:
             cursor.close()
     except sqlite3.Error as error:
@@ -109,9 +110,9 @@ def run(
 
 
 def run_portably(
-    connection: sqlite3.Connection, sql: str, parameters: Parameters, room: Room
+    connection: sqlite3.Connection, sql: str, parameters: Parameters, budget: ResultBudget
 ) -> tuple[list[Value], list[Value]]:
-    """Do as `run` does, but alike under all versions of Python, and name the cause of a refusal.
+    """Run like `run`, but identically in all Python versions, and name the cause of a refusal.
 
     Queries use this, and commands from version 4 on.
     """
@@ -120,7 +121,7 @@ def run_portably(
             raise CommandError("bad-command", f"{_MALFORMED}: an integer has more than 64 bits")
     try:
         text, bound = portable(sql, parameters)
-        return run(connection, text, bound, room)
+        return run(connection, text, bound, budget)
     except CommandError as error:
         cause = error.__cause__
         if str(cause) == _REFUSED_BY_FUNCTION:
@@ -154,7 +155,7 @@ def _refusal_by_python(error: BaseException, sql: str, parameters: Parameters) -
 
 
 def refusal(error: sqlite3.Error) -> CommandError | StateMachineFailed:
-    """Return the error for the statement, or for this computer, whichever caused `error`."""
+    """Classify `error` as a refusal of the statement, or as a failure of this host."""
     code = getattr(error, "sqlite_errorcode", None)
     if code is None:
         return CommandError("bad-command", _MALFORMED)

@@ -17,7 +17,7 @@ class Execute(Protocol):
 
 
 def quoted(name: str) -> str:
-    """Return a name as it stands in a statement."""
+    """Return a name quoted as an SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
@@ -32,7 +32,7 @@ def columns_of(execute: Execute, table: str, kinds: Container[int] = (0, 2, 3)) 
 
 
 def has_row_ids(execute: Execute, table: str) -> bool:
-    """Tell whether `table` has row ids: SQLite describes a table without them as an index."""
+    """Return whether `table` has rowids. SQLite describes a table without them as an index."""
     found = execute(
         "SELECT 1 FROM main.sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE",
         (table,),

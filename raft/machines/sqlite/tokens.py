@@ -1,4 +1,4 @@
-"""SQL text as SQLite's tokenizer sees it: what is in a literal or a comment is no keyword."""
+"""A tokenizer that splits SQL as SQLite does, so that literals and comments yield no keywords."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def tokens(sql: str) -> Iterator[str]:
 
 
 def deferrals(sql: str) -> list[tuple[int, int]]:
-    """Return where the keyword DEFERRED stands in each INITIALLY DEFERRED."""
+    """Return the span of the keyword DEFERRED in each INITIALLY DEFERRED."""
     if not _INITIALLY.search(sql):
         return []
     return [
@@ -60,7 +60,7 @@ def deferrals(sql: str) -> list[tuple[int, int]]:
 
 
 def called(words: list[str]) -> set[str]:
-    """Return the names that stand before a parenthesis in `words`: functions, among others."""
+    """Return the names in `words` that precede a parenthesis, which include all function calls."""
     return {name.strip('"`[]') for name, following in pairwise(words) if following == "("}
 
 

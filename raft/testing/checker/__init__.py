@@ -1,1 +1,1 @@
-"""What `raft.testing.linearizability` decides with: models, and the search for an order."""
+"""Internals of `raft.testing.linearizability`: the models and the search for a valid order."""

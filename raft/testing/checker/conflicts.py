@@ -1,15 +1,15 @@
-"""Contradictions that a few operations have with each other, found without any search.
+"""Detection of contradictions among a few operations, which needs no search.
 
-A queue whose values are unique, and of which no dequeue has an unknown outcome, is linearizable
-if and only if there are none of four contradictions (Henzinger, Sezgin and Vafeiadis,
-"Aspect-Oriented Linearizability Proofs", 2013): a value that nobody enqueued before, a value
-dequeued twice, two values that change places, and a queue that was found empty while it never was.
-With unknown dequeues a contradiction among the others is still one; and if there is none once some
-of them have taken what stood in the way, that is an order.
+A queue whose values are unique, and in which no dequeue has an unknown outcome, is linearizable if
+and only if it has none of four contradictions (Henzinger, Sezgin and Vafeiadis, "Aspect-Oriented
+Linearizability Proofs", 2013): a value is dequeued that was not enqueued before, a value is
+dequeued twice, two values are reordered, or the queue is found empty although it never was. If some
+dequeues have unknown outcomes, a contradiction among the other operations still refutes the
+history. If no contradiction remains once the unknown dequeues are assumed to have removed the
+values that block others, the history is linearizable.
 
-A list that is only appended to and read has contradictions of the same kind. That there are none
-does not make it linearizable; but if there is one, it shows better than any search what
-is wrong.
+A list that is only appended to and read has similar contradictions. Their absence does not prove
+that it is linearizable, but one that is found explains the fault better than a search does.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from raft.testing.checker.models import hashable
 from raft.testing.history import Operation
 
 Conflict = tuple[Operation, ...]
-"""Operations that contradict each other; none: there is no contradiction."""
+"""Operations that contradict each other. An empty tuple means that there is no contradiction."""
 
 _NEVER: Final = 1 << 200
-"""A time after all others."""
+"""A time that is later than any real one."""
 
 
 def list_conflict(operations: Sequence[Operation]) -> Conflict | None:
-    """Return a contradiction in what was appended to one list and read of it; None: look further.
+    """Return a contradiction among the appends and reads of one list, or None if none is evident.
 
-    Each operation tells how long the list was at some moment of it: before and after an append
-    that told its length, and at a read.
+    A read, and an append that returned a length, each reveal how long the list was at some moment
+    during the operation.
     """
     if any(each.op not in ("append", "get") for each in operations):
         return None
@@ -60,7 +60,7 @@ def list_conflict(operations: Sequence[Operation]) -> Conflict | None:
 
 
 def _shrinking(known: Iterable[Operation]) -> Conflict:
-    """Find two operations of which the second, which came later, saw a shorter list."""
+    """Find two operations of which the later one saw a shorter list than the earlier one."""
     told = [each for each in known if each.op == "get" or type(each.output) is int]
     ends = sorted(told, key=lambda each: each.return_ns or 0)
     longest: Operation | None = None
@@ -86,7 +86,7 @@ def _values(read: Operation) -> tuple[Hashable, ...]:
 
 
 def _length(operation: Operation) -> int:
-    """Return how long the list was once the operation was done, as it tells itself."""
+    """Return the length of the list after the operation, according to the operation's output."""
     output = operation.output
     if type(output) is int:
         return output
@@ -98,7 +98,7 @@ def _length(operation: Operation) -> int:
 
 @frozen
 class _Passage:
-    """A value's way through the queue; `_NEVER` if it did not leave."""
+    """One value's stay in the queue. Its leaving times are `_NEVER` if it was never dequeued."""
 
     enqueue: Operation
     entered_ns: int
@@ -119,10 +119,10 @@ class _Passage:
 
 
 def queue_conflict(operations: Sequence[Operation]) -> Conflict | None:
-    """Return a contradiction in a queue, () if it is linearizable, None if a search must say.
+    """Return a contradiction in a queue's history, () if it is linearizable, or None if undecided.
 
-    That is if values are not unique, or if it is not seen at once what was taken by the
-    dequeues whose outcome is unknown.
+    A search must decide if values are not unique, or if it is not evident which values were removed
+    by the dequeues whose outcome is unknown.
     """
     dequeues: dict[Hashable, Operation] = {}
     empties, unknown = [], []
@@ -150,13 +150,13 @@ def queue_conflict(operations: Sequence[Operation]) -> Conflict | None:
         _Passage(put, _entered_ns(put, taken), taken)
         for value, put in enqueues.items()
         for taken in (dequeues.get(value),)
-        # What never returned and was never seen need not have happened.
+        # An enqueue that never returned, and whose value was never seen, may not have happened.
         if put.ok or taken is not None
     ]
     if not unknown:
         return _swapped(passages) or _not_empty(passages, empties)
-    # What an unknown dequeue may have taken is left out, with it: what is left contradicts itself
-    # only if everything does.
+    # Leave out the unknown dequeues and the values that they may have removed. A contradiction in
+    # the remainder is also a contradiction in the whole history.
     left = [each for each in passages if each.dequeue is not None]
     conflict = _swapped(left) or _not_empty(left, empties)
     if not conflict:
@@ -169,7 +169,7 @@ def queue_conflict(operations: Sequence[Operation]) -> Conflict | None:
 def _taken(
     passages: Sequence[_Passage], empties: Sequence[Operation], unknown: Sequence[Operation]
 ) -> list[_Passage]:
-    """Let the unknown dequeues, the first ones first, take what others would have met."""
+    """Assign the unknown dequeues, earliest first, to the values that block later operations."""
     met_ns = max(
         [each.enqueue.call_ns for each in passages if each.dequeue is not None]
         + [each.call_ns for each in empties],
@@ -186,13 +186,13 @@ def _taken(
 
 
 def _entered_ns(put: Operation, taken: Operation | None) -> int:
-    """Return the moment by which a value is in the queue at the latest."""
+    """Return the time by which a value has certainly entered the queue."""
     moments = [each.return_ns for each in (put if put.ok else None, taken) if each is not None]
     return min(each for each in moments if each is not None)
 
 
 def _swapped(passages: Sequence[_Passage]) -> Conflict:
-    """Find two values of which the first to enter certainly left after the other."""
+    """Find two values of which the one that entered first certainly left last."""
     entered = sorted(passages, key=lambda each: each.entered_ns)
     last: _Passage | None = None
     position = 0
@@ -207,7 +207,7 @@ def _swapped(passages: Sequence[_Passage]) -> Conflict:
 
 
 def _not_empty(passages: Sequence[_Passage], empties: Sequence[Operation]) -> Conflict:
-    """Find a dequeue that found the queue empty, though some value was in it all the while."""
+    """Find a dequeue that found the queue empty, although it held some value the whole time."""
     entered = sorted(passages, key=lambda each: each.entered_ns)
     moments = [each.entered_ns for each in entered]
     stays: list[_Passage] = []
@@ -217,7 +217,8 @@ def _not_empty(passages: Sequence[_Passage], empties: Sequence[Operation]) -> Co
     for empty in empties:
         chain: list[_Passage] = []
         reached = empty.call_ns
-        # Which value was in by then, and stays longest? Which was in before it could leave?
+        # Build a chain of overlapping stays: of the values that had entered by `reached`, take the
+        # one that stays longest.
         while place := bisect_left(moments, reached):
             if stays[place - 1].leaves_after_ns <= reached:
                 break

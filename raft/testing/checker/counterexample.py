@@ -1,7 +1,7 @@
-"""From a history that no order explains to the few operations that show why.
+"""Shrinking of a non-linearizable history to the few operations that show the fault.
 
-Nothing is taken away that could make a legal history illegal: what is left is not only
-impossible by itself, it is why the whole is.
+Only those operations are removed whose removal could not make a legal history illegal. The
+remainder is therefore illegal by itself, and is also the reason why the whole history is illegal.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raft.testing.checker.ordering import Outcome, Search
 from raft.testing.history import Operation
 
 SHRINK_STEPS: Final = 100_000
-"""How long one piece may be searched before it is kept as it is."""
+"""The search steps allowed for one candidate. If they run out, the candidate is rejected."""
 
 SHRINK_SECONDS: Final = 10.0
 
@@ -25,7 +25,7 @@ _SHOWN = 40
 _ROUNDS = 6
 
 Group = tuple[Operation, ...]
-"""Operations that can only be taken away together."""
+"""Operations that can only be removed together."""
 
 
 def shrunk(
@@ -37,10 +37,10 @@ def shrunk(
     """Return a small part of an illegal history that is illegal by itself.
 
     Args:
-        operations: all on one key.
-        model: of the key.
-        blocked_ns: a return that no order gets past, if it is known.
-        clock: tells seconds; what takes too long is left larger than it could be.
+        operations: the history of one key.
+        model: the model of that key.
+        blocked_ns: the time of a return that no order gets past, if it is known.
+        clock: returns seconds. After `SHRINK_SECONDS` the result is not shrunk any further.
     """
     deadline = clock() + SHRINK_SECONDS
 
@@ -50,71 +50,71 @@ def shrunk(
         plan = model.planned(part)
         return Search(plan.moves, plan.initial).run(SHRINK_STEPS) is Outcome.NONE
 
-    piece = sorted((each for each in operations if model.matters(each)), key=_call_ns)
+    chunk = sorted((each for each in operations if model.matters(each)), key=_call_ns)
     if blocked_ns is not None:
-        shorter = [each for each in _until(piece, blocked_ns) if model.matters(each)]
-        piece = shorter if is_illegal(shorter) else piece
+        shorter = [each for each in _until(chunk, blocked_ns) if model.matters(each)]
+        chunk = shorter if is_illegal(shorter) else chunk
     for _ in range(_ROUNDS):
-        before = len(piece)
+        before = len(chunk)
         for groups_of in (_idle, _unread, _passed_on):
-            piece = _thinned(piece, groups_of(piece, model), is_illegal)
-        if len(piece) == before:
+            chunk = _thinned(chunk, groups_of(chunk, model), is_illegal)
+        if len(chunk) == before:
             break
-    return piece
+    return chunk
 
 
 def _call_ns(operation: Operation) -> int:
     return operation.call_ns
 
 
-def _until(piece: Sequence[Operation], end_ns: int) -> list[Operation]:
-    """Cut a history off: what returns later is open then."""
+def _until(chunk: Sequence[Operation], end_ns: int) -> list[Operation]:
+    """Truncate a history at `end_ns`. Operations that return later get an unknown outcome."""
     return [
         evolve(each, ok=None, return_ns=None, output=None)
         if each.return_ns is not None and each.return_ns > end_ns
         else each
-        for each in piece
+        for each in chunk
         if each.call_ns <= end_ns
     ]
 
 
-def _idle(piece: Sequence[Operation], model: Model) -> list[Group]:
-    """Return what changes nothing: without it all else stays as legal as it was."""
-    return [(each,) for each in piece if model.is_idle(each)]
+def _idle(chunk: Sequence[Operation], model: Model) -> list[Group]:
+    """Return the operations that change nothing, and so can be removed without affecting others."""
+    return [(each,) for each in chunk if model.is_idle(each)]
 
 
-def _unread(piece: Sequence[Operation], model: Model) -> list[Group]:
-    """Return the writes of values that nothing here looks for.
+def _unread(chunk: Sequence[Operation], model: Model) -> list[Group]:
+    """Return the writes whose values no operation of the chunk reads or expects.
 
-    If nothing needs the state to be *other* than some value, what came before such a write
-    can stay until the next one.
+    Such a write can be removed if no operation requires the state to *differ* from some value,
+    because the previous state can then last until the next write.
     """
     ops = model.steps.keys()
     if "get" not in ops or any(
         each.op == "append" or each.op == "delete" or (each.op == "cas" and each.output is False)
-        for each in piece
+        for each in chunk
     ):
         return []
     wanted: set[Hashable] = set()
-    for each in piece:
+    for each in chunk:
         if each.op == "cas":
             wanted.add(hashable(each.expected))
         elif each.op in model.reads:
             wanted.add(hashable(each.output))
     return [
-        (each,) for each in piece if not model.is_idle(each) and hashable(each.value) not in wanted
+        (each,) for each in chunk if not model.is_idle(each) and hashable(each.value) not in wanted
     ]
 
 
-def _passed_on(piece: Sequence[Operation], model: Model) -> list[Group]:
-    """Return what passed through a queue, each value with all that put it in or took it out.
+def _passed_on(chunk: Sequence[Operation], model: Model) -> list[Group]:
+    """Return one group for each value of a queue: its enqueue and its dequeue, if it has one.
 
-    Without it, all else stays in the same order.
+    Removing such a group leaves the order of all other values unchanged.
     """
     if "enqueue" not in model.steps:
         return []
     groups: dict[Hashable, list[Operation]] = {}
-    for each in piece:
+    for each in chunk:
         if each.op == "enqueue":
             groups.setdefault(hashable(each.value), []).append(each)
         elif each.ok and each.output is not None:
@@ -128,30 +128,30 @@ def _passed_on(piece: Sequence[Operation], model: Model) -> list[Group]:
 
 
 def _thinned(
-    piece: list[Operation],
+    chunk: list[Operation],
     groups: list[Group],
     is_illegal: Callable[[Sequence[Operation]], bool],
 ) -> list[Operation]:
-    """Take away as many groups as leave it illegal: first many at once, then one by one."""
+    """Remove as many groups as possible while the chunk stays illegal, in ever smaller batches."""
     size = len(groups)
     while size and groups:
         kept: list[Group] = []
         for start in range(0, len(groups), size):
-            chunk = groups[start : start + size]
-            gone = {id(each) for group in chunk for each in group}
-            rest = [each for each in piece if id(each) not in gone]
+            batch = groups[start : start + size]
+            gone = {id(each) for group in batch for each in group}
+            rest = [each for each in chunk if id(each) not in gone]
             if is_illegal(rest):
-                piece = rest
+                chunk = rest
             else:
-                kept += chunk
+                kept += batch
         groups = kept
         size //= 2
-    return piece
+    return chunk
 
 
-def piece_text(key: Hashable, piece: Sequence[Operation], model: Model) -> str:
-    """Return the piece for people, one operation a line, in the order of calls."""
-    shown = piece[-_SHOWN:]
+def chunk_text(key: Hashable, chunk: Sequence[Operation], model: Model) -> str:
+    """Format a counterexample with one operation per line, in the order of the calls."""
+    shown = chunk[-_SHOWN:]
     start = min((each.call_ns for each in shown), default=0)
     rows = [
         (
@@ -167,14 +167,14 @@ def piece_text(key: Hashable, piece: Sequence[Operation], model: Model) -> str:
         f"  {client:{widths[0]}}  {call:>{widths[1]}} .. {end:<{widths[2]}}  {text}"
         for client, call, end, text in rows
     ]
-    if len(piece) > _SHOWN:
-        lines.insert(0, f"  ... and {len(piece) - _SHOWN} before")
+    if len(chunk) > _SHOWN:
+        lines.insert(0, f"  ... and {len(chunk) - _SHOWN} before")
     about = f"no order of these explains every result ({model.name}, key {key!r}):"
     return "\n".join([about, *lines])
 
 
 def since(start_ns: int, time_ns: int) -> str:
-    """Return a time for people, counted from another one."""
+    """Format the time from `start_ns` to `time_ns` with a suitable unit."""
     span: float = time_ns - start_ns
     for unit in ("ns", "us", "ms"):
         if span < 1000:
@@ -184,7 +184,7 @@ def since(start_ns: int, time_ns: int) -> str:
 
 
 def label(operation: Operation) -> str:
-    """Return what was asked and told, such as `cas 1 2 -> True`."""
+    """Format an operation with its arguments and its result, such as `cas 1 2 -> True`."""
     asked = [repr(operation.value)] if operation.value is not None else []
     if operation.op == "cas":
         asked = [repr(operation.expected), repr(operation.value)]

@@ -1,7 +1,8 @@
-"""A timeline of a few operations, as a picture: SVG, complete in itself and without scripts.
+"""A timeline of a few operations, drawn as a self-contained SVG without scripts.
 
-Time runs to the right, from one call or return to the next in equal steps: what matters is what
-overlaps, not for how long. Each client has a row; what has no known end runs out of the picture.
+Time runs to the right, in equal steps from one call or return to the next, because only overlaps
+matter and durations do not. Each client has a row. An operation whose outcome is unknown extends to
+the right edge.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from raft.testing.checker.counterexample import label, since
 from raft.testing.history import Operation
 
 MOST_OPERATIONS: Final = 200
-"""How many are drawn: the last ones to be called."""
+"""The maximum number of operations drawn. Those that were called last are kept."""
 
 _STEP, _ROW, _BAR = 120, 44, 30
 _TOP, _SIDE = 84, 24
 _LETTER = 7.3
-"""How wide a letter is, about, in the unit of the picture."""
+"""The approximate width of a character, in SVG units."""
 
 _STYLE = """
 text { font: 13px ui-monospace, Menlo, Consolas, monospace; fill: #1c2330; }
@@ -44,9 +45,9 @@ class _Bar:
     end: int
 
 
-def svg(key: Hashable, piece: Sequence[Operation], model_name: str) -> str:
-    """Return the picture of operations that no order explains."""
-    shown = sorted(piece, key=lambda each: each.call_ns)[-MOST_OPERATIONS:]
+def svg(key: Hashable, chunk: Sequence[Operation], model_name: str) -> str:
+    """Return an SVG timeline of the operations of a counterexample."""
+    shown = sorted(chunk, key=lambda each: each.call_ns)[-MOST_OPERATIONS:]
     times = sorted(
         {each.call_ns for each in shown} | {_end_ns(each) for each in shown if _ends(each)}
     )
@@ -64,7 +65,7 @@ def svg(key: Hashable, piece: Sequence[Operation], model_name: str) -> str:
             ),
             f"<style>{_STYLE}</style>",
             f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
-            *_heading(key, model_name, len(piece), len(shown)),
+            *_heading(key, model_name, len(chunk), len(shown)),
             *_ticks(times, margin, height),
             *(
                 f'<text x="{_SIDE}" y="{_TOP + _ROW * row + 20}">{_fitting(name, 24)}</text>'
@@ -95,9 +96,10 @@ def _end_of(bar: _Bar) -> int:
 
 
 def _bars(shown: Sequence[Operation], times: list[int], rows: list[str]) -> list[_Bar]:
-    """Give each operation a row of its client's; if it has gone on from an unknown, a new one.
+    """Assign each operation to its client's row, adding a row where its operations overlap.
 
-    Fills `rows` with what stands at the left of each.
+    They overlap when a client continues after an unknown outcome. The label of each row is appended
+    to `rows`.
     """
     place = {time: number for number, time in enumerate(times)}
     until: dict[tuple[str, int], int] = {}
@@ -159,6 +161,6 @@ def _drawn(bar: _Bar, is_last: bool, margin: float) -> list[str]:
 
 
 def _fitting(text: str, letters: int) -> str:
-    """Return a text that may stand in XML, cut off if it is too long."""
+    """Escape a string for XML, and truncate it to `letters` characters."""
     clean = "".join(each if each.isprintable() else "\N{REPLACEMENT CHARACTER}" for each in text)
     return escape(clean if len(clean) <= letters else clean[: max(letters - 1, 0)] + "…")

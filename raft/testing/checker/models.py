@@ -1,11 +1,11 @@
-"""What a single copy of the state would have answered: the models of the checker.
+"""The checker's models, which say how a single copy of the state would have answered.
 
-A `Model` says what each operation makes of a state. That is enough for the search. The models
-here also have a *plan*, which says the same of a whole key's history in terms that are searched
-much faster: as reads, writes and swaps of small numbers (see `raft.testing.checker.ordering`).
+A `Model` defines how each operation changes the state, which is all that the search needs. The
+built-in models also have a *plan*: a translation of one key's history into reads, writes and swaps
+of small integers, which is much faster to search (see `raft.testing.checker.ordering`).
 
-None is no value: an absent key, a register never written, an empty queue. A key that holds
-None reads as if it were absent; only `delete` can tell.
+None stands for no value: an absent key, a register that was never written, or an empty queue. A key
+that holds None reads as if it were absent, and only `delete` can distinguish the two.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from raft.testing.checker.moves import Kind, Move, State
 from raft.testing.history import Operation
 
 Step = Callable[[State, "Judged"], tuple[bool, State]]
-"""(state, operation) -> (whether it may have that result in that state, the state after)."""
+"""A function (state, operation) -> (whether the result is legal in that state, the next state)."""
 
 
 @frozen
 class Judged:
-    """An operation as a model sees it: all values hashable, and whether its result counts."""
+    """An operation as a model sees it, with hashable values. `known` is true if it returned."""
 
     op: str
     value: Hashable
@@ -36,7 +36,7 @@ class Judged:
 
 @frozen
 class Plan:
-    """The moves of one key's operations, and the state before them."""
+    """The input of a search: the moves for one key's operations, and the initial state."""
 
     moves: list[Move]
     initial: State
@@ -44,18 +44,21 @@ class Plan:
 
 @frozen
 class Model:
-    """A state and what each operation makes of it; for one key.
+    """The sequential specification of one key: its initial state and its operations.
 
-    What is named in `reads`, and whatever returned False, changed nothing.
+    The operations in `reads`, and any operation that returned False, are assumed to have changed
+    nothing.
 
     Attributes:
-        name: for people.
-        steps: what each operation does.
-        initial: the state at the beginning.
-        reads: the operations that never change anything.
-        conflict: a contradiction among one key's operations that needs no search: (): they are
-            linearizable; None: only a search can say.
-        plan: the same for one key's operations, made faster to search; None if it cannot.
+        name: the name shown in reports.
+        steps: the `Step` function for each operation name.
+        initial: the initial state.
+        reads: the names of the operations that never change the state.
+        conflict: looks for a contradiction among one key's operations without a search. It returns
+            the contradicting operations, () if they are linearizable, or None if only a search can
+            decide.
+        plan: translates one key's operations into moves that are faster to search, or returns None
+            if it cannot.
     """
 
     name: str
@@ -66,7 +69,7 @@ class Model:
     conflict: Callable[[Sequence[Operation]], tuple[Operation, ...] | None] = lambda _: None
 
     def planned(self, operations: Sequence[Operation]) -> Plan:
-        """Return the moves of one key's operations; those that cannot matter have none."""
+        """Return the plan for one key's operations, leaving out those that cannot matter."""
         taking_part = [each for each in operations if self.matters(each)]
         plan = self.plan(taking_part)
         if plan is None:
@@ -75,15 +78,15 @@ class Model:
         return plan
 
     def contradiction(self, operations: Sequence[Operation]) -> tuple[Operation, ...] | None:
-        """Return what `conflict` says of those operations that may matter."""
+        """Return the result of `conflict` for the operations that may matter."""
         return self.conflict([each for each in operations if self.matters(each)])
 
     def matters(self, operation: Operation) -> bool:
-        """Say whether it is any operation that may have taken effect, or whose result counts."""
+        """Return whether the operation returned a result, or may have changed the state."""
         return operation.ok is True or (operation.ok is None and operation.op not in self.reads)
 
     def is_idle(self, operation: Operation) -> bool:
-        """Say whether it changed nothing, by its kind or by its result."""
+        """Return whether the operation is known to have changed nothing."""
         return operation.op in self.reads or (operation.ok is True and operation.output is False)
 
     def _general(self, number: int, operation: Operation) -> Move:
@@ -101,12 +104,12 @@ class Model:
 
 
 def _step(step: Step, judged: Judged, boxed: State) -> State | None:
-    """Carry out a model's step on a state in a tuple: None alone says "impossible"."""
+    """Run a model's step. The state is wrapped in a tuple, since None means "impossible"."""
     state: State = boxed[0]  # type: ignore[index]
     legal, after = step(state, judged)
     if judged.known:
         return (after,) if legal else None
-    # To have no effect is the same as never to happen.
+    # An unknown operation that has no effect is equivalent to one that never happened.
     return None if after == state else (after,)
 
 
@@ -120,13 +123,13 @@ def move_of(
     equals: Hashable = None,
     rank: float = 0.0,
 ) -> Move:
-    """Return a move with the times of an operation; without an end if it is unknown."""
+    """Return a move with the operation's times. It has no end if the outcome is unknown."""
     end = operation.return_ns if operation.ok else None
     return Move(kind, operation.call_ns, end, number, need, to, step, equals, rank)
 
 
 def hashable(value: object) -> Hashable:
-    """Return a plain value that compares as `value` does, and can be a key."""
+    """Return a hashable equivalent of a plain value."""
     if isinstance(value, (list, tuple)):
         return tuple(map(hashable, value))
     if isinstance(value, dict):

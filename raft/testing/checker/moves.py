@@ -1,4 +1,4 @@
-"""What the search for an order knows of operations: what each needs of the state and leaves."""
+"""Moves: operations reduced to the state that they require and the state that they leave."""
 
 from __future__ import annotations
 
@@ -9,52 +9,53 @@ from typing import Final, NamedTuple
 State = Hashable
 
 ABSENT: Final = 0
-"""The state that a CLEAR leaves, and in which it is impossible."""
+"""The state of an absent key. A CLEAR produces it, and is impossible in it."""
 
 UNREAD: Final = -1
-"""The state that nothing looks for."""
+"""The state that stands for all values which no operation reads or expects."""
 
 
 class Kind(IntEnum):
     """How a move depends on the state, and changes it."""
 
     READ = 1
-    """Possible where the state is `need`; changes nothing."""
+    """Possible if the state is `need`. It changes nothing."""
 
     UNLESS = 2
-    """Possible where the state is not `need`; changes nothing."""
+    """Possible if the state is not `need`. It changes nothing."""
 
     WRITE = 3
-    """Possible anywhere; leaves `to`."""
+    """Always possible. It sets the state to `to`."""
 
     SWAP = 4
-    """Possible where the state is `need`; leaves `to`."""
+    """Possible if the state is `need`. It sets the state to `to`."""
 
     CLEAR = 5
-    """Possible where the state is not ABSENT; leaves ABSENT."""
+    """Possible if the state is not ABSENT. It sets the state to ABSENT."""
 
     GENERAL = 6
-    """Whatever `step` says."""
+    """The move's `step` function decides whether it is possible, and returns the next state."""
 
     GENERAL_READ = 7
-    """Possible where `step` says so; changes nothing."""
+    """Possible if the move's `step` function allows it. It changes nothing."""
 
 
 class Move(NamedTuple):
-    """What an operation that took part requires of the state, and makes of it.
+    """One operation as the search sees it: its precondition and its effect on the state.
 
-    A tuple, as there may be a million of them.
+    This is a tuple to save memory, because a history may have a million moves.
 
     Attributes:
-        kind: which of the fields below count.
-        call_ns: when it began.
-        return_ns: when it ended; None if it never did, and need not have taken effect.
-        number: which operation it is, for its owner.
+        kind: determines which of the fields below are used.
+        call_ns: when the operation began.
+        return_ns: when it ended, or None if it never did and so may not have taken effect.
+        number: the operation's position in the list from which the moves were made.
         need: the state it requires, or the one it excludes.
         to: the state it leaves.
-        step: the state -> the state after, or None if it is impossible.
-        equals: moves of kind GENERAL with equal values are interchangeable; None for no other.
-        rank: what has a lower one is tried first; it changes no verdict.
+        step: returns the next state for a given state, or None if the move is impossible there.
+        equals: GENERAL moves with equal values here are interchangeable. None matches no other
+            move.
+        rank: moves with a lower rank are tried first. This affects speed, but never the verdict.
     """
 
     kind: Kind

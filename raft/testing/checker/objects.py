@@ -1,6 +1,6 @@
-"""The objects whose histories are judged: a key of the store, a register, a lock, a queue.
+"""The built-in models: a key of the key-value store, a register, a lock and a queue.
 
-Each is a `Model`; the names by which `raft check --model` knows them are in `MODELS`.
+`MODELS` maps the names that `raft check --model` accepts to these models.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raft.testing.checker.moves import ABSENT, UNREAD, Kind, Move, State
 from raft.testing.history import Operation
 
 UNREACHABLE: Final = -2
-"""A state that there never is: what needs it has no explanation."""
+"""A state that never occurs. A move that needs it makes the history illegal."""
 
 Form = tuple[Kind, State, State]
 """(kind, need, to), as in a `Move`."""
@@ -27,22 +27,22 @@ Form = tuple[Kind, State, State]
 
 @define
 class _Names:
-    """Numbers for the values that some operation can tell apart; None is ABSENT."""
+    """Numbers the values that some operation reads or expects. None is numbered ABSENT."""
 
     _numbers: dict[Hashable, int] = field(factory=dict)
 
     def wanted(self, value: object) -> int:
-        """Return the number of a value that some operation looks for."""
+        """Return the number of a value that an operation reads or expects, assigning one if new."""
         if value is None:
             return ABSENT
         return self._numbers.setdefault(self._key(value), len(self._numbers) + 1)
 
     def written(self, value: object) -> int:
-        """Return the number of a value that is stored; all that is wanted is known by then."""
+        """Return the number of a written value, or UNREAD. Call `wanted` for all values first."""
         return ABSENT if value is None else self._numbers.get(self._key(value), UNREAD)
 
     def _key(self, value: object) -> Hashable:
-        # True is another value than 1, though Python finds them equal.
+        # True and 1 are different values, although Python compares them as equal.
         return (bool, value) if type(value) is bool else hashable(value)
 
 
@@ -84,7 +84,7 @@ def _plan_of_key(operations: Sequence[Operation]) -> Plan | None:
 
 
 def _mixes_bools(operations: Sequence[Operation]) -> bool:
-    """Say whether a cas may take True for 1 here, or 1 for True, as the store does."""
+    """Return whether booleans are mixed with 0 or 1, which the store's cas treats as equal."""
     kinds = {
         type(value)
         for each in operations
@@ -113,10 +113,11 @@ def _form_of_key(names: _Names, each: Operation) -> Form | None:
 
 
 def _plan_of_list(operations: Sequence[Operation]) -> Plan:
-    """Plan for a key that is only appended to, and read: its state is the list's length.
+    """Plan a key that is only appended to and read, using the list's length as the state.
 
-    A list only grows. So every list that was read is a beginning of the longest one, and that
-    says what the state was at each length up to its own; beyond it nothing tells values apart.
+    A list only grows, so every list that was read must be a prefix of the longest one. The longest
+    one thus gives the content at each length up to its own. Beyond that length, no read
+    distinguishes values.
     """
     reads = [each.output for each in operations if each.op == "get"]
     longest: tuple[Hashable, ...] = ()
@@ -140,7 +141,7 @@ def _plan_of_list(operations: Sequence[Operation]) -> Plan:
             need = length - 1 if fits else UNREACHABLE
             moves.append(move_of(each, Kind.SWAP, number, need, length))
         elif not each.ok and is_all_read and len(found) <= 1:
-            # If it is not in the list, it may as well never have happened.
+            # If its value is not in the list, assume that the append never happened.
             moves += [move_of(each, Kind.SWAP, number, place, place + 1) for place in found]
         else:
             step = partial(_lengthened, frozenset(found), len(longest))
@@ -168,7 +169,7 @@ _STORED_NONE: Final = ("None is stored",)
 
 
 def _stored(value: Hashable) -> State:
-    """Return what a value leaves: True and 1 leave two states, though Python finds them equal."""
+    """Return the state after storing `value`. True and 1 give different states."""
     if value is None:
         return _STORED_NONE
     return (bool, value) if type(value) is bool else value
@@ -224,10 +225,10 @@ KEY_VALUE: Final = Model(
     plan=_plan_of_key,
     conflict=list_conflict,
 )
-"""`raft.machines.kv`, for one key. Lists compare as the tuples of their values.
+"""The model of one key of `raft.machines.kv`. Lists are compared as tuples.
 
-A put's output does not count. A cas, a delete or an append without one may have done either, but
-that a cas returned without one says that it stored its value.
+The output of a put is ignored. A delete or an append without an output may have had any result. A
+cas that returned without an output is taken to have stored its value.
 """
 
 REGISTER: Final = Model(
@@ -235,7 +236,7 @@ REGISTER: Final = Model(
     {"read": _get, "get": _get, "write": _put, "put": _put, "set": _put, "cas": _cas},
     plan=_plan_of_key,
 )
-"""A variable that is read, written, and compared and set."""
+"""A register with read, write and compare-and-set."""
 
 
 # -- A lock ------------------------------------------------------------------------------------
@@ -273,10 +274,10 @@ def _plan_of_lock(operations: Sequence[Operation]) -> Plan:
 LOCK: Final = Model(
     "lock", {"acquire": _acquire, "release": _release}, reads=frozenset(), plan=_plan_of_lock
 )
-"""A lock that one owner holds: its `value`, or the client if that is None.
+"""An exclusive lock. The owner is the operation's `value`, or its client if that is None.
 
-Both operations return True if they did it (also if no output is given), or False:
-`acquire` while anyone holds the lock, `release` while the owner does not.
+Both operations return True on success, and a missing output counts as True. `acquire` returns False
+while anyone holds the lock, and `release` returns False if the owner does not hold it.
 """
 
 
@@ -296,16 +297,16 @@ def _dequeue(state: State, operation: Judged) -> tuple[bool, State]:
 
 @define
 class _Line:
-    """When each value leaves the queue, as far as its known dequeues tell.
+    """The times between which each value leaves the queue, according to the known dequeues.
 
-    Only if values are unique: then what is enqueued first is also dequeued first, and an
-    order that contradicts the dequeues is given up at once.
+    It is filled only if values are unique. A value that is enqueued first must then be dequeued
+    first, so the search can abandon at once an order of enqueues that contradicts the dequeues.
     """
 
     _calls: dict[Hashable, int]
     _returns: dict[Hashable, int]
     _may_vanish: bool
-    """Whether a value that no known dequeue returned may leave by an unknown one."""
+    """Whether an unknown dequeue may have removed a value that no known dequeue returned."""
 
     def leaves_by(self, value: Hashable) -> float:
         return self._returns.get(value, math.inf)
@@ -358,7 +359,7 @@ def _plan_of_queue(operations: Sequence[Operation]) -> Plan:
             value = hashable(each.value)
             if value not in taken:
                 if not each.ok:
-                    # Nobody misses it: what an unknown dequeue may have taken, it may not have.
+                    # No result depends on this value, so assume that it was never enqueued.
                     continue
                 value = UNREAD_VALUE
             step = partial(line.enqueued, value)
@@ -385,7 +386,7 @@ QUEUE: Final = Model(
     plan=_plan_of_queue,
     conflict=queue_conflict,
 )
-"""First in, first out: `enqueue` a value; `dequeue` returns the first one, or None."""
+"""A FIFO queue. `enqueue` adds a value, and `dequeue` returns the oldest one, or None if empty."""
 
 MODELS: Final[Mapping[str, Model]] = {
     "kv": KEY_VALUE,

@@ -1,30 +1,32 @@
-"""The search for an order that explains every result, for one key.
+"""The search for an order of one key's operations that explains every result.
 
-Operations are put in order only when a return forces it ("just in time"): what is still open
-may take effect later, and unless something depends on it nothing is lost by waiting. A
-*position* of the search is a return that stands next, the state, and two sets of open
-operations, which are bit sets over *slots* (a slot is free again once its operation has
-returned, so the sets stay as small as the concurrency):
+Operations are ordered only when a return forces it ("just in time"). An open operation may still
+take effect later, and unless another depends on it, nothing is lost by waiting. A *position* of the
+search consists of the next return, the state, and two sets of open operations. These are bit sets
+over *slots*. A slot is reused once its operation has returned, so the sets are only as large as the
+concurrency.
 
-- *available*: may still take effect;
-- *owed*: available, and must take effect before its own return.
+- *available*: the operations that may still take effect.
+- *owed*: the available operations that must take effect before they return.
 
-What is not available took effect already. An unknown outcome is available and never owed. Five
-facts keep the search small, each a theorem about orders and none a guess:
+An open operation that is not available has already taken effect. An operation with an unknown
+outcome is available but never owed. Seven facts keep the search small. None is a heuristic, so no
+valid order is missed:
 
-1. What changes nothing and fits the state may stand here at once: any order with it later is an
-   order with it here. So reads are never a choice.
-2. A blind write hides other blind writes that are open: they may stand right before it, where
-   nobody sees them. So they are owed no longer, but stay available. The same holds for one that
-   writes what is there already.
-3. What need not happen is only put in order where something that is open wants the state that
-   it leaves: else it could be left out.
-4. Of equal operations, the one that is owed first goes first.
-5. A position with more available and the same owed is at least as good. So it is enough to
-   remember the best ones.
-6. Values that nothing can look for any more are all alike.
-7. What somebody is still to find must not be lost: a value that is read later is either the state,
-   or there is somebody left to write it.
+1. An operation that changes nothing and is legal in the current state can be placed at once,
+   because any valid order that has it later stays valid with it here. So reads never cause a
+   branch.
+2. A blind write hides the other open blind writes: they can be placed directly before it, where no
+   read sees them. They are then no longer owed, but stay available. The same holds for a write of
+   the current value.
+3. An operation that is not owed is placed only if an open operation needs the state that it
+   produces. Otherwise it can be left out.
+4. Among equal operations, the one that is due first is placed first.
+5. A position is at least as good as another with the same owed set and fewer available operations.
+   So only the best positions need to be remembered.
+6. All values that no remaining operation reads or expects are equivalent.
+7. A value that is read later must either be the current state, or still have an operation left that
+   can write it.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ from raft.testing.checker.moves import ABSENT, UNREAD, Kind, Move, State, result
 
 
 class Outcome(Enum):
-    """What a search knows."""
+    """The result of `Search.run`: an order was found, none exists, or the question is open."""
 
     FOUND = 1
     NONE = 2
@@ -45,15 +47,16 @@ class Outcome(Enum):
 
 
 Position = tuple[int, State, int, int]
-"""(the return that stands next, the state, available, owed)."""
+"""(index of the next return, state, available set, owed set)."""
 
 
 class Search:
-    """The search over the moves of one key, which can be left and taken up again.
+    """A resumable depth-first search over the moves of one key.
 
     Attributes:
-        steps_taken: in the last `run`.
-        furthest: the first return that no order got past; all before are explained together.
+        steps_taken: the number of steps that the last `run` took.
+        furthest: the index of the first return that no order got past. Some order explains all
+            earlier returns.
     """
 
     def __init__(self, moves: Sequence[Move], initial: State) -> None:
@@ -79,8 +82,8 @@ class Search:
         self._has_general = any(each.kind >= Kind.GENERAL for each in moves)
         if not self._has_general:
             self._look_ahead()
-        # What is open at the return `_at`: the move in each slot, and where moves of each kind
-        # stand, as bit sets, by the state that they need or leave.
+        # These tables describe the moves that are open at return `_at`: the move in each slot, and
+        # bit sets of the moves of each kind, keyed by the state that they need or produce.
         self._at = -1
         self._in_slot: dict[int, int] = {}
         self._readers: dict[State, int] = {}
@@ -97,7 +100,7 @@ class Search:
         self._is_found = not self._returns
 
     def _look_ahead(self) -> None:
-        """Note of each state how long it is looked for, and which moves still need or write it."""
+        """Record for each state the last return at which it is tested, needed or written."""
         ends = {number: index for index, number in enumerate(self._returns)}
         looked_for, needed, written = self._looked_for, self._needed_until, self._written_until
         for index, opened in enumerate(self._opened):
@@ -108,16 +111,16 @@ class Search:
                     end = ends.get(number, math.inf)
                     if end > looked_for.get(move.need, -1):
                         looked_for[move.need] = end
-                    # Turns go up, so the last one stays.
+                    # `index` only increases, so the last assignment is the latest one.
                     if kind is not Kind.UNLESS and move.return_ns is not None:
                         needed[move.need] = index
                 if kind is Kind.WRITE or kind is Kind.SWAP or kind is Kind.CLEAR:
                     written[ABSENT if kind is Kind.CLEAR else move.to] = index
 
     def _arrange(self) -> None:
-        """Lay calls and returns out in time, and give each move a slot.
+        """Sort the calls and returns by time, and give each move a slot.
 
-        Where times are equal, calls come first: the operations overlap, which forbids less.
+        At equal times calls come first, so that the operations overlap and more orders are legal.
         """
         moves = self._moves
         events = [(each.call_ns, 0, number) for number, each in enumerate(moves)]
@@ -145,7 +148,7 @@ class Search:
                     highest += 1
 
     def _next_wants(self) -> list[State]:
-        """For each return: the state that the first later return of a read or swap needs."""
+        """Return, for each return, the state that the next read or swap to return needs."""
         wants: list[State] = [None] * len(self._returns)
         following: State = None
         for index in range(len(self._returns) - 1, -1, -1):
@@ -157,7 +160,7 @@ class Search:
 
     @property
     def blocked_ns(self) -> int | None:
-        """When the first return ended that no order got past; None where all did."""
+        """The time of the first return that no order got past, or None if there is none."""
         if self.furthest >= len(self._returns):
             return None
         return self._moves[self._returns[self.furthest]].return_ns
@@ -165,7 +168,7 @@ class Search:
     # -- What is open ----------------------------------------------------------------------
 
     def _toggle(self, number: int) -> None:
-        """Open or close a move in the tables: which of the two, they know."""
+        """Add a move to the tables of open moves, or remove it if it is already there."""
         move, bit = self._moves[number], self._bits[number]
         kind = move.kind
         self._of_kind[kind] ^= bit
@@ -180,7 +183,7 @@ class Search:
             _flip(self._unless, move.need, bit)
 
     def _move_to(self, index: int) -> None:
-        """Open what is open at return `index`, and nothing else."""
+        """Update the tables to hold exactly the moves that are open at return `index`."""
         in_slot, bits = self._in_slot, self._bits
         while self._at < index:
             if self._at >= 0:
@@ -200,9 +203,9 @@ class Search:
     # -- The search ------------------------------------------------------------------------
 
     def run(self, steps: int) -> Outcome:
-        """Search on for a limited number of steps; OPEN if that was not enough."""
+        """Continue the search for at most `steps` steps. Return OPEN if it is still undecided."""
         stack, last = self._stack, len(self._returns)
-        # A general move may look for any state (fact 6 says nothing then).
+        # A general move may test any state, so fact 6 does not apply if there is one.
         always = math.inf if self._has_general else -1
         self.steps_taken = 0
         while stack and not self._is_found:
@@ -219,8 +222,8 @@ class Search:
                 state = UNREAD
             number = self._returns[index]
             if available == self._bits[number] == owed:
-                # Alone, as most are if there are many keys: there is nothing to choose, and
-                # the tables may stay behind.
+                # Only this move is open, which is common when there are many keys. There is no
+                # choice to make, so the tables need no update.
                 after = result_of(self._moves[number], state)
                 if after is not None:
                     self._pass(index, after, 0, 0)
@@ -230,7 +233,7 @@ class Search:
             if owed:
                 fitting = self._fitting(state, owed)
                 available ^= fitting
-                # A write of the state itself may have taken effect here, or may later.
+                # A write of the current state may take effect here or later (fact 2).
                 owed &= ~(fitting | self._writers.get(state, 0))
             if stack and self._is_no_better(index, state, available, owed):
                 continue
@@ -242,7 +245,7 @@ class Search:
         return Outcome.FOUND if self._is_found else Outcome.NONE
 
     def _fitting(self, state: State, owed: int) -> int:
-        """Return what is owed, changes nothing, and fits the state: it stands here (fact 1)."""
+        """Return the owed moves that change nothing and are legal in `state` (fact 1)."""
         fitting = self._readers.get(state, 0)
         unless = self._of_kind[Kind.UNLESS]
         if unless:
@@ -254,7 +257,7 @@ class Search:
         return fitting & owed
 
     def _is_no_better(self, index: int, state: State, available: int, owed: int) -> bool:
-        """Say whether a position at least as good was seen (fact 5); else remember this one."""
+        """Return whether an equal or better position was seen (fact 5). If not, record this one."""
         key = (index, state, owed)
         before = self._seen.get(key)
         if before is None:
@@ -268,7 +271,7 @@ class Search:
         return False
 
     def _pass(self, index: int, state: State, available: int, owed: int) -> None:
-        """Go on to the next return."""
+        """Push the position at the next return."""
         index += 1
         if index < len(self._returns):
             available |= self._new[index]
@@ -276,7 +279,7 @@ class Search:
         self._stack.append((index, state, available, owed))
 
     def _branch(self, index: int, bit: int, state: State, available: int, owed: int) -> None:
-        """Push the positions that may follow where the move that returns is available.
+        """Push the successors of a position in which the returning move is still available.
 
         The last one pushed is tried first.
         """
@@ -296,12 +299,12 @@ class Search:
         self._stack += sooner
 
     def _place_or_pass(self, index: int, bit: int, state: State, left: int, owed: int) -> None:
-        """Push what follows where the move that returns stands here, or is hidden already."""
+        """Push the positions in which the returning move is placed here, or was hidden earlier."""
         after = self._after(bit, state)
         if after is not None and after != state and self._is_lost(state, left, owed & ~bit):
             after = None
         if not owed & bit and not self._is_lost(self._moves[self._in_slot[bit]].to, left, owed):
-            # The one pushed last leaves the state that is needed next.
+            # Push last, and so try first, the position whose state is needed next.
             if after is not None and self._wanted_next[self._at] == after:
                 self._pass(index, state, left, owed)
             else:
@@ -313,9 +316,9 @@ class Search:
             self._pass(index, after, left, self._still_owed(bit, owed))
 
     def _is_lost(self, state: State, available: int, owed: int) -> bool:
-        """Say whether a state is needed later and nobody is left to write it (fact 7).
+        """Return whether `state` is needed later although no move is left to write it (fact 7).
 
-        Only for a state that is not the state.
+        The answer is meaningful only if `state` is not the current state.
         """
         if self._has_general or (
             self._needed_until.get(state, -1) <= self._at
@@ -336,25 +339,25 @@ class Search:
         return result_of(self._moves[self._in_slot[bit]], state)
 
     def _still_owed(self, bit: int, owed: int) -> int:
-        """Return what is owed after a move: not itself, nor what it hides (fact 2)."""
+        """Return the owed set after a move, without the move and the writes it hides (fact 2)."""
         owed &= ~bit
         if owed:
             kind = self._moves[self._in_slot[bit]].kind
             if kind is Kind.WRITE:
                 owed &= ~self._of_kind[Kind.WRITE]
             elif kind is Kind.CLEAR:
-                # What makes the state absent cannot stand right before it.
+                # A write of ABSENT cannot come directly before a CLEAR, so it is not hidden.
                 owed &= ~(self._of_kind[Kind.WRITE] & ~self._writers.get(ABSENT, 0))
         return owed
 
-    # -- What may stand before the move that returns ---------------------------------------
+    # -- Moves that may precede the returning move -----------------------------------------
 
     def _useful(self, bit: int, state: State, available: int, owed: int) -> list[int]:
-        """Return the other moves that are worth a try here (facts 3 and 4)."""
+        """Return the other moves that are worth trying before this one (facts 3 and 4)."""
         of_kind = self._of_kind
         others = available & ~bit
         general = of_kind[Kind.GENERAL]
-        # Whether any other state than this one is wanted.
+        # Whether some open move could benefit from any change of the state.
         any_other = bool(
             general & available
             or self._unless.get(state, 0) & owed
@@ -364,7 +367,7 @@ class Search:
         found: list[int] = []
         writes = of_kind[Kind.WRITE] & others
         if writes:
-            # To write what is there already is of use only if it hides another write.
+            # Writing the current state again is useful only if it hides another write.
             skipped = () if writes & owed else (state,)
             if any_other:
                 found += self._first_of_each(writes, skipped, owed)
@@ -386,7 +389,7 @@ class Search:
         return found
 
     def _wanted(self, available: int, owed: int) -> set[State]:
-        """Return the states in which something open could follow."""
+        """Return the states that the open reads and swaps need."""
         in_slot, moves = self._in_slot, self._moves
         readers = self._of_kind[Kind.READ] & owed
         wanted = {moves[in_slot[each]].need for each in _bits_of(readers)}
@@ -402,7 +405,7 @@ class Search:
         )
 
     def _first_of_each(self, mask: int, skipped: tuple[State, ...], owed: int) -> list[int]:
-        """Return one of each set of equal moves, the one that is owed first (fact 4)."""
+        """Return one move from each set of equal moves: the one that is due first (fact 4)."""
         groups: dict[Hashable, int] = {}
         for bit in _bits_of(mask):
             move = self._moves[self._in_slot[bit]]
@@ -416,7 +419,7 @@ class Search:
         return [self._first(each, owed) for each in groups.values()]
 
     def _first(self, mask: int, owed: int) -> int:
-        """Return the one of equal moves that is owed, or ends, first."""
+        """Choose among equal moves: prefer those that are owed, then the earliest to return."""
         if mask & (mask - 1) == 0:
             return mask
         if mask & owed:

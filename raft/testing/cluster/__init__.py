@@ -1,1 +1,1 @@
-"""`SimCluster`: an application's machine in whole nodes on simulated time."""
+"""The simulated clusters, `SimCluster` and `InProcessCluster`, and their parts."""

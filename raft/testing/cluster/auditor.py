@@ -1,8 +1,8 @@
-"""A replica beside the cluster: it meets each committed entry, and what nodes meet rarely.
+"""An extra replica that tests the state machine in situations which nodes rarely reach.
 
-It is restored from its own snapshots all the time, which are read while further entries are
-applied; it looks at the state before and after each command that failed. All entries are applied
-by it once, in the order of the log, as soon as any node has applied them.
+The auditor applies each committed entry once, in log order, as soon as any node has applied it. It
+is frequently restored from its own snapshots, which it reads while further entries are applied. It
+also compares the state before and after commands that fail.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from raft.testing.machine_fault import (
     table,
     text_keys,
 )
-from raft.testing.watched import Ledger, States, Told, Watched
+from raft.testing.watched import Answer, Ledger, States, Watched
 
 ALWAYS_LOOKED_AT: Final = 300
-"""The number of failed commands that are looked at; of those that follow, one in ten."""
+"""The number of failed commands that are all checked. After that, one in ten is checked."""
 
 RESTORED_EVERY: Final = 6
-"""The number of entries for each snapshot."""
+"""The average number of entries before the auditor takes its next snapshot."""
 
 READ_BYTES: Final = 256 * 1024
 
@@ -44,7 +44,7 @@ NAME: Final = "a replay"
 
 @define(eq=False)
 class Auditor:
-    """Applies what the cluster has committed, and looks closely."""
+    """Applies the cluster's committed entries to its own state machine, and records any faults."""
 
     make: Callable[[str], Watched]
     ledger: Ledger
@@ -53,37 +53,37 @@ class Auditor:
     replica: Replica = field(init=False)
     restored_count: int = 0
     failed_count: int = 0
-    """Commands that failed and were looked at."""
+    """The number of failed commands seen so far."""
     _taken: tuple[SnapshotMeta, Iterator[bytes]] | None = None
-    """A snapshot that is not read yet."""
+    """A snapshot that has been taken but not yet read."""
     _since: list[bytes] = Factory(list)
-    """The records applied since it was taken."""
+    """The records that have been applied since that snapshot was taken."""
     _is_over: bool = False
 
     def __attrs_post_init__(self) -> None:
-        """Begin before the first entry."""
+        """Start with an empty replica."""
         self.replica = self._new()
 
     def _new(self) -> Replica:
-        # Its clock stands still: no slice ever ends before its entries do.
+        # The clock is frozen, so the replica never runs out of its time slice.
         return Replica(self.make(NAME), self.ledger.words.codec, clock=lambda: 0.0)
 
     @property
     def machine(self) -> Any:
-        """The application's machine."""
+        """The application's state machine."""
         return self.replica.machine.machine  # type: ignore[attr-defined]
 
-    def follow(self, applied: int, read: Callable[[int, int, int], tuple[int, bytes]]) -> None:
-        """Apply up to `applied` what `read` gives of the log, if it is there still."""
+    def catch_up(self, applied: int, read: Callable[[int, int, int], tuple[int, bytes]]) -> None:
+        """Apply the entries up to index `applied`, unless `read` finds them compacted."""
         while not self._is_over and self.replica.last_applied < applied:
             try:
                 _, records = read(self.replica.last_applied + 1, applied + 1, READ_BYTES)
             except KeyError:
-                # Compacted there: another node has it, or had it when it applied it.
+                # This node has compacted the entry. The auditor gets it from another node.
                 return
             try:
                 for record in split(records):
-                    self._meet(record)
+                    self._audit(record)
             except MachineFault as fault:
                 self._is_over = True
                 self.ledger.faults.append(fault)
@@ -91,17 +91,19 @@ class Auditor:
                 self._is_over = True
                 index = self.replica.last_applied + 1
                 self.ledger.faults.append(
-                    MachineFault("stopped", f"the machine would stop its server: {failure}", index)
+                    MachineFault(
+                        "stopped", f"the state machine would stop its node: {failure}", index
+                    )
                 )
 
-    def _meet(self, record: bytes) -> None:
+    def _audit(self, record: bytes) -> None:
         index = HEADER.unpack_from(record)[2]
-        told = self.ledger.told.get(index)
-        if told is not None and is_refusal(told.outcome) and self._looks():
+        answer = self.ledger.answers.get(index)
+        if answer is not None and is_refusal(answer.outcome) and self._should_check():
             self.settle()
             before = self.current_state()
             self.replica.apply(record)
-            self._compare(index, told, before)
+            self._compare(index, answer, before)
         else:
             self.replica.apply(record)
         if self._taken is not None:
@@ -111,22 +113,22 @@ class Auditor:
         elif self.rng.random() * RESTORED_EVERY < 1:
             self._take()
 
-    def _looks(self) -> bool:
+    def _should_check(self) -> bool:
         self.failed_count += 1
         return self.failed_count <= ALWAYS_LOOKED_AT or self.rng.random() < 0.1
 
     def current_state(self) -> object:
-        """Return the state of the machine, as it is compared."""
+        """Return the state machine's state, in the form that is used for comparisons."""
         return self.states.of(self.machine)
 
-    def _compare(self, index: int, told: Told, before: object) -> None:
+    def _compare(self, index: int, answer: Answer, before: object) -> None:
         after = self.current_state()
         if after == before:
             return
         words = self.ledger.words
         one, other = first_difference(before, after)
-        command = words.command(told.command)
-        rows = [("command", shown(command)), ("outcome", words.outcome(told.outcome))]
+        command = words.command(answer.command)
+        rows = [("command", shown(command)), ("outcome", words.outcome(answer.outcome))]
         rows += [("before", one), ("after", other)]
         text = (
             f"the machine changed its state with a command that failed (entry {index}):\n\n"
@@ -141,7 +143,7 @@ class Auditor:
             self._snapshot_failed("snapshot()", error)
 
     def settle(self) -> None:
-        """Read a snapshot that was taken, if any, and go on with a machine that is made of it."""
+        """Restore a new state machine from the pending snapshot, if any, and continue with it."""
         if self._taken is None:
             return
         (meta, chunks), self._taken = self._taken, None
@@ -164,9 +166,9 @@ class Auditor:
             one, other = first_difference(before, after)
             rows = [("as it was", one), ("restored", other)]
             text = (
-                "a machine restored from a snapshot is not as the one that it was taken of "
-                f"(taken at entry {meta.index}, compared at {replica.last_applied}):\n\n"
-                f"{table(rows)}\n\n{NOT_DETERMINISTIC}\n{DIFFERENT_BYTES}"
+                "a state machine restored from a snapshot differs from the original (taken "
+                f"at entry {meta.index}, compared at "
+                f"{replica.last_applied}):\n\n{table(rows)}\n\n{NOT_DETERMINISTIC}\n{DIFFERENT_BYTES}"
             )
             self.ledger.faults.append(MachineFault("snapshot", text, replica.last_applied))
 
@@ -177,7 +179,7 @@ class Auditor:
         self.ledger.faults.append(MachineFault("snapshot", text, index))
 
     def ask(self, payload: bytes) -> None:
-        """Ask a query here too, and see that it changes nothing."""
+        """Run a query on the auditor's replica, and record a fault if it changes the state."""
         self.settle()
         before = self.current_state()
         self.replica.query(payload)

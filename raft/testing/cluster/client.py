@@ -1,4 +1,4 @@
-"""A client of a simulated cluster: it finds the leader, and writes within a session."""
+"""The client of a `SimCluster`, which finds the leader and writes within a session."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import NeverHappened
 
 TRY_SECONDS: Final = 1.0
-"""How long one node is asked before another one is."""
+"""How long the client waits for one attempt before it retries."""
 
 
 def serving(wire: Wire[SimNode]) -> SimNode | None:
-    """Return the leader with the latest term that can answer, if there is one."""
+    """Return the leader with the highest term that is ready to serve, or None."""
     leaders = [node for _, node in sorted(wire.nodes.items()) if node.serves]
     return max(leaders, key=lambda node: node.context.server.current_term, default=None)
 
 
 @define(eq=False)
 class SimClient:
-    """Lets time pass until there is an answer.
+    """A blocking client that advances simulated time until it has an answer.
 
-    A write is sent again until then, within a session: it takes effect once.
+    Writes are retried within a session, so each is applied at most once.
     """
 
     wire: Wire[SimNode]
@@ -45,11 +45,11 @@ class SimClient:
     _numbering: Numbering | None = None
 
     def write(self, command: object, seconds: float) -> Any:
-        """Return the result of a command.
+        """Write a command and return its result.
 
         Raises:
-            Refused: the machine's own error, among others.
-            Timeout: there was none within `seconds`; it may have been applied all the same.
+            Refused: the command was refused, for example by the state machine.
+            Timeout: no result arrived within `seconds`. The command may still have been applied.
         """
         end = self._now() + seconds
         while True:
@@ -64,15 +64,17 @@ class SimClient:
             try:
                 return self._ask(attempt, end, tries)
             except SessionExpired as expired:
-                # Time may pass by hours here: what nobody used has ended.
+                # A test may skip hours of simulated time, so an idle session can expire.
                 self._numbering = None
                 if any(not isinstance(each, NotApplied) for each in tries):
-                    raise OutcomeUnknown("the session has expired meanwhile") from expired
+                    raise OutcomeUnknown(
+                        "the session expired while the write was retried"
+                    ) from expired
             finally:
                 numbering.answered(call.sequence)
 
     def read(self, query: object, seconds: float) -> Any:
-        """Return the answer of the leader, confirmed; raise as `write` does."""
+        """Run a linearizable query on the leader. It raises the same errors as `write`."""
 
         def attempt(node: SimNode, left: float) -> Callable[[], list[Any]]:
             told = node.read(query, left)
@@ -113,7 +115,8 @@ class SimClient:
             if not may_repeat or isinstance(value, ResultDropped):
                 raise value
             tries.append(value)
-            # Otherwise a node that refuses at once would be asked forever at one moment.
+            # Without this delay, a node that refuses at once would be retried forever while
+            # simulated time stands still.
             world.run(0.01)
         unsure = any(not isinstance(each, NotApplied) for each in tries)
         raise Timeout(unsure, f"{tries[-1] if tries else 'no leader'}; is a majority connected?")
@@ -122,7 +125,7 @@ class SimClient:
         try:
             self.wire.world.run(seconds, until)
         except NeverHappened:
-            # A waiting caller looks for itself.
+            # The caller checks the condition itself.
             pass
 
     def _now(self) -> float:

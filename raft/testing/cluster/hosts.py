@@ -1,4 +1,4 @@
-"""Computers in memory: each is a reactor with TCP, and all share one time that moves by hand."""
+"""Simulated hosts: in-memory reactors with TCP that share one manually advanced clock."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from twisted.python.failure import Failure
 from raft.testing.cluster.world import Pool
 
 TURN_SECONDS: Final = 0.00001
-"""The least time that a delayed call takes: time passes even for a program that spins."""
+"""The minimum delay of a delayed call, so that time passes even if a program busy-loops."""
 
 
 @define(eq=False)
 class SimulatedNetwork:
-    """The time and the network of some computers.
+    """The clock and the network that a set of simulated hosts share.
 
     Attributes:
-        mutex: held by the thread that lets time pass. Any thread may plan a call without it.
-        calling_thread: the thread that is in a delayed call, or None.
+        mutex: held by the thread that advances time. Any thread may schedule a call without it.
+        calling_thread: the id of the thread that is running a delayed call, or None.
     """
 
     now: float = 0.0
@@ -38,11 +38,11 @@ class SimulatedNetwork:
     _numbers: count[int] = Factory(count)
 
     def plan(self, host: SimulatedHost, call: DelayedCall) -> None:
-        """Let `host` make `call` at its time."""
+        """Schedule `call` to run on `host` when it is due."""
         heapq.heappush(self._calls, (call.getTime(), next(self._numbers), host, call))
 
     def run(self, seconds: float, until: Callable[[], object]) -> bool:
-        """Let up to `seconds` pass; tell whether `until` came true."""
+        """Advance time by up to `seconds`, and return whether `until` became true."""
         with self.mutex:
             outer = self.calling_thread
             try:
@@ -54,7 +54,7 @@ class SimulatedNetwork:
         thread = threading.get_ident()
         while not until():
             if not self._calls or self._calls[0][0] > end:
-                # A condition may itself have let time pass.
+                # Evaluating the condition may itself have advanced time.
                 self.now = max(self.now, end)
                 return False
             due, _, host, call = heapq.heappop(self._calls)
@@ -74,7 +74,7 @@ class SimulatedNetwork:
 
 @define(eq=False)
 class SimulatedHost:
-    """A reactor for one process.
+    """The simulated reactor of one process.
 
     Attributes:
         delay_seconds: how long bytes take to arrive here.
@@ -103,11 +103,11 @@ class SimulatedHost:
         self.network.plan(self, call)
 
     def callFromThread(self, call: Any, *args: Any, **named: Any) -> None:
-        """Call in the next turn."""
+        """Run `call` in the next reactor turn."""
         self.callLater(0, call, *args, **named)
 
     def getThreadPool(self) -> Pool:
-        """Return what stands in for threads."""
+        """Return a thread pool that runs its work synchronously."""
         return Pool()
 
     def listenTCP(self, port: int, factory: Any, **_: object) -> MemoryPort:
@@ -116,7 +116,7 @@ class SimulatedHost:
         return self.network.ports[port]
 
     def connectTCP(self, host: str, port: int, factory: Any, timeout: float, **_: object) -> None:
-        """See `IReactorTCP`. A computer that is cut off refuses nothing: the try takes its time."""
+        """See `IReactorTCP`. Across a partition the attempt times out and is not refused."""
 
         def connect() -> None:
             found = self.network.ports.get(port)
@@ -132,20 +132,20 @@ class SimulatedHost:
         factory.startedConnecting(MemoryConnector(call, IPv4Address("TCP", host, port)))
 
     def resume(self) -> None:
-        """Go on after a pause."""
+        """Resume after a pause, and run the calls that became due during it."""
         self.is_paused = False
         for call in self.overdue:
             self._plan(call)
         self.overdue.clear()
 
     def reconnect(self) -> None:
-        """Let the bytes pass that a cut has held up."""
+        """End this host's partition, and deliver the bytes that it held up."""
         self.is_cut_off = False
         for socket in self.sockets:
             socket.wake()
 
     def kill(self) -> None:
-        """End the process; the system closes its connections."""
+        """Kill the process and close its connections, as the operating system would."""
         self.is_alive = False
         for socket in list(self.sockets):
             socket.loseConnection()
@@ -153,7 +153,7 @@ class SimulatedHost:
 
 @define(eq=False)
 class MemoryConnector:
-    """A connect that is under way."""
+    """A connection attempt in progress."""
 
     call: DelayedCall
     address: IPv4Address
@@ -163,14 +163,14 @@ class MemoryConnector:
         return self.address
 
     def stopConnecting(self) -> None:
-        """Give up."""
+        """Cancel the connection attempt."""
         if self.call.active():
             self.call.cancel()
 
 
 @define(eq=False)
 class MemoryPort:
-    """A port that listens."""
+    """A simulated listening port."""
 
     host: SimulatedHost
     number: int
@@ -185,7 +185,7 @@ class MemoryPort:
         self.host.network.ports.pop(self.number, None)
 
     def accept(self, caller: SimulatedHost, factory: Any) -> None:
-        """Connect a protocol of `factory` with one of this port."""
+        """Connect a protocol built by the caller's `factory` to one built by this port's."""
         here = MemorySocket(self.host, self.getHost())
         there = MemorySocket(caller, self.getHost(), here)
         here.other = there
@@ -206,10 +206,10 @@ class MemorySocket:
     _is_stalled: bool = False
     _is_reading: bool = True
     _arrived: deque[tuple[float, bytes | None]] = Factory(deque)
-    """When which bytes are there; None is the end."""
+    """The pending input as (arrival time, bytes). None marks the end of the stream."""
 
     def open(self, factory: Any) -> None:
-        """Make the protocol."""
+        """Build the protocol and connect it to this transport."""
         self.host.sockets[self] = None
         self._protocol = factory.buildProtocol(self.address)
         if self._protocol is None:
@@ -222,12 +222,12 @@ class MemorySocket:
         if not self.disconnecting:
             self.other.arrive(data)
 
-    def arrive(self, piece: bytes | None) -> None:
-        """Take what the other end has written."""
-        self._arrived.append((self.wake().getTime(), piece))
+    def arrive(self, chunk: bytes | None) -> None:
+        """Queue bytes that the other end has written."""
+        self._arrived.append((self.wake().getTime(), chunk))
 
     def wake(self) -> DelayedCall:
-        """Read what has arrived, a little later."""
+        """Schedule the delivery of queued input after the host's network delay."""
         return self.host.callLater(self.host.delay_seconds, self._read)
 
     def _read(self) -> None:
@@ -236,11 +236,11 @@ class MemorySocket:
             return
         now = host.seconds()
         while self._is_reading and not self._is_stalled and arrived and arrived[0][0] <= now:
-            _, piece = arrived.popleft()
-            if piece is None:
+            _, chunk = arrived.popleft()
+            if chunk is None:
                 self.loseConnection()
             elif not self.disconnecting:
-                self._protocol.dataReceived(piece)
+                self._protocol.dataReceived(chunk)
 
     def loseConnection(self) -> None:
         """See `ITransport`."""
@@ -255,7 +255,7 @@ class MemorySocket:
     abortConnection = loseConnection
 
     def stall(self, is_stalled: bool) -> None:
-        """Let nothing arrive at either end and pause their writers, or let all of it arrive."""
+        """Stall or resume the connection. A stall stops delivery and pauses both writers."""
         for end in (self, self.other):
             if end._is_stalled != is_stalled:
                 end._is_stalled = is_stalled
@@ -264,7 +264,7 @@ class MemorySocket:
                     (producer.pauseProducing if is_stalled else producer.resumeProducing)()
 
     def break_off(self, delivers_sent: bool = False) -> None:
-        """Lose the connection at this end; the other may still get what this one has sent."""
+        """Drop the connection. Bytes already sent by this end arrive only if `delivers_sent`."""
         if not delivers_sent and not self.disconnecting:
             self.other._arrived.clear()
         self.loseConnection()
@@ -277,11 +277,11 @@ class MemorySocket:
     getHost = getPeer
 
     def pauseProducing(self) -> None:
-        """Read nothing."""
+        """Stop delivering input."""
         self._is_reading = False
 
     def resumeProducing(self) -> None:
-        """Read again."""
+        """Resume delivering input."""
         self._is_reading = True
         self.wake()
 

@@ -1,4 +1,4 @@
-"""Real nodes and real clients in the process of a test, which moves their time."""
+"""Real nodes and clients that run inside a test's process, on a clock that the test advances."""
 
 from __future__ import annotations
 
@@ -34,28 +34,29 @@ from raft.testing.cluster.world import NeverHappened
 T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.25
-"""The time between two checks of a condition that calls the cluster."""
+"""The polling interval for a condition that advances time by calling the cluster."""
 
 Party = str | RaftClient | Coordination | AsyncClient | BlockingCoordination | None
-"""A node's id, or a client that the cluster has made."""
+"""A node's id, or a client that the cluster created."""
 
 
 class _AsyncClient(AsyncClient):
-    """A client whose proxies wait before a retry in the time of the cluster."""
+    """A client whose proxies wait in simulated time before they retry."""
 
     _sleep: Callable[[float], Awaitable[None]]
 
 
 class InProcessCluster:
-    """A cluster for tests of the programs that use one. It needs no reactor and opens no socket.
+    """A cluster for testing programs that use one. It needs no reactor and opens no socket.
 
-    Nodes are real services named n1, n2, ..., with logs in memory. Time passes only within `run`,
-    `until` and `advance`, and while a blocking or asyncio call waits. Each client has a computer of
-    its own, which can fail as a node does. Its reactor is `client.reactor` or `coordination.clock`:
-    give that to your timed calls. A `BlockingProxy` or an `AsyncProxy` takes the cluster itself.
+    The nodes are real services named n1, n2, ..., with their logs in memory. Time passes only
+    within `run`, `until` and `advance`, and while a blocking or asyncio call waits. Each client
+    runs on its own simulated host, which can fail like a node. Use that host's reactor,
+    `client.reactor` or `coordination.clock`, for your own timed calls. Pass the cluster itself to a
+    `BlockingProxy` or an `AsyncProxy`.
 
     Attributes:
-        nodes: those that run, by id.
+        nodes: the running nodes, by id.
     """
 
     def __init__(
@@ -66,12 +67,12 @@ class InProcessCluster:
         codec: Codec = PLAIN,
         **settings: Any,
     ) -> None:
-        """Start `nodes` with a new `machine` each, and wait for a leader.
+        """Start `nodes` nodes, each with a state machine from `machine`, and wait for a leader.
 
         `settings` are fields of `NodeSettings`.
         """
         if not 1 <= nodes <= 9:
-            raise BadConfiguration(f"nodes is {nodes}; give 1 to 9")
+            raise BadConfiguration(f"nodes is {nodes}, but must be from 1 to 9")
         self.nodes: dict[str, RaftService] = {}
         self._machine, self._codec, self._settings = machine, codec_of(machine, codec), settings
         self._network, self._test_thread = SimulatedNetwork(), threading.get_ident()
@@ -107,10 +108,10 @@ class InProcessCluster:
         return coordination
 
     def async_client(self, **options: Any) -> AsyncClient:
-        """Return a new client for asyncio, which an `AsyncCoordination` takes too.
+        """Return a new asyncio client, which can also be passed to `AsyncCoordination`.
 
-        It works on any event loop. While one of its calls has to wait, for a lock or an election,
-        the time of the cluster follows the real clock; `advance_async` is faster.
+        It works on any event loop. While one of its calls waits, for example for a lock or an
+        election, simulated time advances at the speed of the real clock. `advance_async` is faster.
         """
         client = _AsyncClient(**self._client_options() | options)
         client._sleep = self.advance_async
@@ -120,8 +121,8 @@ class InProcessCluster:
     def blocking_coordination(self, lease_seconds: float = 10.0) -> BlockingCoordination:
         """Return a new `BlockingCoordination`.
 
-        A call in the test's thread lets time pass as `run` does. While a call in another thread has
-        to wait, the time of the cluster follows the real clock.
+        A call from the test's thread advances time as `run` does. While a call from another thread
+        waits, simulated time advances at the speed of the real clock.
         """
         coordination = BlockingCoordination(lease_seconds=lease_seconds, **self._client_options())
         self._simulate(coordination, coordination._remote.client)
@@ -133,7 +134,7 @@ class InProcessCluster:
         return {"endpoints": addresses, "codec": self._codec, "chance": rng}
 
     def _simulate(self, party: Party, client: RemoteClient) -> None:
-        """Let `client` run on a new computer, and not in the background thread of the process."""
+        """Run `client` on a new simulated host instead of the process's background thread."""
         self._hosts[party] = SimulatedHost(self._network)
         thread = SimulatedThread(self._hosts[party], self._test_thread)
         client.find_thread = lambda: thread
@@ -144,7 +145,7 @@ class InProcessCluster:
         remote = self.async_client()._remote
 
         async def news(client: RaftClient, query: Any) -> Any:
-            # The query and the answer both have a revision and a history.
+            # Wait until the answer's revision and history differ from those in the query.
             while (answer := await client.wait(query))[:2] == query[1:]:
                 pass
             return answer
@@ -158,18 +159,18 @@ class InProcessCluster:
 
     @property
     def leader(self) -> str | None:
-        """The node that leads in the latest term, or None."""
+        """The id of the leader with the highest term, or None."""
         leaders = [id for id, node in self.nodes.items() if node.leader() == id]
         return max(leaders, key=lambda id: self.nodes[id].context.server.current_term, default=None)
 
     @property
     def seconds(self) -> float:
-        """The time that has passed."""
+        """The simulated time that has passed, in seconds."""
         return self._network.now
 
     @property
     def date(self) -> datetime:
-        """The nodes' wall clocks. Setting it moves timers and `context.date`, but no lease."""
+        """The nodes' wall-clock time. Setting it affects timers and `context.date`, not leases."""
         return datetime.fromtimestamp(self._epoch + self.seconds, UTC)
 
     @date.setter
@@ -177,7 +178,7 @@ class InProcessCluster:
         self._epoch = date.timestamp() - self.seconds
 
     def run(self, work: Awaitable[T], timeout: float = WAIT_SECONDS) -> T:
-        """Let time pass until a Deferred or coroutine has a result; return it, or raise."""
+        """Advance time until a Deferred or coroutine finishes, and return or raise its result."""
 
         async def awaited() -> T:
             return await work
@@ -190,7 +191,7 @@ class InProcessCluster:
         return results[0]
 
     def until(self, condition: Callable[[], object], timeout: float = WAIT_SECONDS) -> None:
-        """Let time pass until `condition` is true; raise an `AssertionError` after `timeout`."""
+        """Advance time until `condition` is true. Raise `AssertionError` after `timeout`."""
         not_before = 0.0
 
         def is_true() -> object:
@@ -203,21 +204,21 @@ class InProcessCluster:
             return found
 
         if not self._network.run(timeout, is_true):
-            raise NeverHappened(f"did not happen within {timeout:g} s of the cluster's time")
+            raise NeverHappened(f"the condition was not met within {timeout:g} s of simulated time")
 
     def advance(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance simulated time by `seconds`."""
         self._network.run(seconds, lambda: False)
 
     async def advance_async(self, seconds: float) -> None:
-        """Let time pass, and let the other tasks of the asyncio loop run meanwhile."""
+        """Advance simulated time by `seconds`, while other tasks of the asyncio loop run."""
         end = self.seconds + seconds
         while (left := end - self.seconds) > 0:
             await asyncio.sleep(0)
             self.advance(min(left, STEP_SECONDS))
 
     def crash(self, party: Party) -> None:
-        """End the process of a node or client at once."""
+        """Kill the simulated process of a node or client."""
         with self._network.mutex:
             self._host(party).kill()
         if isinstance(party, str):
@@ -229,7 +230,7 @@ class InProcessCluster:
     def restart(self, id: str) -> None:
         """Start a node that has crashed."""
         if id in self.nodes or id not in self._disks:
-            raise BadConfiguration(f"{id!r} is no node that has crashed")
+            raise BadConfiguration(f"cannot restart {id!r}: it is not a crashed node")
         endpoints = (f"tcp:{port}{id[1:]}:interface=127.0.0.1" for port in (700, 710))
         given: Any = {"first_members": self._members, "cluster_id": "test", **self._settings}
         host = SimulatedHost(self._network)
@@ -249,7 +250,7 @@ class InProcessCluster:
             with self._network.mutex:
                 node.startService()
         except BaseException:
-            # The disk must serve the next attempt, as with the former code.
+            # Keep the disk usable for another attempt, for example with the previous code.
             self._disks[id] = self._disks[id].crash()
             raise
         self.nodes[id], self._hosts[id] = node, host
@@ -259,15 +260,15 @@ class InProcessCluster:
         return self._directories[id]
 
     def pause(self, party: Party) -> None:
-        """Let a node or client stand still, as SIGSTOP does, until `heal`."""
+        """Suspend a node or client, as SIGSTOP does, until `heal`."""
         self._host(party).is_paused = True
 
     def cut_off(self, party: Party) -> None:
-        """Let nothing reach or leave a node or client, until `heal`."""
+        """Partition a node or client from all others, until `heal`."""
         self._host(party).is_cut_off = True
 
     def heal(self) -> None:
-        """End all pauses and cuts."""
+        """End all pauses and partitions."""
         with self._network.mutex:
             for host in self._hosts.values():
                 host.resume()
@@ -275,11 +276,11 @@ class InProcessCluster:
 
     def _host(self, party: Party) -> SimulatedHost:
         if party not in self._hosts:
-            raise BadConfiguration(f"{party!r} is no running node, and no client of this cluster")
+            raise BadConfiguration(f"{party!r} is not a running node or a client of this cluster")
         return self._hosts[party]
 
     def close(self) -> None:
-        """End all nodes and clients, and remove their files."""
+        """Stop all nodes and clients, and remove their files."""
         for party in list(self._hosts):
             self.crash(party)
         remove_scratch(self._path)
@@ -292,13 +293,13 @@ class InProcessCluster:
 
 
 class RaftClusterMixin:
-    """Gives each test of a `unittest` or trial case its own `raft_cluster`; name it first."""
+    """Gives each `unittest` or trial test a `raft_cluster`. List it before the `TestCase` base."""
 
     raft_cluster: InProcessCluster
     addCleanup: Callable[..., Any]
 
     def make_raft_cluster(self) -> InProcessCluster:
-        """Return the cluster of a test; override it for another machine or size."""
+        """Create the cluster for a test. Override this to change the state machine or the size."""
         return InProcessCluster()
 
     def setUp(self) -> Any:

@@ -1,4 +1,4 @@
-"""The links of a simulated network of messages: which are cut, and when a message arrives."""
+"""The links of a simulated message network, with their partitions and delays."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Links:
     _last_arrival: dict[Link, float] = Factory(dict)
 
     def arrival(self, link: Link, earliest: float) -> float:
-        """Return when a message arrives that a quick and empty link would deliver at `earliest`."""
+        """Return the arrival time of a message that a fast, idle link delivers at `earliest`."""
         moment = earliest + self.slow.get(link, 0.0)
         if self.in_order:
             moment = self._last_arrival[link] = max(moment, self._last_arrival.get(link, 0.0))
@@ -38,10 +38,10 @@ class Links:
             self.cut |= {(one, other), (other, one)}
 
     def separate(self, inside: Collection[str], nodes: Collection[str]) -> None:
-        """Cut the nodes `inside`, together, from all other `nodes`."""
+        """Partition the group `inside` from the rest of `nodes`."""
         self.sever((one, other) for one in inside for other in nodes if other not in inside)
 
     def open(self) -> None:
-        """Let no link be cut or slow."""
+        """Restore all links that are cut or slow."""
         self.cut.clear()
         self.slow.clear()

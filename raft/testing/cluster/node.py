@@ -1,4 +1,4 @@
-"""A node of a simulated cluster: its disk takes its time, and an auditor follows it."""
+"""A node of a `SimCluster`, with simulated fsync delays and an auditor that follows its log."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from raft.testing.cluster.wire import Wire
 from raft.testing.watched import Watched
 
 FAST_DISK_SECONDS = 0.002
-"""How long a sync takes at most, unless the disk is slow."""
+"""The maximum duration of an fsync, unless the disk has been made slow."""
 
 SWITCH_SECONDS = 1.0
-"""For how long a leader tries to let the log begin another version."""
+"""How long a leader tries to commit a switch of the state machine version."""
 
 _registered = msgspec.msgpack.Decoder(tuple[int, int, int, int]).decode
 
 
 class SimNode(WholeNode):
-    """A whole node whose machine is under watch.
+    """A simulated node whose state machine is monitored for faults.
 
     Attributes:
-        disk_seconds: how long a sync takes at most. What is not synced is lost in a crash.
+        disk_seconds: the maximum duration of an fsync. A crash loses what has not been fsynced.
     """
 
     def __init__(
@@ -61,19 +61,19 @@ class SimNode(WholeNode):
         self.storage.complete()
 
     def turned(self) -> None:
-        """Let the auditor see what was applied."""
+        """Pass the newly applied entries to the auditor at the end of a turn."""
         super().turned()
-        self.auditor.follow(self.applied, self.turn.log.cache.slice)
+        self.auditor.catch_up(self.applied, self.turn.log.cache.slice)
 
     def switch(self, version: int) -> None:
-        """Let the log begin a version of the machine; to ask again does no harm."""
+        """Propose a switch to a state machine version. This is idempotent."""
         deadline = self.clock() + SWITCH_SECONDS
         self.pending.write(Batch([encode_version(version)], deadline, nobody, Kind.VERSION))
 
     def open_session(
         self, nonce: bytes, timeout: float, done: Callable[[OpenedSession | RaftError], object]
     ) -> None:
-        """Open a session; `done` is called with it, or with why there is none."""
+        """Open a session, and call `done` with the session or with the error."""
 
         def answer(result: Any) -> None:
             if isinstance(result, RaftError):

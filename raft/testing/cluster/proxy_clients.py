@@ -13,9 +13,10 @@ from raft.testing.cluster.world import STEP_SECONDS
 
 @frozen
 class BlockingCalls:
-    """The calls that a `BlockingProxy` needs. Each lets the time of the cluster pass.
+    """The calls that a `BlockingProxy` needs. Each advances the cluster's simulated time.
 
-    `wait` raises `NeverHappened` if nothing changes, because the proxy would ask for ever.
+    `wait` raises `NeverHappened` if nothing changes, because the proxy would otherwise poll
+    forever.
     """
 
     write: Callable[..., Any]
@@ -26,7 +27,7 @@ class BlockingCalls:
 
 @frozen
 class AsyncCalls:
-    """The same calls for an `AsyncProxy`. Other tasks run between them, but not within one."""
+    """The calls that an `AsyncProxy` needs. Other tasks run between calls, but not during one."""
 
     blocking: BlockingCalls
     has_answer: Callable[[object], bool]
@@ -42,7 +43,7 @@ class AsyncCalls:
         return self.blocking.read(*words)
 
     async def wait(self, query: object) -> Any:
-        """Answer a query once other tasks have changed its answer."""
+        """Wait until other tasks have changed the query's answer, and return the new answer."""
         while not self.has_answer(query):
             await asyncio.sleep(STEP_SECONDS)
         return self.blocking.read(query)

@@ -5,8 +5,9 @@
         cluster.crash(cluster.leader)
         cluster.storm(300, commands)
 
-The nodes are real: core, log, sessions, snapshots, replicas. Time, network, disks and chance are
-simulated: no sockets, no files, no threads, and the same seed does the same again.
+The nodes run the real core, log, sessions, snapshots and replicas. Time, network, disks and
+randomness are simulated, so there are no sockets, files or threads, and the same seed reproduces
+the same run.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from raft.testing.cluster.auditor import NAME, Auditor
 from raft.testing.cluster.client import SimClient, serving
 from raft.testing.cluster.node import SWITCH_SECONDS, SimNode
 from raft.testing.cluster.proxy_clients import AsyncCalls, BlockingCalls
-from raft.testing.cluster.storm import Commands, Storm
+from raft.testing.cluster.storm import Commands, FaultInjector
 from raft.testing.cluster.whole_node import ELECTED_SECONDS, EPOCH
 from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import LeapingWorld, Outcome
@@ -42,22 +43,22 @@ from raft.testing.watched import Ledger, States, WallClock, Watched
 
 DAY_SECONDS: Final = 86_400.0
 DELAY_SECONDS: Final = (0.0005, 0.004)
-"""How long a message takes, at least and at most."""
+"""The minimum and maximum network delay of a message."""
 WAIT_SECONDS: Final = 10.0
-"""How much simulated time a call may take, unless told otherwise."""
+"""The default timeout of a call, in simulated seconds."""
 NODES: Final = 3
 SNAPSHOT_ENTRIES: Final = 50
-"""After how many entries a node takes a snapshot by itself, unless told otherwise."""
+"""The default number of entries between a node's automatic snapshots."""
 
 M = TypeVar("M")
 
 
 class SimCluster(Generic[M]):
-    """A cluster of whole nodes in simulated time, that watches the machines it runs.
+    """A cluster in simulated time that checks the state machines which it runs.
 
-    Times are simulated seconds: they pass only within its methods, and cost next to nothing.
-    Nodes are named n1, n2, ... What is wrong with a machine is found while entries are applied,
-    and raised by `check`, by `storm`, and at the end of a `with` block.
+    All times are simulated seconds, which pass only within the cluster's methods and cost almost no
+    real time. Nodes are named n1, n2, ... Faults of the state machine are detected while entries
+    are applied. They are raised by `check`, by `storm`, and at the end of a `with` block.
     """
 
     def __init__(
@@ -73,19 +74,22 @@ class SimCluster(Generic[M]):
         """Start the nodes and wait for a leader.
 
         Args:
-            machine_factory: makes a machine in its initial state: for each start of a node.
-            seed: what all chance is drawn from.
-            nodes: how many members found the cluster, from 1 to 9.
-            codec: of the machine's commands and results.
-            state: returns what machines are compared by: the bytes of `snapshot()` by default,
-                in whatever order they come.
-            snapshot_entries: the number of entries between two snapshots; 0 for never.
+            machine_factory: returns a state machine in its initial state. It is called each time a
+                node starts.
+            seed: the seed of all randomness in the simulation.
+            nodes: the number of members, from 1 to 9.
+            codec: the codec for the state machine's commands and results.
+            state: returns the value by which state machines are compared. By default the bytes of
+                `snapshot()` are compared, ignoring their order.
+            snapshot_entries: the number of entries between two snapshots, or 0 to disable them.
 
         Raises:
-            BadConfiguration: what the factory makes is no machine that can be simulated.
+            BadConfiguration: the factory's state machine cannot be simulated.
         """
         if not 1 <= nodes <= 9:
-            raise BadConfiguration(f"nodes is {nodes}; a simulated cluster has from 1 to 9")
+            raise BadConfiguration(
+                f"nodes is {nodes}, but a simulated cluster must have from 1 to 9"
+            )
         codec = codec_of(machine_factory, codec)
         self.machine_factory, self.seed, self.codec = machine_factory, seed, codec
         self.rng = random.Random(seed)
@@ -107,27 +111,27 @@ class SimCluster(Generic[M]):
         if oldest > 1:
             self.switch(oldest)
 
-    # Reading it.
+    # Inspection.
 
     @property
     def leader(self) -> str | None:
-        """The node that leads and can answer, or None while there is none."""
+        """The id of the leader that is ready to serve, or None if there is none."""
         node = serving(self.wire)
         return node.id if node is not None else None
 
     @property
     def up(self) -> tuple[str, ...]:
-        """The nodes that run."""
+        """The ids of the running nodes."""
         return tuple(id for id in self.ids if id in self.wire.nodes)
 
     @property
     def version(self) -> int:
-        """The version of the machine that is in force; 1 for a machine without versions."""
+        """The active state machine version, which is 1 for a state machine without versions."""
         return self._auditor.replica.versions.active
 
     @property
     def versions(self) -> tuple[int, int]:
-        """The oldest and the newest version that the machine can."""
+        """The oldest and the newest version that the state machine supports."""
         versions = self._auditor.replica.versions
         return versions.oldest, versions.newest
 
@@ -137,30 +141,30 @@ class SimCluster(Generic[M]):
         return float(self.world.seconds())
 
     def machines(self) -> dict[str, M]:
-        """Return the machine of each node that runs."""
+        """Return the state machine of each running node, by id."""
         return {id: self.wire.nodes[id].machine.machine for id in self.up}
 
     def applied(self) -> dict[str, int]:
-        """Return the index of the last entry that each node which runs has applied."""
+        """Return the last applied index of each running node, by id."""
         return {id: self.wire.nodes[id].applied for id in self.up}
 
-    # What clients do.
+    # Client operations.
 
     def write(self, command: object, timeout: float = WAIT_SECONDS) -> Any:
-        """Write a command and return its result; it takes effect once, however often it is sent.
+        """Write a command and return its result. It is applied exactly once, despite retries.
 
         Raises:
-            CommandError, CommandFailed, ...: what the machine raised, as a client gets it.
-            Timeout: there was no answer in time; `appended` tells whether it may be applied.
+            CommandError, CommandFailed, ...: the state machine's error, as a client receives it.
+            Timeout: no answer arrived in time. `appended` says whether the command may be applied.
         """
         self._called += 1
         return self._client.write(command, timeout)
 
     def read(self, query: object, timeout: float = WAIT_SECONDS) -> Any:
-        """Ask a query and return the answer, from a state with all writes before it.
+        """Run a query and return its answer, which reflects all earlier writes.
 
         Raises:
-            CommandError, CommandFailed, ...: what the machine raised, as a client gets it.
+            CommandError, CommandFailed, ...: the state machine's error, as a client receives it.
             Timeout: there was no answer in time.
         """
         self._called += 1
@@ -180,27 +184,27 @@ class SimCluster(Generic[M]):
         calls = BlockingCalls(self.write, self.read, wait, self.run)
         return AsyncCalls(calls, has_answer) if is_async else calls
 
-    # What befalls it.
+    # Time and faults.
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance simulated time by `seconds`."""
         self._called += 1
         self.world.run(seconds)
 
     def settle(self, timeout: float = WAIT_SECONDS) -> None:
-        """Let time pass until all nodes that run have applied the same entries.
+        """Advance time until all running nodes have applied the same entries.
 
         Raises:
-            NeverHappened: they have not in time: some cannot be reached, or none leads.
+            NeverHappened: the timeout expired, because a node is unreachable or there is no leader.
         """
         self._called += 1
         self._run_until(lambda: self.leader and len(set(self.applied().values())) == 1, timeout)
 
     def crash(self, node: str | None) -> None:
-        """Cut the power of a node: what was not synced is lost.
+        """Simulate a power failure of a node, which loses what it has not fsynced.
 
         Raises:
-            BadConfiguration: it does not run; None, as `leader` may be, never does.
+            BadConfiguration: the node is not running, or `node` is None, as `leader` can be.
         """
         self._called += 1
         running = self._running(node)
@@ -208,40 +212,44 @@ class SimCluster(Generic[M]):
         self._disks[running.id] = running.storage.crash()
 
     def restart(self, node: str) -> None:
-        """Start a node that is down, or one that stopped by itself, from its disk.
+        """Restart a node from its disk, after it has crashed or stopped itself.
 
         Raises:
-            MachineFault: the machine refuses the snapshot that is there.
+            MachineFault: the state machine failed to restore the node's snapshot.
         """
         self._called += 1
         if node in self.wire.nodes:
             if self.wire.nodes[node].context.turns.is_open:
-                raise BadConfiguration(f"{node} runs; crash it first")
+                raise BadConfiguration(f"{node} is still running; crash it first")
             self.crash(node)
         if node not in self._disks:
-            raise BadConfiguration(f"no node {node!r}; there are {', '.join(self.ids)}")
+            raise BadConfiguration(
+                f"there is no node {node!r}; the nodes are {', '.join(self.ids)}"
+            )
         storage = self._disks.pop(node)
         try:
             self._start(node, storage, ())
         except NodeFailed as failure:
-            # The machine has refused its own snapshot.
+            # The state machine failed to restore its own snapshot.
             self.wire.nodes.pop(node, None)
             self._disks[node] = storage.crash()
-            text = f"{node} does not start any more: {failure}"
+            text = f"{node} failed to restart: {failure}"
             self._ledger.faults.append(MachineFault("stopped", text))
             self._raise()
 
     def partition(self, *groups: str | Iterable[str]) -> None:
-        """Cut the links between groups of nodes; the other nodes form one more.
+        """Partition groups of nodes from each other. The unnamed nodes form one more group.
 
-        `partition("n1")` cuts n1 off; `partition(["n1", "n2"], ["n3", "n4"])` makes two sides of
-        four nodes. Links that are cut already stay so until `heal`.
+        `partition("n1")` isolates n1, and `partition(["n1", "n2"], ["n3", "n4"])` splits four nodes
+        in half. Earlier partitions remain until `heal`.
         """
         self._called += 1
         named = [(group,) if isinstance(group, str) else tuple(group) for group in groups]
         for node in {each: None for group in named for each in group}:
             if node not in self.ids:
-                raise BadConfiguration(f"no node {node!r}; there are {', '.join(self.ids)}")
+                raise BadConfiguration(
+                    f"there is no node {node!r}; the nodes are {', '.join(self.ids)}"
+                )
         rest = tuple(id for id in self.ids if not any(id in group for group in named))
         sides = [*named, rest]
         self.wire.sever(
@@ -253,7 +261,7 @@ class SimCluster(Generic[M]):
         )
 
     def heal(self) -> None:
-        """Open all links, lose nothing any more, and let all disks be fast."""
+        """End all partitions and message loss."""
         self._called += 1
         self.wire.heal()
         self.wire.drop = lambda *_: False
@@ -266,15 +274,16 @@ class SimCluster(Generic[M]):
         self.wire.drop = lambda *_: self.rng.random() < rate
 
     def slow_disk(self, node: str | None, seconds: float) -> None:
-        """Let each sync of a node take up to `seconds`, until it is started again."""
+        """Make each fsync of a node take up to `seconds`, until the node is restarted."""
         self._called += 1
         self._running(node).disk_seconds = seconds
 
     def snapshot(self, node: str | None) -> int:
-        """Let a node take a snapshot; return the index of the last entry in it.
+        """Make a node take a snapshot, and return the index of the last entry in it.
 
         Raises:
-            RaftError: why there is none; whatever the machine's `snapshot` raised passes too.
+            RaftError: the snapshot failed. Exceptions from the state machine's `snapshot` propagate
+                too.
         """
         self._called += 1
         told = Outcome(self._running(node).snapshots.take())
@@ -284,21 +293,23 @@ class SimCluster(Generic[M]):
         return int(told.value)
 
     def switch(self, version: int | None = None, timeout: float = WAIT_SECONDS) -> None:
-        """Let the cluster go over to a version of the machine, by default to the newest.
+        """Switch the cluster to a state machine version, by default the newest.
 
-        A cluster begins with version 1, as real ones do. Each node switches when it applies the
-        entry that says so.
+        A cluster starts at version 1, as a real one does. Each node switches when it applies the
+        version entry.
 
         Raises:
-            BadConfiguration: the machine cannot that version.
-            MachineFault: it has failed.
-            NeverHappened: no node has gone over in time, for none leads.
+            BadConfiguration: the state machine does not support that version.
+            MachineFault: the state machine has failed.
+            NeverHappened: no node switched in time, because there is no leader.
         """
         self._called += 1
         oldest, newest = self.versions
         wanted = newest if version is None else version
         if not oldest <= wanted <= newest:
-            raise BadConfiguration(f"version is {wanted}; the machine can {oldest} to {newest}")
+            raise BadConfiguration(
+                f"version is {wanted}, but the state machine supports {oldest} to {newest}"
+            )
         asked_at = -timeout
 
         def is_there() -> bool:
@@ -313,17 +324,17 @@ class SimCluster(Generic[M]):
         if self.version < wanted:
             self._raise()
 
-    # The verdict.
+    # Checks.
 
     def check(self) -> None:
-        """See that the machines keep what `IStateMachine` promises.
+        """Verify that the state machines have kept the contract of `IStateMachine`.
 
-        All that was applied is judged: the results of every entry on every node, the state before
-        and after commands that failed, what restored machines are like, and the states of the nodes
+        The check covers everything applied so far: the result of every entry on every node, the
+        state before and after failed commands, the state after a restore, and the states of nodes
         that have applied the same entries.
 
         Raises:
-            MachineFault: what is wrong, at which command, where to look, and how to see it again.
+            MachineFault: describes the fault, its command, likely causes, and how to reproduce it.
         """
         self._raise()
 
@@ -333,38 +344,42 @@ class SimCluster(Generic[M]):
         commands: Commands,
         queries: Commands | None = None,
     ) -> Counter[str]:
-        """Do `steps` random things: writes, reads, crashes, partitions, snapshots; then heal.
+        """Run `steps` random writes, reads, crashes, partitions and snapshots, and then heal.
 
-        In the end all nodes run, are connected and have applied the same, and `check` is satisfied.
-        A machine with versions is switched from one to the next on the way, up to the newest.
+        Afterwards all nodes are running and connected, have applied the same entries, and pass
+        `check`. A versioned state machine is switched through its versions during the run, up to
+        the newest.
 
         Args:
-            steps: a few hundred find most; each costs about a millisecond.
-            commands: makes a command of a `random.Random`; draw from nothing else.
-            queries: makes queries alike.
+            steps: the number of random actions. A few hundred find most bugs, and each takes about
+                a millisecond.
+            commands: takes a `random.Random` and returns a command. It must use no other source of
+                randomness.
+            queries: returns queries in the same way.
 
         Returns:
-            What befell the cluster: how often, by name.
+            How often each kind of action occurred, by name.
 
         Raises:
-            MachineFault: see `check`. The text has the line that does the same again.
-            NeverHappened: the healed cluster did not serve: the library is at fault, not you.
+            MachineFault: see `check`. The message includes the call that reproduces the run.
+            NeverHappened: the healed cluster did not serve requests. This is a bug in txraft, not
+                in your state machine.
         """
         told = f"{steps}, {_named(commands)}" + (f", {_named(queries)}" if queries else "")
         before = "the same calls before, then " if self._called else ""
         self._line = f"{before}{self._name()}.storm({told})"
-        storm = Storm(self, commands, queries)
+        storm = FaultInjector(self, commands, queries)
         for step in range(steps):
             storm.upgrade(step / steps)
-            storm.blow()
+            storm.step()
             if self._ledger.faults or any(node.failures for node in self.wire.nodes.values()):
                 self._raise()
-        storm.calm()
+        storm.recover()
         self._raise()
         return storm.counts
 
     def close(self) -> None:
-        """Stop all nodes; nothing is left behind."""
+        """Stop all nodes."""
         for id in self.up:
             self.wire.nodes[id].stop()
 
@@ -383,7 +398,7 @@ class SimCluster(Generic[M]):
         finally:
             self.close()
 
-    # Within.
+    # Internals.
 
     def _start(self, id: str, storage: MemoryStorage, founders: tuple[str, ...]) -> None:
         rng = random.Random(self.rng.getrandbits(64))
@@ -395,15 +410,17 @@ class SimCluster(Generic[M]):
         if IOnDiskStateMachine.providedBy(machine):
             kind = type(machine).__qualname__
             raise BadConfiguration(f"{kind} keeps its state on a real disk; simulate one in memory")
-        # Each start of each node has another idea of the date, and of how long a second is.
+        # Each start of a node gets a wall clock with a different offset and rate.
         skew, rate = self.rng.uniform(-DAY_SECONDS, DAY_SECONDS), self.rng.uniform(0.5, 2)
         clock = WallClock(lambda: EPOCH + skew + self.seconds * rate, machine)
         return Watched(machine, name, self._ledger, clock)
 
     def _running(self, node: str | None) -> SimNode:
-        # None is what `leader` is while there is none.
+        # Callers often pass `leader`, which is None while there is no leader.
         if node is None or node not in self.wire.nodes:
-            raise BadConfiguration(f"no node {node!r} runs; there are {', '.join(self.up)}")
+            raise BadConfiguration(
+                f"node {node!r} is not running; the running nodes are {', '.join(self.up)}"
+            )
         return self.wire.nodes[node]
 
     def _run_until(self, condition: Callable[[], object], seconds: float) -> None:
@@ -423,7 +440,7 @@ class SimCluster(Generic[M]):
             )
 
     def _name(self) -> str:
-        """Return the call that makes such a cluster."""
+        """Return the source text of a call that creates an identical cluster."""
         more = [f"seed={self.seed}"]
         if len(self.ids) != NODES:
             more.append(f"nodes={len(self.ids)}")
@@ -453,7 +470,7 @@ def _find_divergence(wire: Wire[SimNode], auditor: Auditor) -> MachineFault | No
                 "stopped", f"{id} has stopped: {node.failures[0]}", node.applied + 1
             )
         if node.snapshots.is_taking or node.snapshots.installing.is_active:
-            # A machine has one snapshot at a time; this one is compared another time.
+            # A state machine allows one snapshot at a time, so skip this node for now.
             continue
         mine = (id, node.machine.machine, node.replica.digest)
         seen = first.setdefault(node.applied, mine)

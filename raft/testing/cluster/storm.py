@@ -1,4 +1,4 @@
-"""Random trouble for a simulated cluster: an application's commands, and all that befalls nodes."""
+"""Random fault injection for a `SimCluster`, interleaved with an application's commands."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from raft.testing.cluster.wire import Wire
 from raft.testing.cluster.world import NeverHappened, Outcome
 
 Commands = Callable[[random.Random], Any]
-"""Makes a command, or a query, of what it draws."""
+"""A function that generates a command or a query from a random number generator."""
 
 BURST: Final = (1, 1, 1, 4, 20)
-"""How many commands are written at once."""
+"""The choices for the number of commands that are written at once."""
 
 PAUSES_SECONDS: Final = (0.0, 0.0, 0.002, 0.01, 0.03, 0.2)
 FAULTS: Final = {
@@ -32,12 +32,12 @@ FAULTS: Final = {
     "snapshot": 6,
     "session": 4,
 }
-CALM_SECONDS: Final = 30.0
-"""How long a healed cluster may take to serve, and to be of one state: 100 election timeouts."""
+RECOVERY_SECONDS: Final = 30.0
+"""How long a healed cluster may take to serve requests and converge: 100 election timeouts."""
 
 
-class StormyCluster(Protocol):
-    """What a storm does to a cluster; see `raft.testing.SimCluster`."""
+class FaultTarget(Protocol):
+    """The methods of `raft.testing.SimCluster` that fault injection uses."""
 
     ids: tuple[str, ...]
     rng: random.Random
@@ -45,78 +45,76 @@ class StormyCluster(Protocol):
 
     @property
     def up(self) -> tuple[str, ...]:
-        """The nodes that run."""
+        """The ids of the running nodes."""
 
     @property
     def version(self) -> int:
-        """The version of the machine in force."""
+        """The active state machine version."""
 
     @property
     def versions(self) -> tuple[int, int]:
-        """The oldest and the newest version that the machine can."""
+        """The oldest and the newest version that the state machine supports."""
 
     def write(self, command: object, timeout: float = ...) -> Any:
         """Write a command."""
 
     def read(self, query: object, timeout: float = ...) -> Any:
-        """Ask a query."""
+        """Run a query."""
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance simulated time."""
 
     def settle(self, timeout: float = ...) -> None:
         """Wait until all nodes have the same state."""
 
     def crash(self, node: str | None) -> None:
-        """Let a node lose its power."""
+        """Simulate a power failure of a node."""
 
     def restart(self, node: str) -> None:
         """Start a node again."""
 
     def partition(self, *groups: str | Iterable[str]) -> None:
-        """Cut groups of nodes off from each other."""
+        """Partition groups of nodes from each other."""
 
     def heal(self) -> None:
-        """End all trouble of the network and the disks."""
+        """End all partitions and message loss."""
 
     def drop(self, rate: float) -> None:
-        """Lose messages."""
+        """Drop each message with probability `rate`."""
 
     def slow_disk(self, node: str | None, seconds: float) -> None:
-        """Let each save take longer."""
+        """Make each fsync of a node take up to `seconds`."""
 
     def switch(self, version: int | None = None, timeout: float = ...) -> None:
-        """Let the machine's next version begin."""
+        """Switch to another state machine version."""
 
 
-class Storm:
-    """What befalls one cluster."""
+class FaultInjector:
+    """One run of random requests and faults against a cluster."""
 
-    def __init__(
-        self, cluster: StormyCluster, commands: Commands, queries: Commands | None
-    ) -> None:
+    def __init__(self, cluster: FaultTarget, commands: Commands, queries: Commands | None) -> None:
         self.cluster, self.commands, self.queries = cluster, commands, queries
         self.rng = cluster.rng
         self.counts: Counter[str] = Counter()
         self._first_version = cluster.version
 
     def upgrade(self, part: float) -> None:
-        """Let the machine be of the version that is due when this `part` of the storm is over."""
+        """Propose the state machine version that is due after the fraction `part` of the run."""
         before, newest = self.cluster.version, self.cluster.versions[1]
         due = self._first_version + int(part * (newest - self._first_version + 1))
         if due > before and (leader := serving(self.cluster.wire)) is not None:
             leader.switch(due)
             self.counts["switch"] += 1
 
-    def blow(self) -> None:
-        """Let one thing happen, and a little time pass."""
+    def step(self) -> None:
+        """Perform one random action, and then advance time a little."""
         (what,) = self.rng.choices(tuple(FAULTS), tuple(FAULTS.values()))
         if getattr(self, f"_{what.replace(' ', '_')}")():
             self.counts[what] += 1
         self.cluster.run(self.rng.choice(PAUSES_SECONDS))
 
     def _some_node(self) -> SimNode | None:
-        """Return a node that runs, the leader more often than not."""
+        """Return a random running node, preferring the leader."""
         leader = serving(self.cluster.wire)
         if leader is not None and self.rng.random() < 0.7:
             return leader
@@ -132,7 +130,7 @@ class Storm:
         return True
 
     def _session(self) -> bool:
-        """Write within a session: what is sent again takes effect once."""
+        """Write a command within a session, so that retries apply it only once."""
         return self._tried(lambda: self.cluster.write(self.commands(self.rng), 0.5))
 
     def _read(self) -> bool:
@@ -190,11 +188,11 @@ class Storm:
         Outcome(node.snapshots.take())
         return True
 
-    def calm(self) -> None:
-        """Heal all, start all, and wait until a write is answered and all nodes have it.
+    def recover(self) -> None:
+        """Heal the network, restart all nodes, and wait until a new write has reached them all.
 
         Raises:
-            NeverHappened: that took too long.
+            NeverHappened: the cluster did not recover in time.
         """
         cluster = self.cluster
         cluster.heal()
@@ -202,12 +200,14 @@ class Storm:
             if id not in cluster.up:
                 cluster.restart(id)
         if cluster.version < cluster.versions[1]:
-            cluster.switch(timeout=CALM_SECONDS)
+            cluster.switch(timeout=RECOVERY_SECONDS)
         try:
-            cluster.write(self.commands(self.rng), CALM_SECONDS)
+            cluster.write(self.commands(self.rng), RECOVERY_SECONDS)
         except Refused:
-            # The machine has answered.
+            # A refusal is an answer too, so the cluster is serving.
             pass
         except Timeout as timeout:
-            raise NeverHappened(f"the healed cluster took no write: {timeout}") from timeout
-        cluster.settle(CALM_SECONDS)
+            raise NeverHappened(
+                f"the cluster accepted no write after it was healed: {timeout}"
+            ) from timeout
+        cluster.settle(RECOVERY_SECONDS)

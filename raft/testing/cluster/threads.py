@@ -1,8 +1,9 @@
-"""The background thread of the asyncio and blocking APIs, on a simulated computer.
+"""A replacement for the background thread of the asyncio and blocking APIs, on a simulated host.
 
-No thread is started: whoever waits for a call lets the time of the cluster pass. A blocking call of
-the test's own thread does so at once, because nothing else can happen meanwhile. A task or another
-thread may be a worker that waits all through the test, so it goes no faster than the real clock.
+No thread is started. Instead, the caller that waits for a call advances simulated time. A blocking
+call from the test's own thread advances it at full speed, because nothing else can happen
+meanwhile. A task or another thread may be a worker that waits throughout the test, so it advances
+time no faster than the real clock.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from raft.testing.cluster.world import NeverHappened
 
 WAIT_SECONDS: Final = 60.0
 STEP_SECONDS: Final = 0.02
-"""How much time passes at once. A call that needs only a few round trips ends within one step."""
+"""The simulated time per step. A call that needs only a few round trips ends within one step."""
 
 
 class SimulatedThread(ReactorThread):
-    """Runs the calls of one client on its computer."""
+    """Runs the calls of one client on its simulated host."""
 
     def __init__(self, host: SimulatedHost, test_thread: int) -> None:
         super().__init__(host)
@@ -39,7 +40,7 @@ class SimulatedThread(ReactorThread):
         self._host.callLater(0, function)
 
     def begin(self, call: Call[Any]) -> None:
-        """Start a call, and let time pass until it has ended; for a task, from its loop."""
+        """Start a call and advance time until it ends. An asyncio call does so from its loop."""
         ended = self._waiting[call] = threading.Event()
         self.submit(call.start)
         if call.future is not None:
@@ -51,7 +52,7 @@ class SimulatedThread(ReactorThread):
                 ended.wait(STEP_SECONDS)
         elif not self._let_pass(call, WAIT_SECONDS):
             raise NeverHappened(
-                f"the call did not end within {WAIT_SECONDS:g} s of the cluster's time"
+                f"the call did not finish within {WAIT_SECONDS:g} s of simulated time"
             )
 
     def finish(self, call: Call[Any]) -> None:
@@ -69,12 +70,12 @@ class SimulatedThread(ReactorThread):
         except Exception as error:
             future.set_exception(error)
         if call in self._waiting:
-            # The end is fixed now, so that the steps of many tasks do not add up.
+            # Compute the target time now, so that the steps of concurrent tasks do not add up.
             end = self._network.now + STEP_SECONDS
             future.get_loop().call_later(STEP_SECONDS, self._step_in_loop, call, future, end)
 
     def _step(self, call: Call[Any], end: float) -> None:
-        """Let time pass until `end`, unless another thread lets it pass."""
+        """Advance time to `end`, unless another thread is already advancing it."""
         if self._network.mutex.acquire(blocking=False):
             try:
                 self._let_pass(call, end - self._network.now)
@@ -82,9 +83,9 @@ class SimulatedThread(ReactorThread):
                 self._network.mutex.release()
 
     def _let_pass(self, call: Call[Any], seconds: float) -> bool:
-        """Let up to `seconds` pass; return whether the call has ended."""
+        """Advance time by up to `seconds`, and return whether the call has ended."""
         self._network.run(seconds, lambda: call not in self._waiting or not self._host.is_alive)
         if call in self._waiting and not self._host.is_alive:
-            # It is no `RaftError`, so that it ends a worker that retries.
+            # This is not a `RaftError`, so that it also stops a worker that retries.
             call.give_up(NeverHappened("the client has crashed, or its cluster is closed"))
         return call not in self._waiting

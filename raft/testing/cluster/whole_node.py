@@ -1,6 +1,7 @@
-"""A whole node in a simulated world: its real turns, core and replica, storage in memory.
+"""A node for simulations, with the real turn loop, core and replica, and in-memory storage.
 
-What a service puts around them is here too: calls of this process, and a first configuration.
+It also provides what `RaftService` normally adds: local reads and writes, and the bootstrap
+configuration.
 """
 
 from __future__ import annotations
@@ -33,24 +34,24 @@ if TYPE_CHECKING:
     from raft.testing.cluster.wire import Wire
 
 EPOCH: Final = 1_700_000_000.0
-"""The date at which a simulated world begins."""
+"""The Unix time at which a simulation starts."""
 
 ELECTED_SECONDS: Final = 3.0
-"""How long an election may take, unless told otherwise."""
+"""The default time to wait for an election."""
 
 OPTIONS: Final = Options()
 NO_SNAPSHOTS: Final = Bounds(snapshot_entries=0)
-"""A node takes snapshots when it is asked, or when its log is very long."""
+"""Bounds with which a node takes a snapshot only on request, or when its log is very long."""
 
 N = TypeVar("N", bound="WholeNode")
 
 
 class WholeNode:
-    """One node in a world, with what a service puts around it.
+    """One node in a simulated `World`.
 
     Attributes:
-        on_change: called with each change that the node tells.
-        failures: what stopped the node, if anything did.
+        on_change: called with each change that the node reports.
+        failures: the errors that stopped the node, if any.
     """
 
     def __init__(
@@ -69,10 +70,10 @@ class WholeNode:
         bounds: Bounds = NO_SNAPSHOTS,
         guarded: bool = False,
     ) -> None:
-        """Recover what `storage` holds and start; `founders` found a cluster if it is empty.
+        """Recover from `storage` and start. If it is empty, bootstrap a cluster of `founders`.
 
-        With `rng`, all that the node draws comes from there. `guarded` ones compare their
-        digests, and stop where theirs is wrong.
+        If `rng` is given, it is the node's only source of randomness. A `guarded` node compares
+        digests with its peers, and stops if it has diverged.
         """
         self.id, self.wire, self.options = id, wire, options
         self.world: World = world or wire.world
@@ -97,7 +98,7 @@ class WholeNode:
         wire.nodes[id] = self
         self.turn.begin()
         if not found.hard_state.current_term:
-            self._found(founders)
+            self._bootstrap(founders)
 
     def _recover(self, settings: NodeSettings, rng: random.Random | None) -> Recovered:
         found = self.storage.recover()
@@ -125,7 +126,7 @@ class WholeNode:
         if rng is not None:
             encoding.seed = lambda: rng.randbytes(16)
 
-    def _found(self, founders: Iterable[str]) -> None:
+    def _bootstrap(self, founders: Iterable[str]) -> None:
         members = tuple(Member(each, incarnation="1") for each in founders)
         if members:
             self.context.turns.post(ev.Bootstrap(Configuration(members)))
@@ -134,7 +135,7 @@ class WholeNode:
         self.on_change(change)
 
     def turned(self) -> None:
-        """Count a turn, and compare digests; this is called at the end of each."""
+        """Count the turn, append due ticks and compare digests. Called at the end of each turn."""
         self.turns += 1
         if self.ticks is not None and self.context.turns.is_open:
             self.ticks.append_due()
@@ -146,12 +147,12 @@ class WholeNode:
 
     @property
     def leads(self) -> bool:
-        """Whether it takes itself for the leader."""
+        """Whether this node believes that it is the leader."""
         return self.context.turns.is_open and self.context.server.role is out.Role.LEADER
 
     @property
     def serves(self) -> bool:
-        """Whether it leads and has committed an entry of its term."""
+        """Whether this node is the leader and has committed an entry of its term."""
         state = self.context.server.state
         if not self.context.turns.is_open or not isinstance(state, Leader):
             return False
@@ -163,23 +164,23 @@ class WholeNode:
         return self.replica.last_applied
 
     def write(self, command: Any, timeout: float = 3.0, session: Any = None) -> Outcome:
-        """Write a command; return what comes of it."""
+        """Write a command, and return an `Outcome` that receives the result."""
         return Outcome(self.writes.write(command, timeout, session=session))
 
     def read(self, query: Any, timeout: float = 3.0, **terms: Any) -> Outcome:
-        """Ask a query; return what comes of it."""
+        """Run a query, and return an `Outcome` that receives the answer."""
         deadline = self.clock() + timeout
         return Outcome(self.reads.read(query, deadline, self.pending.read, ReadTerms(**terms)))
 
     def read_indexed(self, query: Any, timeout: float = 3.0, **terms: Any) -> Outcome:
-        """Ask a query; what comes of it is an `Indexed`."""
+        """Run a query, and return an `Outcome` that receives the answer as an `Indexed`."""
         deadline = self.clock() + timeout
         return Outcome(
             self.reads.read(query, deadline, self.pending.read, ReadTerms(**terms), True)
         )
 
     def stop(self) -> None:
-        """Lose the power; what `storage.crash()` returns is what was saved."""
+        """Simulate a power failure. `storage.crash()` then returns the data that survived."""
         if self.divergence is not None:
             self.divergence.stop()
         self.turn.stop()
@@ -187,7 +188,7 @@ class WholeNode:
 
 
 def leader_of(wire: Wire[N], among: Iterable[str] = "", seconds: float = ELECTED_SECONDS) -> N:
-    """Wait for the leader (of `among`) that has committed an entry of its term; return it.
+    """Wait for a leader in `among`, or among all nodes, that is ready to serve, and return it.
 
     Raises:
         NeverHappened: there is none within `seconds`.

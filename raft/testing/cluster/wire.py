@@ -1,4 +1,4 @@
-"""A network between whole nodes that obeys the test: links that delay, lose and are cut."""
+"""A simulated network between nodes, whose delays, losses and partitions a test controls."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from raft.transport.handshake import Identity
 from raft.transport.wire import SnapshotChunk, StateDigest
 
 DELAY_SECONDS: Final = 0.001
-"""How long a message is on its way, unless told otherwise."""
+"""The default network delay of a message."""
 
 
 class WiredNode(Protocol):
-    """What the wire asks of a node."""
+    """The attributes of a node that `Wire` uses."""
 
     context: NodeContext
     turn: Turn
@@ -33,12 +33,12 @@ AnyNode = TypeVar("AnyNode", bound=WiredNode)
 
 
 class Wire(Links, Generic[AnyNode]):
-    """Carries messages between the nodes of a world; cut links lose them.
+    """Carries messages between simulated nodes. Messages on a cut link are lost.
 
     Attributes:
-        nodes: those that are up, by id.
-        drop: loses those messages of which it returns True, as a full buffer would.
-        delay: how many seconds a message takes; those of a link never overtake each other.
+        nodes: the running nodes, by id.
+        drop: returns True for messages that are to be lost, as if a buffer were full.
+        delay: returns the delay of a message in seconds. Each link delivers in order.
     """
 
     def __init__(self, world: World) -> None:
@@ -49,11 +49,11 @@ class Wire(Links, Generic[AnyNode]):
         self.delay: Callable[[], float] = lambda: DELAY_SECONDS
 
     def isolate(self, *ids: str) -> None:
-        """Cut off `ids`, together, from all others."""
+        """Partition the group `ids` from all other nodes."""
         self.separate(ids, self.nodes)
 
     def sever(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Cut the links between the two of each pair, and let both notice."""
+        """Cut the links within each pair, and notify both nodes that the peer is unreachable."""
         super().sever(pairs)
         for one, other in sorted(self.cut):
             if one in self.nodes:
@@ -66,13 +66,13 @@ class Wire(Links, Generic[AnyNode]):
     def carry(
         self, sender: str, receiver: str, message: ms.Message | StateDigest, *beside: Any
     ) -> bool:
-        """Take a message; False if it cannot be sent."""
+        """Schedule the delivery of a message. Return False if the receiver is unreachable."""
         node = self.nodes.get(receiver)
         if node is None or (sender, receiver) in self.cut:
             return False
         if isinstance(message, StateDigest) or not self.drop(sender, receiver, message):
             if isinstance(message, ms.AppendEntries):
-                # What travels is the records: the receiver sums them up.
+                # Only the records are sent. The receiver rebuilds the summary from them.
                 message = evolve(message, entries=ms.Entries(message.prev_log_index + 1))
             now = self.world.seconds()
             moment = self.arrival((sender, receiver), now + self.delay())
@@ -82,7 +82,7 @@ class Wire(Links, Generic[AnyNode]):
     def arrive(
         self, sender: str, receiver: str, message: ms.Message | StateDigest, *beside: Any
     ) -> None:
-        """Hand a message to its receiver, if that is up and can be reached."""
+        """Deliver a message, if its receiver is still running and reachable."""
         if receiver not in self.nodes or (sender, receiver) in self.cut:
             return
         node = self.nodes[receiver]
@@ -102,7 +102,7 @@ class Port:
         self.wire, self.id = wire, id
         self.identity = Identity("simulated", id, "")
         self.sent: list[tuple[str, ms.Message]] = []
-        """All messages, where `keeps_sent`."""
+        """All messages sent while `keeps_sent` is true."""
         self.keeps_sent = False
 
     def send(
@@ -122,8 +122,8 @@ class Port:
         return self.wire.carry(self.id, peer, digest)
 
     def flush(self) -> None:
-        """Nothing is held back."""
+        """Do nothing, because this port does not buffer messages."""
 
     def is_connected(self, peer: str) -> bool:
-        """Tell whether `peer` is up and the link to it open."""
+        """Return whether `peer` is running and the link to it is intact."""
         return peer in self.wire.nodes and (self.id, peer) not in self.wire.cut

@@ -1,4 +1,4 @@
-"""A reactor whose time moves by hand: nothing here waits, listens or starts a thread."""
+"""A manually advanced reactor that never waits, listens or starts a thread."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 STEP_SECONDS: Final = 0.01
-"""By how much `World.run` moves time on at once."""
+"""The step by which `World.run` advances time."""
 
 
 class NeverHappened(AssertionError):
-    """What was waited for did not come true in time."""
+    """An awaited condition did not become true in time."""
 
 
 class Pool:
-    """A thread pool without threads: what it is given is done at once."""
+    """A fake thread pool that runs its work synchronously."""
 
     def callInThreadWithCallback(self, done: Any, call: Any, *args: Any, **named: Any) -> None:
-        """Call, and report as a thread would."""
+        """Run `call` at once, and pass its result or failure to `done`."""
         try:
             result, ok = call(*args, **named), True
         except BaseException:
@@ -30,22 +30,22 @@ class Pool:
 
 
 class World(Clock):
-    """A reactor whose time moves by hand."""
+    """A reactor whose clock is advanced manually."""
 
     def __init__(self) -> None:
         super().__init__()
         self.pool = Pool()
 
     def callFromThread(self, call: Callable[..., object], *args: object, **named: object) -> None:
-        """Call in the next turn."""
+        """Run `call` in the next reactor turn."""
         self.callLater(0, call, *args, **named)
 
     def getThreadPool(self) -> Pool:
-        """Return what stands in for the threads."""
+        """Return a thread pool that runs its work synchronously."""
         return self.pool
 
     def run(self, seconds: float = 0.0, until: Callable[[], object] | None = None) -> None:
-        """Let `seconds` pass (one turn at least), or less where `until` is true before.
+        """Run at least one turn, and advance time by `seconds` or until `until` is true.
 
         Raises:
             NeverHappened: `until` is not true by the end.
@@ -60,22 +60,22 @@ class World(Clock):
             raise NeverHappened(f"did not happen within {seconds} s")
 
     def next_step(self, end: float) -> float:
-        """Return by how many seconds to move on, on the way to `end`."""
+        """Return the size of the next step towards the time `end`, in seconds."""
         return STEP_SECONDS
 
 
 class LeapingWorld(World):
-    """A world that leaps from one moment at which something happens to the next."""
+    """A `World` that jumps straight from one delayed call to the next."""
 
     def next_step(self, end: float) -> float:
         """Return the seconds to the next delayed call, or to `end`; a microsecond at least."""
         moments = [call.getTime() for call in self.calls]
-        # Rounding must not leave the world forever just before a moment.
+        # The minimum keeps rounding errors from stopping the clock just before a call is due.
         return float(max(min([*moments, end]) - self.seconds(), 1e-6))
 
 
 class Outcome:
-    """What a Deferred came to: `value` once it fired, an exception as itself."""
+    """Captures the result of a Deferred. For a failure, `value` is the exception."""
 
     def __init__(self, deferred: Deferred[Any]) -> None:
         self.deferred = deferred
@@ -84,12 +84,14 @@ class Outcome:
 
     @property
     def fired(self) -> bool:
-        """Whether it has come to anything."""
+        """Whether the Deferred has fired."""
         return bool(self.values)
 
     @property
     def value(self) -> Any:
-        """What it came to; it must have fired, once."""
+        """The result of the Deferred, which must have fired exactly once."""
         if len(self.values) != 1:
-            raise NeverHappened(f"fired {len(self.values)} times")
+            raise NeverHappened(
+                f"expected one result, but the Deferred fired {len(self.values)} times"
+            )
         return self.values[0]

@@ -1,4 +1,4 @@
-"""Clusters under test: one that the benchmark starts, or one that runs already.
+"""Clusters under test: one that the benchmark starts, or one that is already running.
 
 async with LocalCluster(task) as target:
     await target.start_load(1000, 64)
@@ -30,34 +30,34 @@ from raft.tools.bench.plan import START_SECONDS, Running, Task
 from raft.transport.endpoints import require_private
 
 FIND_SECONDS = 5.0
-"""How long the cluster may take to name its leader."""
+"""How long to wait for the cluster to report a leader."""
 REMOVAL_ROUNDS = 3
-"""The number of rounds that may fail in part; rounds that succeed have no limit."""
+"""The number of cleanup rounds that may have failed deletes. Successful rounds are unlimited."""
 LEFT_SHOWN = 1000
 
 NOT_KV = (
-    "the cluster's machine is not the key-value store, and no other understands what is written "
-    'and read here: name a cluster with machine = "kv", or leave --endpoint and --config out'
+    "the cluster's state machine is not the key-value store, which the benchmark needs: name "
+    'a cluster with machine = "kv", or omit --endpoint and --config'
 )
 
 
 @define(eq=False)
 class ExistingCluster(Loaded):
-    """The cluster of `task.plan.running`; `async with` finds it, and removes what was written.
+    """The running cluster `task.plan.running`. `async with` connects to it and cleans up.
 
-    Nothing of it is started, stopped or configured. All keys begin with the plan's prefix, so no
-    other key is touched, and they are removed however the run ends. The nodes' use of resources is
-    known only from their status.
+    No node is started, stopped or configured. All keys begin with the plan's prefix, so no other
+    key is touched, and they are deleted however the run ends. The nodes' resource usage is known
+    only from their status.
     """
 
     _client: RaftClient | None = field(init=False, default=None)
     _members: dict[str, str] = field(init=False, factory=dict)
-    """The client address of each, by id."""
+    """The client address of each member, by id."""
     _written: set[str] = field(init=False, factory=set)
 
     @property
     def directory(self) -> Path:
-        """Where files of the load go."""
+        """The directory for the load generators' files."""
         return self.task.directory
 
     @property
@@ -74,16 +74,16 @@ class ExistingCluster(Loaded):
     def _running(self) -> Running:
         running = self.task.plan.running
         if running is None:
-            raise BadConfiguration("no cluster is named that runs already")
+            raise BadConfiguration("the plan names no running cluster")
         return running
 
     async def prepare(self) -> None:
-        """Find the leader and the members; write nothing yet.
+        """Find the leader and the members, without writing anything.
 
         Raises:
-            BadConfiguration: the machine is not the key-value store, or the leader may not be
-                talked to without encryption.
-            RaftError: nobody answers, or nobody leads.
+            BadConfiguration: the state machine is not the key-value store, or the leader's address
+                requires encryption.
+            RaftError: no node answers, or there is no leader.
         """
         self.directory.mkdir(parents=True, exist_ok=True)
         running = self._running
@@ -103,13 +103,14 @@ class ExistingCluster(Loaded):
         self.nodes = sum(1 for each in listed if each["voter"])
 
     async def _find_leader(self, client: RaftClient) -> None:
-        """Find the leader, which may change: not every workload can follow."""
+        """Look up the current leader, because some workloads do not follow redirects."""
         self.leader, address = await client.leader(FIND_SECONDS)
         require_private(address, self._running.allow_plaintext or self._running.tls is not None)
         self._members[self.leader] = address
 
     async def _require_kv(self, client: RaftClient) -> None:
-        # Its name is nowhere on the wire; another machine refuses these, or answers otherwise.
+        # No request reports the state machine's type. Any other state machine refuses these
+        # queries, or answers them differently.
         try:
             count: Any = await client.read(["count"])
             found: Any = await client.read(["scan", self._running.prefix, 1])
@@ -118,21 +119,24 @@ class ExistingCluster(Loaded):
         if type(count) is not int or type(found) is not list:
             raise BadConfiguration(NOT_KV)
         if found:
-            raise BadConfiguration(f"there are keys already that begin with {found[0][0]!r}")
+            raise BadConfiguration(
+                f"the cluster already has keys with the benchmark's prefix, such as {found[0][0]!r}"
+            )
 
     async def start_load(self, outstanding: int, value_bytes: int, **special: object) -> None:
-        """Keep operations outstanding on the present leader."""
+        """Start the load against the current leader, and remember the keys that it may write."""
         if self._client is not None:
             await self._find_leader(self._client)
         self._written |= set(keys(value_bytes, self._running.prefix))
         await super().start_load(outstanding, value_bytes, **special)
 
     async def statuses(self) -> Statuses:
-        """Return what each member says of itself; None of one that does not answer."""
+        """Return each member's status, or None for a member that does not answer."""
         client = self._client
         if client is None:
             return {}
-        # A list that is cancelled takes that for its members' failures, and goes on.
+        # Await a separate Deferred. A cancelled DeferredList would treat the cancellation as
+        # failures of its members, and fire normally.
         told: Deferred[Any] = Deferred()
         DeferredList(
             [client.status(id, TIMEOUT_SECONDS) for id in self._members], consumeErrors=True
@@ -144,24 +148,24 @@ class ExistingCluster(Loaded):
         return found
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        """End the load and remove every key that it wrote.
+        """Stop the load and delete every key that it wrote.
 
         Raises:
-            RaftError: some are left, and nothing else was wrong before.
+            RaftError: some keys could not be deleted, and no other error is propagating.
         """
         try:
             await super().close()
             if kind is None:
                 await self._remove()
             else:
-                # What went wrong before is what is to be told.
+                # Do not let a cleanup failure hide the original error.
                 with suppress(RaftError):
                     await self._remove()
         finally:
             await self.close()
 
     async def close(self) -> None:
-        """End the load and the connections."""
+        """Stop the load and close the connections."""
         await super().close()
         if self._client is not None:
             client, self._client = self._client, None
@@ -171,8 +175,8 @@ class ExistingCluster(Loaded):
         client, prefix = self._client, self._running.prefix
         if client is None or not self._written:
             return
-        self.task.note("removing what was written")
-        # Once a write of ours is answered, whatever came before it can be read.
+        self.task.note("deleting the benchmark's keys")
+        # Write first: once this write is acknowledged, the scan sees all earlier ones.
         left: list[str] = [min(self._written)]
         failed = 0
         while failed < REMOVAL_ROUNDS:
@@ -187,18 +191,18 @@ class ExistingCluster(Loaded):
                 return
             left = [key for key, _ in found] or left
         raise RaftError(
-            f"keys are left that begin with {prefix!r}, {left[0]!r} for one: see which with "
+            f"keys are left that begin with {prefix!r}, such as {left[0]!r}: list them with "
             f"raft kv scan {prefix}, and remove them with raft kv delete"
         )
 
 
 @define(eq=False)
 class LocalCluster(Loaded):
-    """Node processes on this host, and their load; `async with` starts and ends them all.
+    """Node processes on this host, and their load. `async with` starts and stops them all.
 
     Attributes:
-        settings: what differs from the defaults in all nodes' files.
-        name: of the directory that the nodes' files are in.
+        settings: the settings that differ from the defaults on every node.
+        name: the name of the directory that holds the nodes' files.
     """
 
     settings: Mapping[str, object] = Factory(dict)
@@ -226,7 +230,7 @@ class LocalCluster(Loaded):
 
     @property
     def directory(self) -> Path:
-        """Where the nodes' files are."""
+        """The directory that holds the nodes' files."""
         return self.task.directory / self.name
 
     @property
@@ -241,12 +245,12 @@ class LocalCluster(Loaded):
 
     @property
     def credentials(self) -> Credentials | None:
-        """The files of a writer, with TLS."""
+        """The TLS credentials of a writer, or None without TLS."""
         return self.cluster.credentials("writer") if self.task.plan.tls else None
 
     @property
     def pids(self) -> dict[str, int]:
-        """The processes of the nodes."""
+        """The process id of each node."""
         nodes = self.cluster.nodes.values()
         return {node.id: node.process.pid for node in nodes if node.process is not None}
 
@@ -254,9 +258,9 @@ class LocalCluster(Loaded):
         """Start every node.
 
         Raises:
-            Timeout: no leader was elected; what was started has been ended.
+            Timeout: no leader was elected. All started processes have been stopped.
         """
-        # Said again for the type: a workload does more to its own cluster than load it.
+        # This override only narrows the return type, for workloads that kill and restart nodes.
         await super().__aenter__()
         return self
 
@@ -266,18 +270,18 @@ class LocalCluster(Loaded):
         await self.cluster.wait_until_equal(1)
 
     async def close(self) -> None:
-        """End the load and every node, and remove what they wrote."""
+        """Stop the load and every node, and delete their files."""
         await super().close()
         await self.cluster.stop()
         # The next cluster may need the space.
         shutil.rmtree(self.directory, ignore_errors=True)
 
     async def statuses(self) -> Statuses:
-        """Return what each node says of itself; None of one that does not answer."""
+        """Return each node's status, or None for a node that does not answer."""
         return await self.cluster.statuses()
 
     async def number(self, id: str, key: str) -> int:
-        """Return a number of a node's status; -1 if it does not answer."""
+        """Return the integer `key` from a node's status, or -1 if the node does not answer."""
         status = await self.cluster.status(id)
         return -1 if status is None else int(str(status.get(key, -1)))
 

@@ -1,4 +1,4 @@
-"""What figures depend on: the machine and its disk."""
+"""A description of the host and its disk, which is reported with the results."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SYNC_BYTES = 4096
 
 
 def machine(directory: Path | None) -> dict[str, object]:
-    """Return processor, system, versions, and the disk of `directory`, if there is one."""
+    """Describe the CPU, memory, system and versions, and the disk of `directory` if given."""
     return {
         "processor": _cpu_model(),
         "cores": os.cpu_count() or 0,
@@ -35,7 +35,7 @@ def machine(directory: Path | None) -> dict[str, object]:
 
 
 def sync_seconds(directory: Path) -> float:
-    """Return the median time of writing 4 KiB into a file of zeros and syncing it."""
+    """Return the median time to write 4 KiB into a preallocated file and fdatasync it."""
     path = directory / "sync-probe"
     # macOS has no fdatasync.
     sync = getattr(os, "fdatasync", os.fsync)

@@ -1,4 +1,4 @@
-"""W7: from the kill of the leader to the next write that is acknowledged."""
+"""Workload W7: the time from killing the leader until the next write is acknowledged."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ CALM_SECONDS = 0.3
 
 
 async def measure(task: Task) -> list[Row]:
-    """Return one line, whose latencies are the gaps.
+    """Return one row, whose latencies are the failover times.
 
     Raises:
         RaftError: no leader was elected.
     """
     gaps: list[float] = []
     async with LocalCluster(task) as target:
-        before, begun = await target.figures(), time.monotonic()
+        before, begun = await target.read_counters(), time.monotonic()
         client = target.cluster.client(timeout_seconds=WRITE_SECONDS)
         try:
             for number in range(task.plan.kills):
@@ -35,7 +35,9 @@ async def measure(task: Task) -> list[Row]:
                 gaps.append(await _kill(target, client))
         finally:
             await client.close()
-        used = target.told(before, await target.figures(), time.monotonic() - begun, 0.0)
+        used = target.usage_between(
+            before, await target.read_counters(), time.monotonic() - begun, 0.0
+        )
     ordered = sorted(1000 * gap for gap in gaps)
     row = blank(task.workload, 1, task.workload.value_bytes[0])
     return [
@@ -53,22 +55,22 @@ async def measure(task: Task) -> list[Row]:
 
 
 def _rank(ordered: Sequence[float], share: float) -> float | None:
-    """Return a percentile; None of so few that it would be the worst under another name."""
+    """Return a percentile, or None if there are too few samples to estimate it."""
     at = int(share * len(ordered))
     return round(ordered[at], 1) if len(ordered) * (1 - share) >= 1 - 1e-9 else None
 
 
 async def _kill(target: LocalCluster, client: RaftClient) -> float:
-    """Kill the leader; return how long until a write issued later was acknowledged."""
+    """Kill the leader, and return the seconds until a new write is acknowledged."""
     cluster = target.cluster
     leader = await cluster.wait_for_leader(START_SECONDS)
     await client.write(["set", "before", 1])
-    # A leader is killed in calm: what came before must not be in the figure.
+    # Let the cluster become idle, so that earlier work does not affect the result.
     await deferLater(target.task.reactor, CALM_SECONDS)
     begun = time.monotonic()
     cluster.kill(leader)
     while True:
-        # It left before the client had heard of the end: the next one tells.
+        # The first write may be sent before the client notices the failure. If so, retry.
         with suppress(OutcomeUnknown):
             await client.write(["set", "after", 1])
             break

@@ -28,35 +28,35 @@ from raft.errors import InvariantViolated, Overloaded, RaftError
 KEYS = 10_000
 KEY_BYTES = 16
 PREPARED = 1 << 14
-"""The number of keys that are drawn before a run, and repeated in a circle."""
+"""The number of keys that are drawn before a run, and then used cyclically."""
 
 STATE_BYTES = 64 << 20
-"""If values are large, fewer keys are used: the state of a long run must stay within memory."""
+"""The limit on the state's size. With large values, fewer keys are used to stay within it."""
 
 READ_SHARE = 0.9
 ZIPF = 0.99
 PAUSE_SECONDS = 0.01
-"""How long a place waits after a failure: a dead leader must not be asked in a tight loop."""
+"""The backoff of a slot after a failure, so that a dead leader is not retried in a tight loop."""
 
 MOST_LATENCIES = 20_000_000
 
 NO_NAMES: Mapping[str, Any] = {}
 
 Issue = Callable[[int, int, list[Any]], "Deferred[Any]"]
-"""Begin one operation: which of the outstanding places, 1 for a read or 0, the command."""
+"""A function that starts one operation, given (slot number, 1 for a read or 0, command)."""
 
 TICK_SECONDS = 0.002
 LATE_SECONDS = 0.01
-"""What is due for longer than this is not offered any more, and counted as such."""
+"""An open loop skips the operations that are overdue by more than this."""
 MOST_OPEN = 1_000_000
 
 
 @frozen
 class Operations:
-    """What a run does, in a circle: keys, and of each whether it is read.
+    """The cycle of operations of a run: the keys, and for each whether it is read or written.
 
-    Commands are made one by one, as an application makes them: tens of thousands made before
-    would be fetched from memory, not from a cache, and would be the dearest part of the load.
+    Commands are built one at a time, as an application builds them. Tens of thousands of prebuilt
+    commands would miss the CPU cache, and become the most expensive part of the load.
     """
 
     keys: list[str]
@@ -71,7 +71,7 @@ def keys(value_bytes: int = 1, prefix: str = "") -> list[str]:
 
 
 def operations(kind: str, value_bytes: int, seed: int, prefix: str = "") -> Operations:
-    """Draw the operations of a run: "write", "read" or "mixed", the last by Zipf's law.
+    """Generate the operations of a "write", "read" or "mixed" run. Mixed runs use Zipf keys.
 
     Raises:
         InvariantViolated: there is no such kind.
@@ -82,23 +82,23 @@ def operations(kind: str, value_bytes: int, seed: int, prefix: str = "") -> Oper
         drawn = rng.choices(names, cum_weights=weights, k=PREPARED)
         return Operations(drawn, bytes(rng.random() < READ_SHARE for _ in drawn), value)
     if kind not in ("read", "write"):
-        raise InvariantViolated(f"no operations {kind!r}")
+        raise InvariantViolated(f"unknown kind of operations: {kind!r}")
     drawn = rng.choices(names, k=PREPARED)
     return Operations(drawn, bytes([kind == "read"]), value)
 
 
 class Loop:
-    """Operations on their way, from a start to `stop`; a subclass says when one begins.
+    """Base class of the load generators. A subclass decides when each operation starts.
 
     Attributes:
-        latencies: of each operation answered in the measured span, in seconds.
-        failures: how many failed in it, by the error's class.
+        latencies: the seconds taken by each operation that finished during the measurement.
+        failures: the number of failed operations, by the name of the error's class.
     """
 
     def __init__(
         self, reactor: Any, issue: Issue, drawn: Operations, clock: Callable[[], float]
     ) -> None:
-        """Prepare; begin nothing."""
+        """Prepare the generator without starting it."""
         self.latencies = array("d")
         self.failures: dict[str, int] = {}
         self._reactor = reactor
@@ -111,15 +111,15 @@ class Loop:
         self._running = self._measuring = False
         self._idle: Deferred[None] | None = None
 
-    def told(self) -> dict[str, float]:
-        """Return what else there is to say of the measured span: nothing."""
+    def extra_results(self) -> dict[str, float]:
+        """Return additional results of the last measurement. The base class has none."""
         return {}
 
     def stop(self) -> Deferred[None]:
-        """Begin nothing more; fires once the last operation is answered."""
+        """Stop issuing operations. The Deferred fires when the last one has finished."""
         self._running = False
         self._idle = Deferred()
-        self._look()
+        self._fire_if_idle()
         return self._idle
 
     def _fail(self, error: BaseException | None) -> None:
@@ -128,9 +128,9 @@ class Loop:
 
     def _end_one(self) -> None:
         self._open -= 1
-        self._look()
+        self._fire_if_idle()
 
-    def _look(self) -> None:
+    def _fire_if_idle(self) -> None:
         if not self._open and self._idle is not None and not self._idle.called:
             self._idle.callback(None)
 
@@ -146,23 +146,23 @@ class ClosedLoop(Loop):
         outstanding: int,
         clock: Callable[[], float] = time.perf_counter,
     ) -> None:
-        """Prepare; begin nothing."""
+        """Prepare the generator without starting it."""
         super().__init__(reactor, issue, drawn, clock)
         self._outstanding = outstanding
         self._most = MOST_LATENCIES
         self._counted: Deferred[Any] | None = None
 
     def start(self) -> None:
-        """Fill all places; they stay filled until `stop`."""
+        """Start an operation in every slot, and keep the slots filled until `stop`."""
         self._running = True
         self._open = self._outstanding
         for place in range(self._outstanding):
             self._one(place)
 
     async def measure(self, seconds: float, count: int = 0) -> float:
-        """Take the times of what is answered within `seconds`; return how long it truly was.
+        """Record latencies for `seconds`, and return the actual duration.
 
-        With a `count` it ends after `count` answers, if these come earlier.
+        If `count` is given, the measurement ends early once that many operations have finished.
         """
         self.latencies = array("d")
         self.failures = {}
@@ -188,7 +188,7 @@ class ClosedLoop(Loop):
         )
 
     def _answered(self, result: object, place: int, begun: float) -> None:
-        # A connection of its own answers a batch of one, whose item may be an error.
+        # A raw connection returns a batch of one result, which may be an error.
         if type(result) is list and isinstance(result[0], RaftError):
             self._fail(result[0])
             self._pause(place)
@@ -222,7 +222,7 @@ class ClosedLoop(Loop):
 
 
 def summary(latencies: array[float], seconds: float) -> dict[str, float]:
-    """Return rate and percentiles (by rank, in milliseconds) of what was measured."""
+    """Return the throughput, and the latency percentiles in milliseconds."""
     ordered = array("d", sorted(latencies))
     found: dict[str, float] = {"ops_per_second": len(ordered) / seconds if seconds else 0.0}
     for name, share in PERCENTILES.items():
@@ -231,7 +231,7 @@ def summary(latencies: array[float], seconds: float) -> dict[str, float]:
 
 
 def percentile(latencies: array[float], share: float) -> float:
-    """Return one percentile by rank, in milliseconds; 0 of nothing."""
+    """Return one percentile by rank, in milliseconds, or 0 if there are no latencies."""
     return _at(sorted(latencies), share)
 
 
@@ -247,8 +247,8 @@ class OpenLoop(Loop):
     """An open loop: operations at a fixed rate.
 
     Attributes:
-        refusals: of each that was refused as too much: from its issue to the refusal, in seconds.
-            It is none of the `failures`.
+        refusals: the seconds from issue to refusal of each operation that failed with `Overloaded`.
+            These are not counted in `failures`.
     """
 
     def __init__(
@@ -259,7 +259,7 @@ class OpenLoop(Loop):
         per_second: float,
         clock: Callable[[], float] = time.perf_counter,
     ) -> None:
-        """Prepare; begin nothing."""
+        """Prepare the generator without starting it."""
         super().__init__(reactor, issue, drawn, clock)
         self.refusals = array("d")
         self._per_second = per_second
@@ -267,15 +267,15 @@ class OpenLoop(Loop):
         self._due = self._offered = self._most_open = 0
 
     def start(self) -> None:
-        """Begin to offer."""
+        """Start issuing operations at the fixed rate."""
         self._running = True
         self._begun = self._clock()
         self._tick()
 
     async def measure(self, seconds: float, count: int = 0) -> float:
-        """Note what is answered within `seconds`; return how long it truly was.
+        """Record latencies for `seconds`, and return the actual duration.
 
-        `count` is of no meaning here: a pace has its own.
+        `count` is ignored, because the rate determines the number of operations.
         """
         self.latencies, self.refusals, self.failures = array("d"), array("d"), {}
         self._offered, self._most_open = 0, self._open
@@ -285,8 +285,8 @@ class OpenLoop(Loop):
         self._measuring = False
         return self._clock() - begun
 
-    def told(self) -> dict[str, float]:
-        """Return what was offered and refused in the measured span."""
+    def extra_results(self) -> dict[str, float]:
+        """Return the offered load and the refusals of the last measurement."""
         return {
             "offered": self._offered,
             "refused": len(self.refusals),
@@ -299,7 +299,7 @@ class OpenLoop(Loop):
         if not self._running:
             return
         due = int((self._clock() - self._begun) * self._per_second)
-        # What this process could not offer in time is left out, or it would come as one wave.
+        # Skip operations that this process was too busy to issue, or they would come in a burst.
         self._due = max(self._due, due - int(LATE_SECONDS * self._per_second) - 1)
         for _ in range(min(due - self._due, MOST_OPEN - self._open)):
             self._one()
@@ -320,18 +320,18 @@ class OpenLoop(Loop):
         )
 
     def _answered(self, result: object, due: float, begun: float) -> None:
-        # A connection of its own answers a batch of one, whose item may be an error.
+        # A raw connection returns a batch of one result, which may be an error.
         if type(result) is list and isinstance(result[0], RaftError):
-            self._note(result[0], begun)
+            self._record_error(result[0], begun)
         elif self._measuring:
             self.latencies.append(self._clock() - due)
         self._end_one()
 
     def _failed(self, failure: Failure, begun: float) -> None:
-        self._note(failure.value, begun)
+        self._record_error(failure.value, begun)
         self._end_one()
 
-    def _note(self, error: BaseException | None, begun: float) -> None:
+    def _record_error(self, error: BaseException | None, begun: float) -> None:
         if not self._measuring:
             return
         if isinstance(error, Overloaded):

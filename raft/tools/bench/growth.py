@@ -1,7 +1,7 @@
-"""W9: what becomes of rate, latency, memory and disk as a log grows, and with more servers.
+"""Workload W9: throughput, latency, memory and disk use by log length and cluster size.
 
-Every decade of entries is one span, measured whole: what snapshots and their unlinking cost
-stands in the figures of the span in which they were taken.
+Each power of ten of entries is measured as one interval, so the cost of taking and deleting
+snapshots is included in the interval in which it occurs.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from raft.tools.bench.rows import mebibytes, row_of
 
 FIRST_DECADE = 3
 SPAN_SECONDS = 3600.0
-"""A decade that takes longer is cut off: its rate is told, and later ones begin where it ended."""
+"""The time limit for one power of ten. The next interval starts wherever this one stopped."""
 
 
 async def measure(task: Task) -> list[Row]:
-    """Return a line for each decade of entries and each size of the cluster.
+    """Return a row for each power of ten of entries and each cluster size.
 
     Raises:
         RaftError: no leader was elected, or the load failed.
@@ -36,7 +36,7 @@ async def _grown(target: LocalCluster) -> list[Row]:
     await target.start_load(outstanding, value_bytes)
     rows = []
     for decade in range(FIRST_DECADE, task.plan.growth + 1):
-        task.note(f"W9: {target.nodes} servers, up to 10^{decade} entries")
+        task.note(f"W9: {target.nodes} nodes, up to 10^{decade} entries")
         entries = 10**decade
         left = max(outstanding, entries - await target.number(target.leader, "last_index"))
         run = await target.measured(SPAN_SECONDS, left)
@@ -44,8 +44,8 @@ async def _grown(target: LocalCluster) -> list[Row]:
         rows.append(
             row
             | {
-                "text": f"{target.nodes} servers, up to 10^{decade} entries",
-                "series": f"W9, {target.nodes} servers",
+                "text": f"{target.nodes} nodes, up to 10^{decade} entries",
+                "series": f"W9, {target.nodes} nodes",
                 "axis": "entries written",
                 "at": entries,
                 "details": await _sizes(target, row),
@@ -56,7 +56,7 @@ async def _grown(target: LocalCluster) -> list[Row]:
 
 
 async def _sizes(target: LocalCluster, row: Row) -> Row:
-    """Return what the nodes hold: the largest of them, in MiB, and how the log stands."""
+    """Return the largest memory and disk use of any node, and the extent of the leader's log."""
     disk_bytes = max(disk_usage(node.data_directory) for node in target.cluster.nodes.values())
     status = await target.cluster.status(target.leader) or {}
     return {
@@ -74,6 +74,6 @@ def disk_usage(directory: Path) -> int:
         try:
             size_bytes += path.stat().st_blocks * 512
         except FileNotFoundError:
-            # A log drops its old segments while it is looked at.
+            # The node deleted an old segment during the scan.
             continue
     return size_bytes

@@ -1,7 +1,7 @@
 """A node with a load generator in its own process, for `twistd -y`.
 
-The node is what `twistd raft` runs, made of the same file; the load calls its `write` and
-`read` as an application that embeds a node does.
+The node is the one that `twistd raft` would run from the same configuration file. The load
+generator calls its `write` and `read` directly, as an application that embeds a node does.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""W8s: the leader's writes while it sends a large snapshot to a follower, and without."""
+"""Workload W8s: write performance with and without a large snapshot transfer to a follower."""
 
 from __future__ import annotations
 
@@ -17,13 +17,14 @@ FILL_BYTES = 4096
 MEGABYTE = 1_000_000
 MOST_SNAPSHOTS = 20
 AGAIN_SECONDS = 0.5
-"""Between two of them: a follower that stopped just now counts as one that is nearly there."""
-# Snapshots are taken when this says so, by a backup: one more in a span would be in its figures.
+"""The wait between two snapshots. The leader keeps its log for a follower that just stopped."""
+# Automatic snapshots are off, because one would distort the measurement. This workload triggers
+# snapshots itself, by taking backups.
 SETTINGS = {"snapshot_factor": 0, "snapshot_entries": 0, "trailing_bytes": 65536}
 
 
 async def measure(task: Task) -> list[Row]:
-    """Return two lines, without and with a snapshot of `plan.megabytes` on its way.
+    """Return two rows: without and with a transfer of a snapshot of `plan.megabytes`.
 
     Raises:
         RaftError: no leader was elected, or the load failed, or no snapshot was installed.
@@ -42,7 +43,7 @@ async def measure(task: Task) -> list[Row]:
         await deferLater(task.reactor, task.plan.warm_up_seconds)
         await _leave_behind(target, reached)
         without = await target.measured(task.plan.seconds)
-        task.note("W8s: the snapshot, under load")
+        task.note("W8s: sending the snapshot under load")
         target.cluster.node(follower).start()
         await until(target, follower, "last_applied", 0)
         installing = Deferred.fromCoroutine(_installed(target, follower, reached))
@@ -54,18 +55,18 @@ async def measure(task: Task) -> list[Row]:
 
 
 async def _installed(target: LocalCluster, follower: str, reached: int) -> float:
-    """Return how many seconds passed until a follower had a snapshot of more than it had."""
+    """Return the seconds until the follower has installed a snapshot beyond entry `reached`."""
     begun = time.monotonic()
     await until(target, follower, "snapshot_index", reached + 1)
     return time.monotonic() - begun
 
 
 async def _leave_behind(target: LocalCluster, reached: int) -> None:
-    """Let the leader take a snapshot, and begin its log behind entry `reached`."""
+    """Make the leader take snapshots until it has compacted its log beyond entry `reached`."""
     client = target.cluster.client()
     path = target.directory / "backup"
     try:
-        # The leader's own log is the one that must begin later: the writer knows it.
+        # The backups must be taken on the leader, and a write makes the client find it.
         await client.write(["set", "leave behind", 1])
         for _ in range(MOST_SNAPSHOTS):
             await client.backup(str(path), LONG_SECONDS)
@@ -75,7 +76,7 @@ async def _leave_behind(target: LocalCluster, reached: int) -> None:
             await deferLater(target.task.reactor, AGAIN_SECONDS)
     finally:
         await client.close()
-    raise Timeout(False, f"the leader's log still begins before entry {reached}")
+    raise Timeout(False, f"the leader has not compacted its log beyond entry {reached}")
 
 
 def _rows(
@@ -83,7 +84,7 @@ def _rows(
 ) -> list[Row]:
     outstanding, value_bytes = target.task.workload.points()[0]
     rows = []
-    for run, words in ((without, "without"), (during, "with it on its way")):
+    for run, words in ((without, "without"), (during, "during the transfer")):
         row = row_of(target.task.workload, outstanding, value_bytes, [run], target.nodes)
         rows.append(row | {"text": f"{target.task.workload.text}: {words}", "at": None})
     rows[1]["details"] = {

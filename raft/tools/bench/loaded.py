@@ -1,7 +1,8 @@
-"""A cluster under load: orders to the workers, and the figures of a span of it.
+"""A cluster under load: control of the workers, and measurement over an interval.
 
-A `LocalCluster` was started here; somebody else runs an `ExistingCluster`. The load always
-comes from processes of its own; this one only gives orders and sleeps while something is measured.
+The subclasses are `LocalCluster`, which the benchmark starts, and `ExistingCluster`. The load
+always comes from other processes. This process only sends them orders, and sleeps during a
+measurement.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from raft.tools.bench.plan import Row, Task
 from raft.tools.bench.rows import COUNTED, Counts, most_term, parts, synced, used
 
 TIMEOUT_SECONDS = 10.0
-"""How long an operation may take."""
+"""The timeout of each operation."""
 SEVERAL = ("connections", "clients")
 """The targets whose load may come from several processes."""
 Statuses = Mapping[str, Mapping[str, object] | None]
@@ -37,7 +38,7 @@ Statuses = Mapping[str, Mapping[str, object] | None]
 
 @frozen
 class Measurements:
-    """What every process has used so far, and what every node has counted, by name."""
+    """The cumulative resource usage of each process and the counters of each node, by name."""
 
     usages: Mapping[str, Usage]
     counts: Counts
@@ -45,12 +46,12 @@ class Measurements:
 
 @define(eq=False)
 class Loaded(ABC):
-    """One cluster and its load; `async with` prepares both and ends what was started.
+    """One cluster and its load generators. `async with` sets them up and shuts them down.
 
     Attributes:
-        task: what is measured.
-        leader: the leader, as it was found last.
-        nodes: how many servers hold a copy and vote.
+        task: the workload and the plan.
+        leader: the id of the last known leader.
+        nodes: the number of voters.
     """
 
     task: Task
@@ -58,13 +59,13 @@ class Loaded(ABC):
     leader: str = field(init=False, default="")
     _loaders: list[Loader] = field(init=False, factory=list)
     _sockets: Path = field(init=False, factory=lambda: Path(tempfile.mkdtemp(prefix="raft-")))
-    """A path of its own, because a socket's may have no more than some 100 characters."""
+    """A separate directory with a short path, since Unix socket paths are limited to 100 bytes."""
 
     async def __aenter__(self) -> Loaded:
         """Prepare the cluster.
 
         Raises:
-            RaftError: it cannot be measured; what was started has been ended.
+            RaftError: the cluster cannot be measured. All started processes have been stopped.
         """
         try:
             await self.prepare()
@@ -74,11 +75,11 @@ class Loaded(ABC):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        """End what was started."""
+        """Stop everything that was started."""
         await self.close()
 
     async def close(self) -> None:
-        """End the load, whether or not its operations are answered."""
+        """Stop the load generators, without waiting for operations in flight."""
         for loader in self._loaders:
             loader.close()
         self._loaders.clear()
@@ -89,7 +90,7 @@ class Loaded(ABC):
     @property
     @abstractmethod
     def directory(self) -> Path:
-        """Where files of the load may go."""
+        """The directory for the load generators' files."""
 
     @property
     @abstractmethod
@@ -103,27 +104,27 @@ class Loaded(ABC):
 
     @abstractmethod
     async def prepare(self) -> None:
-        """Start the cluster, or find it; find the leader."""
+        """Start the cluster or connect to it, and find its leader."""
 
     @abstractmethod
     async def statuses(self) -> Statuses:
-        """Return what each node says of itself; None of one that does not answer."""
+        """Return each node's status, or None for a node that does not answer."""
 
     @property
     def credentials(self) -> Credentials | None:
-        """The files with which the load connects; None without TLS."""
+        """The TLS credentials of the load generators, or None without TLS."""
         running = self.task.plan.running
         return running.tls if running is not None else None
 
     @property
     def pids(self) -> dict[str, int]:
-        """The processes of the nodes, as far as they run here and are known."""
+        """The process ids of the nodes that were started here."""
         return {}
 
     # -- Load ----------------------------------------------------------------------------------
 
     async def start_load(self, outstanding: int, value_bytes: int, **special: object) -> None:
-        """Keep operations outstanding, until `stop_load`; `special` goes into the job."""
+        """Start the load, which runs until `stop_load`. `special` overrides fields of the job."""
         await self._connect()
         workload, plan, count = self.task.workload, self.task.plan, len(self._loaders)
         jobs = [
@@ -150,12 +151,12 @@ class Loaded(ABC):
             }
             for number, part in enumerate(parts(outstanding, count))
         ]
-        # One after the other: the first fills what the others read.
+        # Start them in sequence, because the first one writes the keys that the others read.
         for loader, job in zip(self._loaders, jobs, strict=True):
             await loader.order(job)
 
     async def stop_load(self) -> None:
-        """Begin nothing more, and wait for the last answers."""
+        """Stop issuing operations, and wait for those in flight."""
         await self._all([{"order": "stop"} for _ in self._loaders])
 
     async def _connect(self) -> None:
@@ -173,7 +174,7 @@ class Loaded(ABC):
             await loader.connect()
 
     def socket(self, name: str) -> Path:
-        """Return where the worker `name` takes its orders."""
+        """Return the path of the socket on which the worker `name` receives orders."""
         return self._sockets / f"{name}.load"
 
     def _new_loader(self, name: str) -> Loader:
@@ -188,13 +189,13 @@ class Loaded(ABC):
             [Deferred.fromCoroutine(loader.order(order, seconds)) for loader, order in pairs]
         )
 
-    # -- What a span of it took ----------------------------------------------------------------
+    # -- Measurement ---------------------------------------------------------------------------
 
     async def measured(self, seconds: float, count: int = 0) -> Row:
-        """Return the figures of `seconds`, or of the first `count` answers in them.
+        """Measure for `seconds`, or until `count` operations have finished, and return the row.
 
         Raises:
-            InvariantViolated: nothing was answered.
+            InvariantViolated: no operation succeeded.
         """
         count_each = -(-count // len(self._loaders))
         orders: list[Row] = [
@@ -206,10 +207,10 @@ class Loaded(ABC):
             }
             for number in range(len(self._loaders))
         ]
-        before, begun = await self.figures(), time.monotonic()
+        before, begun = await self.read_counters(), time.monotonic()
         answers = await self._all(orders, seconds)
         taken, used_here = time.monotonic() - begun, self._used_here()
-        after = await self.figures(used_here)
+        after = await self.read_counters(used_here)
         latencies, failures = _joined(orders, answers)
         row: Row = {**summary(latencies, max(answer["seconds"] for answer in answers))}
         row["seconds"] = taken
@@ -218,15 +219,17 @@ class Loaded(ABC):
         row["load"] = [answer.get("load", {}) for answer in answers]
         if not latencies:
             raise InvariantViolated(
-                f"nothing was answered in {taken:.1f} s, {row['elections']} elections were held, "
-                f"and {failures or 'nothing'} failed: is this machine busy with something else?"
+                f"nothing was answered in {taken:.1f} s (elections: {row['elections']}, "
+                f"failures: {failures or 'none'}): is this host busy with something else?"
             )
-        return row | self.told(before, after, taken, row["ops_per_second"])
+        return row | self.usage_between(before, after, taken, row["ops_per_second"])
 
-    def told(self, before: Measurements, after: Measurements, seconds: float, rate: float) -> Row:
-        """Return what processes used and nodes counted between two moments.
+    def usage_between(
+        self, before: Measurements, after: Measurements, seconds: float, rate: float
+    ) -> Row:
+        """Return the resource usage and the node counters between two measurements.
 
-        `rate` is how many operations a second were answered, or 0 if that has no meaning.
+        `rate` is the throughput in operations per second, or 0 if it does not apply.
         """
         nodes = {id: "leader" if id == self.leader else "follower" for id in after.counts}
         roles = nodes | {each.path.stem: "load" for each in self._outside}
@@ -240,10 +243,10 @@ class Loaded(ABC):
             "nodes": synced(before.counts, after.counts, seconds, begun),
         }
 
-    async def figures(self, used_here: Mapping[str, Usage] | None = None) -> Measurements:
-        """Return how much was used and counted so far; what runs here is read last, or given."""
+    async def read_counters(self, used_here: Mapping[str, Usage] | None = None) -> Measurements:
+        """Read the current usage and counters. Local usage is read last, unless it is given."""
         statuses = await self.statuses()
-        # One that has stopped or was set aside tells little more than that.
+        # The status of a node that has stopped or diverged lacks the counters.
         answered = {
             id: status
             for id, status in statuses.items()
@@ -274,7 +277,7 @@ class Loaded(ABC):
 
 
 def _joined(orders: list[Row], answers: list[Row]) -> tuple[array[float], dict[str, int]]:
-    """Return the latencies and failures of all generators of load."""
+    """Merge the latencies and failures of all load generators."""
     latencies: array[float] = array("d")
     failures: dict[str, int] = {}
     for order, answer in zip(orders, answers, strict=True):
@@ -288,5 +291,5 @@ def _joined(orders: list[Row], answers: list[Row]) -> tuple[array[float], dict[s
 
 
 def failed(error: BaseException) -> str:
-    """Return an error's own words, without its class's sentence."""
+    """Return an error's specific message, without the general description of its class."""
     return ": ".join(map(str, error.args)) if isinstance(error, RaftError) else str(error)

@@ -1,4 +1,4 @@
-"""One generator of load, as the measuring process sees it: orders out, answers in."""
+"""The measuring process's handle on one load generator, to which it sends orders."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from raft.errors import InvariantViolated, Timeout
 from raft.tools.bench.plan import START_SECONDS, Row
 
 ANSWER_SECONDS = 60.0
-"""How much longer than asked an order may take before the load counts as lost."""
+"""How long an order may overrun its requested duration before it times out."""
 POLL_SECONDS = 0.02
 
 
 class _Answers(Protocol):
-    """One connection to a worker: orders out, answers in."""
+    """A connection to a worker, which sends orders and receives their answers."""
 
     transport: Any
 
@@ -34,13 +34,13 @@ class _Answers(Protocol):
         self._waiting: Deferred[Row] | None = None
 
     def order(self, order: Row) -> Deferred[Row]:
-        """Send an order; fires with its answer."""
+        """Send an order, and return a Deferred that fires with its answer."""
         self._waiting = Deferred()
         self.transport.write(json.dumps(order).encode() + b"\n")
         return self._waiting
 
     def dataReceived(self, data: bytes) -> None:
-        """Take an answer, once it is whole."""
+        """Buffer input, and deliver the answer once its line is complete."""
         self._received += data
         if self._received.endswith(b"\n") and self._waiting is not None:
             waiting, self._waiting = self._waiting, None
@@ -48,15 +48,15 @@ class _Answers(Protocol):
             waiting.callback(json.loads(line))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Fail the waiting callers: the worker is gone."""
+        """Fail the pending order, because the worker has gone."""
         if self._waiting is not None:
             waiting, self._waiting = self._waiting, None
-            waiting.errback(InvariantViolated("the process that puts load on has ended"))
+            waiting.errback(InvariantViolated("the load generator's process has exited"))
 
 
 @define(eq=False)
 class Loader:
-    """One worker, as seen from here; `process` is None for one inside a node."""
+    """A handle on one worker. `process` is None if the worker runs inside a node."""
 
     reactor: Any
     path: Path
@@ -82,10 +82,10 @@ class Loader:
             await deferLater(self.reactor, POLL_SECONDS)
 
     async def order(self, order: Row, seconds: float = 0.0) -> Row:
-        """Give an order and return the answer.
+        """Send an order and return the answer.
 
         Raises:
-            InvariantViolated: the worker failed; the text says how.
+            InvariantViolated: the worker failed. The message includes its error.
         """
         waiting = self._answers.order(order)
         answer = await waiting.addTimeout(seconds + ANSWER_SECONDS, self.reactor)
@@ -94,7 +94,7 @@ class Loader:
         return answer
 
     def close(self) -> None:
-        """Leave the worker, and end it if it is a process of its own."""
+        """Disconnect from the worker, and kill it if it has its own process."""
         if self._answers.transport is not None:
             self._answers.transport.loseConnection()
         if self.process is not None:

@@ -1,4 +1,4 @@
-"""W10: offered load at a half of what is sustainable, as much, twice and four times as much."""
+"""Workload W10: open-loop load at 0.5, 1, 2 and 4 times the sustainable throughput."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from raft.tools.bench.rows import mebibytes, row_of
 
 FACTORS = (0.5, 1.0, 2.0, 4.0)
 TIMEOUT_SECONDS = 3.0
-"""A client's default."""
+"""The timeout of each operation, which is the client's default."""
 
 
 async def measure(task: Task) -> list[Row]:
-    """Return a line for the sustainable rate, by a closed loop, and one for each load offered.
+    """Return a row for the closed-loop throughput, and one for each multiple of it.
 
     Raises:
         RaftError: no leader was elected, or the load failed.
     """
     outstanding, value_bytes = task.workload.points()[0]
     async with cluster_for(task) as target:
-        task.note(f"{task.workload.name}: what is sustainable")
+        task.note(f"{task.workload.name}: measuring the sustainable throughput")
         await target.start_load(outstanding, value_bytes)
         runs = await _runs(target)
         await target.stop_load()
@@ -78,12 +78,12 @@ async def _offered(target: Loaded, factor: float, sustainable: float, value_byte
 
 
 def _rate(runs: Sequence[Row], key: str) -> float:
-    """Return the median over runs of how many a second, of all generators of load together."""
+    """Return the median over `runs` of the rate of `key`, summed over all load generators."""
     rates: list[float] = [sum(each[key] for each in run["load"]) / run["seconds"] for run in runs]
     return round(statistics.median(rates), 1)
 
 
 def _most(runs: Sequence[Row], key: str) -> float:
-    """Return the median over runs of the worst generator's figure."""
+    """Return the median over `runs` of the highest value of `key` among the load generators."""
     worst: list[float] = [max(each[key] for each in run["load"]) for run in runs]
     return round(statistics.median(worst), 4)

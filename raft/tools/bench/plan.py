@@ -1,4 +1,4 @@
-"""How to measure, and what a measurement is given and gives."""
+"""The parameters of a benchmark: `Plan` for all workloads, and `Task` for one of them."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ Row = dict[str, Any]
 
 @frozen
 class Running:
-    """A cluster that runs already, which nothing is started for.
+    """An existing cluster to be measured, instead of one that the benchmark starts.
 
     Attributes:
-        addresses: client addresses of some of its nodes; the others are learnt.
-        prefix: what every key begins with that is written, and removed in the end.
-        allow_plaintext: whether it may be talked to without encryption on other machines.
-        tls: the files with which to connect, and `token`; the role writer is enough.
+        addresses: the client addresses of some of its nodes. The others are discovered.
+        prefix: the prefix of all keys that the benchmark writes, and deletes at the end.
+        allow_plaintext: whether unencrypted connections to other hosts are allowed.
+        tls: the TLS credentials, used together with `token`. The writer role is sufficient.
     """
 
     addresses: tuple[str, ...]
@@ -38,24 +38,24 @@ class Running:
 
 @frozen
 class Plan:
-    """How to measure; times in seconds.
+    """The parameters that apply to all workloads. Times are in seconds.
 
     Attributes:
-        runs: how often each point is measured; medians are told.
-        seconds: how long each of them takes.
-        warm_up_seconds: how long load runs before the first.
-        connections: of W2, W4c and W10c, all together.
-        clients: of W10, all together.
-        load_processes: what W2, W4c and W10 are issued by, together.
+        runs: how often each point is measured. The medians are reported.
+        seconds: the duration of each run.
+        warm_up_seconds: how long the load runs before the first run.
+        connections: the total number of connections in W2, W4c and W10c.
+        clients: the total number of clients in W10.
+        load_processes: the number of processes that generate the load of W2, W4c and W10.
         kills: how often W7 kills the leader.
-        nodes: of the cluster, but for W9, which has sizes of its own.
-        entries: of W8: written since the last snapshot, and that a follower is behind.
-        megabytes: of W8: the size of the snapshot that is installed, in MB (10^6 bytes).
-        growth: of W9: it writes 10 to the power of this.
-        sizes: of W9: how many servers, in turn.
-        running: the cluster to be measured; one of our own for each workload if it is None.
-        tls: whether clusters of our own use mutual TLS.
-        encrypt: whether they encrypt their logs and snapshots.
+        nodes: the cluster size, except in W9, which uses `sizes`.
+        entries: the number of entries that a restart replays, or that a follower lags, in W8.
+        megabytes: the size of the snapshot that W8s installs, in MB (10^6 bytes).
+        growth: W9 writes 10 to this power of entries.
+        sizes: the cluster sizes that W9 measures.
+        running: the existing cluster to measure. If None, each workload starts a new cluster.
+        tls: whether new clusters use mutual TLS.
+        encrypt: whether new clusters encrypt their logs and snapshots.
     """
 
     runs: int = 3
@@ -80,11 +80,11 @@ class Task:
     """One workload to be measured.
 
     Attributes:
-        reactor: what everything runs on.
-        directory: holds all that its clusters write; made if need be.
+        reactor: the reactor to run on.
+        directory: the directory for its clusters' files, which is created if needed.
         workload: what to measure.
-        plan: how.
-        note: told what goes on.
+        plan: the parameters of the measurement.
+        note: called with each progress message.
     """
 
     reactor: Any

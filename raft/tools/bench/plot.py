@@ -1,7 +1,7 @@
-"""The figures as a picture: SVG, complete in itself and without scripts.
+"""Charts of benchmark results, drawn as a self-contained SVG without scripts.
 
-Lines of one series that stand at several places of one axis are a curve; all others are bars.
-Left is the rate, right the 99th percentile; both begin at zero.
+A series with several points on one axis is drawn as a curve, and all other rows as bars. The left
+panel shows throughput and the right panel the 99th percentile of latency. Both start at zero.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from xml.sax.saxutils import escape
 
 from raft.tools.bench.plan import Row
 
-PANELS: Final = (("ops_per_second", "operations a second"), ("p99_ms", "p99, ms"))
+PANELS: Final = (("ops_per_second", "operations per second"), ("p99_ms", "p99, ms"))
 COLOURS: Final = ("#2f6db3", "#b3261e", "#2e7d4f", "#8a5cb8", "#b7791f", "#1c2330", "#5b6472")
 STYLE: Final = """
 text { font: 12px system-ui, sans-serif; fill: #1c2330; }
@@ -26,7 +26,7 @@ Series = dict[str, list[Row]]
 
 
 def svg(rows: Sequence[Row]) -> str:
-    """Return the picture of `rows`: a line of two panels for each axis, and one of bars."""
+    """Return the SVG for `rows`: a pair of panels for each axis, and one pair for the bars."""
     axes: dict[str, Series] = {}
     for row in rows:
         axes.setdefault(row["axis"], {}).setdefault(row["series"], []).append(row)
@@ -71,7 +71,7 @@ def _frame(title: str, most: float, below: str) -> list[str]:
 
 
 def _curves(axis: str, curves: Series) -> list[str]:
-    """Return the panels of one axis, whose places stand at their logarithms."""
+    """Return the two panels for one horizontal axis, which has a logarithmic scale."""
     places = sorted({float(row["at"]) for each in curves.values() for row in each})
     first, last = math.log(places[0]), math.log(places[-1])
     spread = (_WIDTH - _SIDE - 60) / (last - first or 1.0)
@@ -102,7 +102,7 @@ def _curves(axis: str, curves: Series) -> list[str]:
 
 
 def _bars(rows: Sequence[Row]) -> list[str]:
-    """Return the panels of what was measured at one place only."""
+    """Return the two bar charts for the rows that belong to no curve."""
     step = (_WIDTH - _SIDE - 40) / len(rows)
     panels = []
     for key, title in PANELS:

@@ -1,4 +1,4 @@
-"""W8: a restart with a long log, and a follower that is far behind."""
+"""Workloads W8r and W8b: a restart with a long log, and a follower that catches up."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ WITHOUT_SNAPSHOTS = {"snapshot_factor": 0, "snapshot_entries": 0}
 
 
 async def restart(task: Task) -> list[Row]:
-    """Return the line of a follower's restart with `plan.entries` after the last snapshot.
+    """Measure a follower's restart with `plan.entries` entries to replay.
 
-    What a node with an empty log takes to start is subtracted before entries a second are told.
+    The start-up time with an empty log is subtracted before the replay rate is computed.
 
     Raises:
         RaftError: no leader was elected, or the load failed, or a node did not come back.
@@ -30,9 +30,9 @@ async def restart(task: Task) -> list[Row]:
         written, rate = await _written(target)
         await target.cluster.wait_until_equal(written, LONG_SECONDS)
         task.note(f"{task.workload.name}: a restart with {written:,} entries")
-        before = await target.figures()
+        before = await target.read_counters()
         ready_seconds, answers_seconds = await _started(target, follower)
-        used = target.told(before, await target.figures(), ready_seconds, 0.0)
+        used = target.usage_between(before, await target.read_counters(), ready_seconds, 0.0)
         replayed = written / max(1e-3, ready_seconds - empty_seconds)
         details = {
             "entries": written,
@@ -46,7 +46,7 @@ async def restart(task: Task) -> list[Row]:
 
 
 async def behind(task: Task) -> list[Row]:
-    """Return the line of a follower that comes back `plan.entries` behind its leader.
+    """Measure how fast a follower catches up when it is `plan.entries` entries behind.
 
     Raises:
         RaftError: no leader was elected, or the load failed, or a node did not come back.
@@ -57,14 +57,14 @@ async def behind(task: Task) -> list[Row]:
         written, own_rate = await _written(target)
         task.note(f"{task.workload.name}: a follower {written:,} entries behind")
         last = await target.number(target.leader, "last_index")
-        before = await target.figures()
+        before = await target.read_counters()
         target.cluster.node(follower).start()
         await until(target, follower, "last_applied", 0)
         begun, first = time.monotonic(), await target.number(follower, "last_index")
         await until(target, follower, "last_applied", last)
         seconds = max(1e-3, time.monotonic() - begun)
         rate = (last - first) / seconds
-        used = target.told(before, await target.figures(), seconds, 0.0)
+        used = target.usage_between(before, await target.read_counters(), seconds, 0.0)
         details = {
             "entries": written,
             "entries_per_second": round(rate, 1),
@@ -91,7 +91,7 @@ def other_than_leader(target: LocalCluster) -> str:
 
 
 async def _started(target: LocalCluster, id: str) -> tuple[float, float]:
-    """Kill a node and start it; return when all was applied, and when it answered, in seconds."""
+    """Kill and restart a node. Return the seconds until it caught up, and until it answered."""
     last = await target.number(target.leader, "last_index")
     target.cluster.kill(id)
     begun = time.monotonic()
@@ -103,7 +103,7 @@ async def _started(target: LocalCluster, id: str) -> tuple[float, float]:
 
 
 async def _written(target: LocalCluster) -> tuple[int, float]:
-    """Write as many entries as the plan says; return how many there are, and the rate."""
+    """Write `plan.entries` entries, and return the leader's last index and the throughput."""
     outstanding, value_bytes = target.task.workload.points()[0]
     entries = target.task.plan.entries
     target.task.note(f"{target.task.workload.name}: writing {entries:,} entries")
@@ -114,10 +114,10 @@ async def _written(target: LocalCluster) -> tuple[int, float]:
 
 
 async def until(target: LocalCluster, id: str, key: str, least: int) -> None:
-    """Wait until a number of a node's status is at least so much.
+    """Wait until the integer `key` in a node's status is at least `least`.
 
     Raises:
-        Timeout: it was not within half an hour, or the process has ended.
+        Timeout: half an hour has passed, or the node's process has exited.
     """
     deadline = time.monotonic() + LONG_SECONDS
     while await target.number(id, key) < least:

@@ -1,4 +1,4 @@
-"""From what was counted before and after to the figures that are told."""
+"""Computation of the result rows from the counters that are read before and after each run."""
 
 from __future__ import annotations
 
@@ -15,43 +15,43 @@ MILLION = 1_000_000
 MIB = 1 << 20
 
 Counts = Mapping[str, tuple[int, ...]]
-"""Of each node that answers: syncs, entries, saves, term."""
+"""The counters of each node that answered: (fsyncs, entries, saves, term)."""
 
 COUNTED = ("sync_count", "entry_count", "save_count", "term")
 LATENCIES = ("p50_ms", "p99_ms", "p999_ms", "max_ms")
 
 KEYS: Final[Mapping[str, str]] = {
-    "workload": "Its name.",
-    "text": "What it measures.",
-    "series": "Its line in a picture (`--plot`).",
-    "axis": "What the horizontal axis of the picture shows.",
-    "at": "The place on that axis.",
+    "workload": "The workload's name.",
+    "text": "What the workload measures.",
+    "series": "The curve that this row belongs to in a chart (`--plot`).",
+    "axis": "What the horizontal axis of the chart shows.",
+    "at": "This row's position on that axis.",
     "outstanding": "Operations in progress at once.",
     "value_bytes": "The size of a value.",
-    "ops_per_second": "Operations a second; the median of the runs.",
-    "ops_per_second_least": "The least of the runs.",
-    "ops_per_second_most": "The most of the runs.",
+    "ops_per_second": "Operations per second; the median of the runs.",
+    "ops_per_second_least": "The lowest throughput of any run.",
+    "ops_per_second_most": "The highest throughput of any run.",
     "spread": "(most - least) / median.",
-    "bytes_per_second": "Bytes of values a second.",
+    "bytes_per_second": "Bytes of values per second.",
     "p50_ms": "The median latency; also a median over the runs.",
-    "p99_ms": "The latency that 99 % stay below. W7 needs 100 kills for it.",
-    "p999_ms": "The latency that 99.9 % stay below. W7 needs 1,000 kills for it.",
+    "p99_ms": "The 99th percentile of latency. W7 needs 100 kills for it.",
+    "p999_ms": "The 99.9th percentile of latency. W7 needs 1,000 kills for it.",
     "max_ms": "The longest latency.",
     "failures": "Failed operations.",
-    "elections": "By how much the term grew.",
-    "syncs": "Syncs of all logs, in all runs.",
-    "syncs_per_second": "Syncs a second of a node; the median.",
-    "entries_per_sync": "Entries in one sync; the median.",
+    "elections": "The increase of the term.",
+    "syncs": "The fsyncs of all logs, in all runs.",
+    "syncs_per_second": "Fsyncs per second and node; the median.",
+    "entries_per_sync": "Entries per fsync; the median.",
     "us_per_operation": "CPU time of all processes for one operation, in microseconds.",
     "resident_bytes": "Memory of the largest node.",
     "processes": "By name: `role` (leader, follower or load), `cpu_seconds`, `cores`, "
     "`us_per_operation`, `resident_bytes` and `most_resident_bytes`.",
     "nodes": "By id: `syncs`, `syncs_per_second`, `entries`, `entries_per_sync` and "
     "`entries_per_save` of one run.",
-    "details": "What only this workload has.",
-    "runs": "The same figures for each run. For W7 also `failover_ms` of each kill.",
-    "machine": "Processor, cores, memory, system, versions and load average. If the nodes were "
-    "started here, also the file system and the time of a sync.",
+    "details": "Results that are specific to this workload.",
+    "runs": "The same results for each run. For W7, the `failover_ms` of each kill.",
+    "machine": "The host's processor, cores, memory, system, versions and load average. If the "
+    "nodes were started here, also the file system and the duration of an fsync.",
 }
 """Each key of a line of `raft bench --json`, with its documentation."""
 
@@ -59,10 +59,10 @@ KEYS: Final[Mapping[str, str]] = {
 def row_of(
     workload: Workload, outstanding: int, value_bytes: int, runs: Sequence[Row], nodes: int = 3
 ) -> Row:
-    """Return the line of one point: medians of `runs`, which stand in it as they are.
+    """Return the row for one point, with the medians of `runs` and the runs themselves.
 
     Raises:
-        InvariantViolated: writes were answered that no majority of `nodes` has synced.
+        InvariantViolated: writes were acknowledged, but no majority of `nodes` has fsynced.
     """
     rates = [run["ops_per_second"] for run in runs]
     rate = statistics.median(rates)
@@ -86,9 +86,9 @@ def row_of(
 
 
 def blank(workload: Workload, outstanding: int | None, value_bytes: int) -> Row:
-    """Return a line with every key that all lines have, and no figure yet.
+    """Return a row that has all the common keys, but no results yet.
 
-    `series`, `axis` and `at` say where it stands in a picture.
+    `series`, `axis` and `at` give the row's position in a chart.
     """
     by_size = len(workload.value_bytes) > 1
     return {
@@ -120,9 +120,9 @@ def blank(workload: Workload, outstanding: int | None, value_bytes: int) -> Row:
 
 
 def over_runs(runs: Sequence[Row]) -> Row:
-    """Return what every process used and every node counted: medians, of memory the most.
+    """Summarize the usage of processes and nodes over `runs`: medians, and maxima for memory.
 
-    Those of the last run are told; a process counts in the runs that it was in.
+    Only the processes and nodes of the last run are reported, each over the runs that include it.
     """
     counted = [node for run in runs for node in run["nodes"].values()]
     processes: dict[str, Row] = {
@@ -167,9 +167,10 @@ def used(
     roles: Mapping[str, str],
     rate: float,
 ) -> dict[str, Row]:
-    """Return what each of `roles` used in `seconds`; None of what nobody tells.
+    """Return the usage of each process in `roles` over `seconds`, with None where unknown.
 
-    `rate` a second were answered. A process that began meanwhile counts from zero.
+    `rate` is the throughput in operations per second. A process that started during the interval is
+    counted from zero.
     """
     found = {}
     for name, role in roles.items():
@@ -195,13 +196,13 @@ def _us(cores: float, rate: float) -> float:
 
 
 def _cost(run: Row) -> float | None:
-    """Return the CPU of an operation over all processes, in microseconds."""
+    """Return the CPU time per operation, summed over all processes, in microseconds."""
     each = [process["us_per_operation"] for process in run["processes"].values()]
     return None if None in each or not each else sum(each)
 
 
 def most_resident(processes: Mapping[str, Row]) -> int | None:
-    """Return the resident bytes of the largest node; None if none is told."""
+    """Return the resident bytes of the largest node, or None if no node's size is known."""
     nodes = [each["resident_bytes"] for each in processes.values() if each["role"] != "load"]
     return max((each for each in nodes if each is not None), default=None)
 
@@ -212,7 +213,7 @@ def mebibytes(size_bytes: int | None) -> float | None:
 
 
 def parts(whole: int, count: int) -> Iterator[int]:
-    """Cut `whole` into `count` parts as equal as can be, each at least one."""
+    """Split `whole` into `count` nearly equal parts, each of which is at least 1."""
     for number in range(count):
         yield max(1, whole // count + (number < whole % count))
 
@@ -225,9 +226,9 @@ def most_term(counts: Counts) -> int:
 def synced(
     before: Counts, after: Counts, seconds: float, begun: Container[str] = ()
 ) -> dict[str, Row]:
-    """Return how often each node synced in `seconds`, and what was in it.
+    """Return each node's fsyncs during `seconds`, and the entries that they covered.
 
-    The nodes of `begun` were started meanwhile and count from there.
+    The nodes in `begun` were started during the interval, and are counted from zero.
     """
     found = {}
     for id, now in after.items():
@@ -246,16 +247,16 @@ def synced(
 
 
 def require_durable(runs: Sequence[Row], nodes: int) -> None:
-    """Hold the figures to what they claim: a majority synced while writes were answered.
+    """Verify that a majority fsynced its log in every run in which writes were acknowledged.
 
-    A node that did not tell, is not held to anything.
+    A node that reported no counters is assumed to have fsynced.
 
     Raises:
-        InvariantViolated: it did not.
+        InvariantViolated: too few nodes fsynced.
     """
     for run in runs:
         durable = [node for node in run["nodes"].values() if node["syncs"] and node["entries"]]
-        # Those that do not tell may have synced.
+        # Nodes that reported no counters may have fsynced.
         silent = max(0, nodes - len(run["nodes"]))
         if run["ops_per_second"] and len(durable) + silent <= nodes // 2:
-            raise InvariantViolated("writes were answered, and no majority has synced its log")
+            raise InvariantViolated("writes were acknowledged, but no majority has fsynced its log")

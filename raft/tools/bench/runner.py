@@ -20,11 +20,11 @@ MEASURES: Mapping[str, Callable[[Task], Awaitable[list[Row]]]] = {
     "growth": growth.measure,
     "overload": overload.measure,
 }
-"""By a workload's `measure`; the others are points of a closed loop."""
+"""The function for each value of `Workload.measure`. Any other value means a closed loop."""
 
 
 async def measured(task: Task) -> list[Row]:
-    """Measure one workload on clusters of its own; return its lines.
+    """Measure one workload, and return its rows.
 
     Raises:
         RaftError: no leader was elected, or the load failed.
@@ -33,7 +33,7 @@ async def measured(task: Task) -> list[Row]:
 
 
 async def _closed_loop(task: Task) -> list[Row]:
-    """Return a line for each point, all measured on one cluster.
+    """Return a row for each point of the workload, all measured on one cluster.
 
     Raises:
         RaftError: no leader was elected, or the load failed.

@@ -1,8 +1,8 @@
-"""A worker puts load on a cluster when told to: one line of JSON in, one line of JSON out.
+"""The load generator's worker, which reads orders and writes answers as lines of JSON.
 
-`python -m raft.tools.bench.worker SOCKET` is a process of its own; `inside.py` puts the same
-into a node's. The orders are `start` (a job), `measure` (for a given time) and `stop`.
-Latencies go into a file, not through the socket: there may be millions.
+`python -m raft.tools.bench.worker SOCKET` runs a worker in its own process, and `inside.py` runs
+one in a node's process. The orders are `start` (a job), `measure` (for a given time) and `stop`.
+Latencies are returned in a file and not through the socket, because there may be millions.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ Job = dict[str, Any]
 
 
 class Worker:
-    """Does jobs, one at a time."""
+    """Runs one load job at a time."""
 
     def __init__(self, reactor: Any, node: RaftService | None = None) -> None:
-        """Load `node` if a job says "inside"; other jobs name their target."""
+        """Use `node` for jobs whose target is "inside". Other jobs give their own addresses."""
         self._reactor = reactor
         self._node = node
         self._load: ClosedLoop | OpenLoop | None = None
         self._close: list[Callable[[], Any]] = []
 
-    async def obey(self, order: Job) -> Job:
-        """Carry out one order; return what it led to."""
+    async def execute(self, order: Job) -> Job:
+        """Carry out one order, and return its answer."""
         orders: dict[str, Callable[[Job], Awaitable[Job]]] = {
             "start": self._start,
             "measure": self._measure,
@@ -68,12 +68,12 @@ class Worker:
 
     async def _measure(self, order: Job) -> Job:
         if self._load is None:
-            raise InvariantViolated("nothing was started that could be measured")
+            raise InvariantViolated("cannot measure, because no load was started")
         seconds = await self._load.measure(order["seconds"], order["count"])
         with open(order["latencies"], "wb") as file:
             self._load.latencies.tofile(file)
         load = self._load
-        return {"seconds": seconds, "failures": load.failures, "load": load.told()}
+        return {"seconds": seconds, "failures": load.failures, "load": load.extra_results()}
 
     async def _stop(self, _: Job) -> Job:
         if self._load is not None:
@@ -99,7 +99,7 @@ class Worker:
                 ]
                 self._close += [connection.close for connection in connections]
                 return alone(connections, job["timeout_seconds"])
-        raise InvariantViolated(f"no target {job['target']!r} here")
+        raise InvariantViolated(f"this worker does not support the target {job['target']!r}")
 
     async def _client(self, job: Job) -> RaftClient:
         client = RaftClient(
@@ -120,7 +120,7 @@ def _credentials(job: Job) -> Credentials | None:
 
 
 def among(issues: Sequence[Issue]) -> Issue:
-    """Return what issues by each of `issues` in turn."""
+    """Return an `Issue` that distributes operations over `issues` by their slot number."""
     if len(issues) == 1:
         return issues[0]
     count = len(issues)
@@ -132,7 +132,7 @@ def among(issues: Sequence[Issue]) -> Issue:
 
 
 def through(target: RaftService | RaftClient) -> Issue:
-    """Return what issues an operation through a node's or a client's own methods."""
+    """Return an `Issue` that calls the `read` and `write` methods of a node or a client."""
     read, write = target.read, target.write
 
     def issue(_: int, is_read: int, command: list[Any]) -> Deferred[Any]:
@@ -142,7 +142,7 @@ def through(target: RaftService | RaftClient) -> Issue:
 
 
 def alone(connections: list[ClientConnection], timeout_seconds: float) -> Issue:
-    """Return what issues each operation as a question of its own, joined with no other."""
+    """Return an `Issue` that sends each operation as a separate request, without batching."""
     count, encode, timeout_ms = len(connections), PLAIN.encode, int(timeout_seconds * 1000)
 
     def issue(place: int, is_read: int, command: list[Any]) -> Deferred[Any]:
@@ -155,7 +155,7 @@ def alone(connections: list[ClientConnection], timeout_seconds: float) -> Issue:
 
 
 async def fill(issue: Issue, value_bytes: int, count: int = 0, prefix: str = "") -> None:
-    """Write every key that the load uses once, or `count` others that it leaves alone."""
+    """Write each key of the load once, or else `count` filler keys that the load never uses."""
     names = [f"filled-{number}" for number in range(count)] or keys(value_bytes, prefix)
     value = "v" * value_bytes
     for begin in range(0, len(names), FILL_AT_ONCE):
@@ -168,24 +168,26 @@ async def _nothing() -> None:
 
 
 class Orders(LineOnlyReceiver):
-    """The connection over which orders come; what goes wrong is an answer too."""
+    """The worker's end of the control connection. Errors are sent back as answers."""
 
     delimiter = b"\n"
 
     def __init__(self, worker: Worker) -> None:
-        """Let `worker` obey."""
+        """Pass the orders to `worker`."""
         self._worker = worker
 
     def lineReceived(self, line: bytes) -> None:
-        """Obey one order and answer it."""
-        obeyed = Deferred.fromCoroutine(self._worker.obey(json.loads(line)))
-        obeyed.addErrback(lambda failure: {"error": told(failure)}).addCallback(self._answer)
+        """Carry out one order and send its answer."""
+        executed = Deferred.fromCoroutine(self._worker.execute(json.loads(line)))
+        executed.addErrback(lambda failure: {"error": failure_text(failure)}).addCallback(
+            self._answer
+        )
 
     def _answer(self, answer: Job) -> None:
         self.sendLine(json.dumps(answer).encode())  # type: ignore[no-untyped-call]
 
 
-def told(failure: Failure) -> str:
+def failure_text(failure: Failure) -> str:
     """Return a failure as one line."""
     # What gatherResults raises wraps the first failure.
     inner: Any = getattr(failure.value, "subFailure", failure)
@@ -193,7 +195,7 @@ def told(failure: Failure) -> str:
 
 
 def serve(reactor: Any, path: str, worker: Worker) -> Deferred[Any]:
-    """Take orders on the Unix socket `path`."""
+    """Listen for orders on the Unix socket `path`."""
     factory = Factory.forProtocol(lambda: Orders(worker))
     factory.noisy = False
     listening: Deferred[Any] = UNIXServerEndpoint(reactor, path, mode=0o600).listen(factory)

@@ -1,4 +1,4 @@
-"""What is measured, by name. The names are fixed: figures of years are compared by them."""
+"""The benchmark's workloads. Their names are fixed, so that results stay comparable over time."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from raft.errors import BadConfiguration
 
 VALUE_BYTES = 64
 OUTSTANDING_BYTES = 8 << 20
-"""Large values are outstanding in fewer places: a client has a bound in bytes."""
+"""The limit on bytes in flight. Large values get fewer slots, as a client's queue is bounded."""
 
 OVERLOAD_BYTES = 1024
-"""With smaller values the load could not offer four times what is sustainable."""
+"""The value size of W10. With smaller values, the load could not reach 4 times the capacity."""
 
 LETTERS = "abcdefghijklmnopqrstuvwxyz"
 
@@ -22,14 +22,15 @@ COUNTS = {"most_outstanding": 100_000, "most_value_bytes": 2 << 20}
 
 @frozen
 class Workload:
-    """One line of the table, for each number outstanding and size of values.
+    """A workload, which gives one row for each concurrency and value size.
 
     Attributes:
         name: W0 and so on.
-        text: what it is, for people.
-        target: the source: "inside" the leader, one "client", or "connections" of their own.
+        text: a short description for the table.
+        target: the source of the load: "inside" the leader, one "client", several "clients", or raw
+            "connections".
         operations: "write", "read" or "mixed".
-        measure: what measures it, by name in `raft.tools.bench.runner`.
+        measure: the name of its measuring function in `raft.tools.bench.runner`.
         spread: whether reads are spread over all members.
     """
 
@@ -44,12 +45,12 @@ class Workload:
 
     @property
     def needs_own_processes(self) -> bool:
-        """Whether it starts, kills or fills the nodes that it measures."""
+        """Whether it must control the node processes, and so cannot use an existing cluster."""
         return self.target == "inside" or self.measure not in ("points", "overload")
 
     @property
     def writes(self) -> bool:
-        """Whether every operation of it is a write."""
+        """Whether all of its operations are writes."""
         return self.operations == "write"
 
     def points(self) -> list[tuple[int, int]]:
@@ -67,7 +68,7 @@ SIZES = (1 << 10, 16 << 10, 256 << 10, 1 << 20)
 WORKLOADS: tuple[Workload, ...] = (
     Workload("W0", "writes from inside the leader's process", "inside", "write", (2500,)),
     Workload("W1", "writes of one client over the network", "client", "write", CURVE),
-    Workload("W2", "writes of 1,000 clients, none joined", "connections", "write", (1000,)),
+    Workload("W2", "writes of 1,000 clients, unbatched", "connections", "write", (1000,)),
     Workload("W3i", "one write at a time, inside the leader", "inside", "write", (1,)),
     Workload("W3n", "one write at a time, over the network", "client", "write", (1,)),
     Workload("W4p", "linearizable reads of one client", "client", "read", (1000,)),
@@ -97,7 +98,7 @@ WORKLOADS: tuple[Workload, ...] = (
     Workload("W9", "writes as the log grows", "client", "write", (1000,), measure="growth"),
     Workload(
         name="W10",
-        text="writes of 8 clients, offered",
+        text="writes of 8 clients, open loop",
         target="clients",
         operations="write",
         outstanding=(1000,),
@@ -106,7 +107,7 @@ WORKLOADS: tuple[Workload, ...] = (
     ),
     Workload(
         "W10c",
-        "writes of 1,000 programs, offered",
+        "writes of 1,000 programs, open loop",
         "connections",
         "write",
         (1000,),
@@ -118,12 +119,12 @@ WORKLOADS: tuple[Workload, ...] = (
 def chosen(
     names: Sequence[str], outstanding: Sequence[int] = (), value_bytes: Sequence[int] = ()
 ) -> list[Workload]:
-    """Return the workloads of `names` (all for none), with other numbers where some are given.
+    """Return the named workloads, or all, with `outstanding` and `value_bytes` as overrides.
 
-    "W3" stands for W3i and W3n, "W4" for all that begin so.
+    A name without its final letter selects a group: "W3" stands for W3i and W3n.
 
     Raises:
-        BadConfiguration: a name is none, or a number is out of bounds.
+        BadConfiguration: a name is unknown, or a number is out of range.
     """
     for number, most in (
         *((number, COUNTS["most_outstanding"]) for number in outstanding),

@@ -1,8 +1,8 @@
-"""Chaos: a cluster of real processes, everything that may go wrong with it, and a judgement.
+"""The implementation of `raft chaos`, which injects faults into a cluster of real processes.
 
-`proxy` and `mesh` stand between the nodes, so that each link can be cut, slowed or broken for
-itself. `cluster` makes nodes that find each other through it. `faults` is the list of what is done
-to them, `storm` draws from it, `clients` write and read meanwhile and note what they were told.
-`verdict` holds the cluster to that, once all is healed; `run` puts it together. The command is
-`raft chaos`.
+`proxy` and `mesh` sit between the nodes, so that each link can be cut, slowed or broken separately,
+and `cluster` configures nodes that connect through them. `processes`, `cuts` and `changes` define
+the faults, and `storm` schedules them at random. Meanwhile `clients` write and read, and record the
+answers. Once all faults are healed, `verdict` checks the cluster against those records. `run` ties
+these parts together.
 """

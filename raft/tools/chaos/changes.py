@@ -1,4 +1,4 @@
-"""Members that come and go, and a disk that is lost with all that was on it."""
+"""Faults that change the membership: adding, removing and replacing nodes, and losing a disk."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from raft.tools.chaos.stage import Nobody, Stage, tried
 
 ATTEMPT_SECONDS: Final = 10.0
 CHANGE_SECONDS: Final = 40.0
-"""After so long a change waits until everything is healed."""
+"""How long a change is retried. After that, it is left until the cluster has been healed."""
 
 
 @contextmanager
 def changing(stage: Stage) -> Iterator[None]:
-    """Keep other changes of members off."""
+    """Exclude other membership changes. Raise `Nobody` if one is already in progress."""
     if stage.is_changing:
         raise Nobody
     stage.is_changing = True
@@ -34,7 +34,7 @@ Members = dict[str, bool]
 async def until(
     stage: Stage, change: Callable[[], Any], is_made: Callable[[Members], bool]
 ) -> bool:
-    """Ask for a change until it is committed; tell whether it is."""
+    """Retry a change until `is_made` holds for the committed members; return whether it did."""
     deadline = time.monotonic() + CHANGE_SECONDS
     while time.monotonic() < deadline:
         await tried(change())
@@ -43,7 +43,7 @@ async def until(
             if members is not None and is_made(members):
                 return True
         except RaftError:
-            # Nobody leads at the moment; what was asked for is asked for again.
+            # There is no leader at the moment, so request the change again.
             pass
         await stage.sleep(0.2)
     return False
@@ -53,7 +53,7 @@ async def replace(stage: Stage, rng: random.Random) -> None:
     """Replace a member by a new node."""
     with changing(stage), stage.taken(rng) as old:
         new = _newcomer(stage)
-        stage.tell("replace", f"{new} takes the place of {old}")
+        stage.record("replace", f"{new} replaces {old}")
         given, client = stage.cluster.member(new), stage.client
         if await until(
             stage,
@@ -64,11 +64,11 @@ async def replace(stage: Stage, rng: random.Random) -> None:
 
 
 async def grow_and_shrink(stage: Stage, rng: random.Random) -> None:
-    """Add a learner, mostly let it vote, and remove it or another member."""
+    """Add a learner, usually promote it, and then remove it or another member."""
     votes, place, pause = rng.random() < 0.7, rng.random(), stage.units(rng, 1.0, 5.0)
     with changing(stage):
         new = _newcomer(stage)
-        stage.tell("learner", f"{new} comes as a learner")
+        stage.record("learner", f"{new} is added as a learner")
         given, client = stage.cluster.member(new), stage.client
         if not await until(
             stage,
@@ -79,16 +79,16 @@ async def grow_and_shrink(stage: Stage, rng: random.Random) -> None:
         await stage.sleep_units(pause)
         gone = new
         if votes and await tried(client.promote(new, ATTEMPT_SECONDS)):
-            stage.tell("promote", f"{new} votes")
+            stage.record("promote", f"{new} is promoted to voter")
             free = stage.free
             gone = free[int(place * len(free))] if free else new
         with stage.held(gone):
-            stage.tell("remove", f"{gone} is removed")
+            stage.record("remove", f"{gone} is removed")
             await remove(stage, gone)
 
 
 async def remove(stage: Stage, id: str) -> bool:
-    """Remove a member and end it; tell whether it is removed."""
+    """Remove a member and stop its process. Return whether the removal was committed."""
     client = stage.client
     removed = await until(
         stage, lambda: client.remove(id, ATTEMPT_SECONDS), lambda members: id not in members
@@ -112,13 +112,13 @@ def _retire(stage: Stage, id: str) -> None:
 async def wipe(stage: Stage, rng: random.Random) -> None:
     """Delete the data of a node, remove it, and let it join again.
 
-    Never more than a minority is without what it had promised to keep.
+    At most a minority of the nodes is ever without its data.
     """
     most = (len(stage.cluster.nodes) - 1) // 2
     with changing(stage), stage.taken(rng) as id:
         if len(stage.damaged) >= most:
             raise Nobody
-        stage.tell("wipe", f"{id} loses its disk, is removed, and joins again")
+        stage.record("wipe", f"{id} loses its disk, is removed, and joins again")
         stage.damaged[id] = False
         stage.kill(id)
         stage.cluster.wipe(id)
@@ -126,7 +126,7 @@ async def wipe(stage: Stage, rng: random.Random) -> None:
 
 
 async def rejoin(stage: Stage, id: str) -> bool:
-    """Let a node that has lost everything join again; tell whether it has."""
+    """Remove a node whose data was wiped and add it again. Return whether that succeeded."""
     client, given = stage.client, stage.cluster.member(id)
     if not stage.damaged[id]:
         if not await until(
@@ -146,10 +146,10 @@ async def rejoin(stage: Stage, id: str) -> bool:
 
 
 async def reconcile(stage: Stage, size: int) -> None:
-    """Once all is healed: finish what changes of members have begun, and restore the size.
+    """After healing, complete any unfinished membership changes and restore the cluster's size.
 
     Raises:
-        RaftError: the cluster cannot name its members.
+        RaftError: the cluster did not report its members.
     """
     for id in list(stage.damaged):
         if not await rejoin(stage, id):
@@ -186,5 +186,5 @@ async def _settled_members(stage: Stage) -> Members:
         if members is not None:
             return members
         if time.monotonic() > deadline:
-            raise Timeout(False, "a change of members is never committed")
+            raise Timeout(False, "a membership change was not committed in time")
         await stage.sleep(0.1)

@@ -1,7 +1,8 @@
-"""Clients that write and read while everything goes wrong, and note what they are told.
+"""The clients of a chaos run, which write and read during the faults and record the answers.
 
-Each kind does something of its own: what must be linearizable goes into a history; what must not
-be lost, into a ledger; a reader of stale states must at least never go back.
+Each kind of client checks one guarantee. Operations that must be linearizable are recorded in a
+history, writes that must not be lost are recorded in a ledger of acknowledged writes, and a client
+that makes stale reads checks that it never sees an older value after a newer one.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from raft.interfaces import Value
 from raft.tools.chaos.rotation import RotatingClient
 
 KEYS: Final = "aaaabcd"
-"""Half of everything meets under one key: what is stale shows only where others have written."""
+"""Key "a" gets over half of the operations, because stale reads show only under contention."""
 
 LISTS: Final = "xyz"
 CALL_SECONDS: Final = 2.0
@@ -43,19 +44,19 @@ PAUSE_SECONDS: Final = 0.02
 
 
 @define(eq=False)
-class Notes:
-    """What all clients of a phase were told.
+class ClientRecords:
+    """The answers that the clients of one phase received.
 
     Attributes:
-        phase: the beginning of all keys.
-        acknowledged: by key, what must be there.
-        unknown: by key, what may be there.
-        outcomes: how many operations ended how.
+        phase: the phase's name, which is the prefix of all its keys.
+        acknowledged: the ledger writes that must be in the store, by key.
+        unknown: the ledger writes that may be in the store, by key.
+        outcomes: the number of operations with each outcome.
         asked: how many operations each client began, by its name.
-        done: how many of these were done.
-        violations: sentences about what no client may see.
+        done: how many of these succeeded.
+        violations: a message for each answer that a client should never get.
         last_ns: when a write was last acknowledged.
-        longest_seconds: the longest time without that.
+        longest_seconds: the longest time without an acknowledged write.
     """
 
     phase: str
@@ -72,7 +73,7 @@ class Notes:
     _file: Any = None
 
     def acknowledge(self, key: str, value: Value) -> None:
-        """Note on the disk, before anything else, that a write was acknowledged."""
+        """Record an acknowledged write, first durably in a file and then in memory."""
         if self._file is None:
             self._file = self.path.open("ab", buffering=0)
         self._file.write(json.dumps([key, value]).encode() + b"\n")
@@ -80,13 +81,13 @@ class Notes:
         self.acknowledged[key] = value
 
     def progress(self) -> None:
-        """Note that a write was acknowledged just now."""
+        """Record that a write was acknowledged just now."""
         now = time.monotonic_ns()
         self.longest_seconds = max(self.longest_seconds, (now - self.last_ns) / 1e9)
         self.last_ns = now
 
     def close(self) -> None:
-        """Write no more."""
+        """End the last interval without writes, and close the file."""
         self.progress()
         if self._file is not None:
             self._file.close()
@@ -94,23 +95,23 @@ class Notes:
 
     @property
     def prefix(self) -> str:
-        """The beginning of the ledger's keys."""
+        """The prefix of the ledger's keys."""
         return f"{self.phase}/ledger/"
 
     def lost(self, found: Mapping[str, Value]) -> list[str]:
-        """Return what was acknowledged and is not in `found`, keys of the ledger."""
+        """Return a message for each acknowledged write that is missing or different in `found`."""
         return [
-            f"{key} was acknowledged as {value!r} and is {found.get(key)!r}"
+            f"{key} was acknowledged as {value!r}, but is now {found.get(key)!r}"
             for key, value in self.acknowledged.items()
             if found.get(key) != value
         ]
 
     def differences(self, found: Mapping[str, Value]) -> list[str]:
-        """Return what in `found`, all keys of the ledger, breaks a promise."""
+        """Return a message for each key in the store `found` that contradicts the ledger."""
         wrong = self.lost(found)
         for key, value in found.items():
             if key in self.refused:
-                wrong.append(f"{key} was definitely not applied and is {value!r}")
+                wrong.append(f"{key} is {value!r}, although its write was definitely not applied")
             elif key not in self.acknowledged and self.unknown.get(key) != value:
                 wrong.append(f"{key} is {value!r}, which nobody wrote")
         return wrong
@@ -121,11 +122,11 @@ Step = Callable[["ChaosClient"], Awaitable[object]]
 
 @define(eq=False)
 class ChaosClient:
-    """One client, which takes one step after another until it is told to stop."""
+    """One client, which repeats its `step` until it is stopped."""
 
     name: str
     client: RaftClient | RotatingClient
-    notes: Notes
+    notes: ClientRecords
     rng: random.Random
     step: Step
     numbers: Any = Factory(lambda: itertools.count(1))
@@ -133,13 +134,13 @@ class ChaosClient:
     goes_on: bool = True
 
     async def run(self, reactor: Any) -> None:
-        """Take steps."""
+        """Repeat the step, with random pauses, until the client is stopped."""
         while self.goes_on:
             await self.step(self)
             await deferLater(reactor, self.rng.expovariate(1 / PAUSE_SECONDS))
 
     async def ask(self, call: Deferred[Any], writes: bool) -> tuple[str, Any]:
-        """Await a call; return how it ended, as "ok", "refused" or "unknown", and the result."""
+        """Await a call, and return its outcome ("ok", "refused" or "unknown") and its result."""
         outcome, result = "ok", None
         self.notes.asked[self.name] += 1
         try:
@@ -147,7 +148,7 @@ class ChaosClient:
         except (CommandError, CommandFailed):
             outcome = "ok"
         except Refused as error:
-            # No outage explains it.
+            # No injected fault can justify this refusal.
             self.notes.violations.append(f"{self.name} was refused: {error!r}")
             outcome = "refused"
         except NotApplied:
@@ -157,7 +158,7 @@ class ChaosClient:
         except OutcomeUnknown:
             outcome = "unknown"
         except RaftError as error:
-            self.notes.violations.append(f"{self.name} was told {error!r}")
+            self.notes.violations.append(f"{self.name} got an unexpected error: {error!r}")
             outcome = "unknown"
         self.notes.outcomes[outcome] += 1
         self.notes.done[self.name] += outcome == "ok"
@@ -167,7 +168,7 @@ class ChaosClient:
 
 
 async def registers(worker: ChaosClient) -> None:
-    """Put, read, compare-and-set and delete a few keys; the history is judged."""
+    """Put, read, compare-and-set or delete one of a few keys, for the linearizability check."""
     rng, client = worker.rng, worker.client
     key = f"{worker.notes.phase}/{rng.choice(KEYS)}"
     value = f"{worker.name}{next(worker.numbers)}"
@@ -196,7 +197,7 @@ async def lists(worker: ChaosClient) -> None:
 
 
 async def ledger(worker: ChaosClient) -> None:
-    """Write keys of its own, each once, and note on the disk what is acknowledged."""
+    """Write a new key, and record the outcome in the ledger."""
     notes, number = worker.notes, next(worker.numbers)
     key = f"{notes.prefix}{worker.name}/{number}"
     notes.unknown[key] = number
@@ -210,20 +211,20 @@ async def ledger(worker: ChaosClient) -> None:
 
 
 async def counter(worker: ChaosClient) -> None:
-    """Count up under one key, for the readers of stale states."""
+    """Write the next number to the counter key that `stale_reads` watches."""
     key = f"{worker.notes.phase}/counter"
     await worker.ask(worker.client.write(["set", key, next(worker.numbers)], CALL_SECONDS), True)
 
 
 async def stale_reads(worker: ChaosClient) -> None:
-    """Read from anybody, as old as it may be; with `monotonic`, what is seen never goes back."""
+    """Read the counter from any node's local state, and check that it never decreases."""
     key = f"{worker.notes.phase}/counter"
     outcome, found = await worker.ask(
         worker.client.read(["get", key], CALL_SECONDS, consistency="local"), False
     )
     before = worker.seen.get(key, 0)
     if outcome == "ok":
-        # Nothing under the key is the oldest state of all.
+        # A missing key counts as the oldest state.
         seen = found or 0
         if seen < before:
             worker.notes.violations.append(
@@ -233,13 +234,13 @@ async def stale_reads(worker: ChaosClient) -> None:
 
 
 async def lease_reads(worker: ChaosClient) -> None:
-    """Read by lease from the leader; the history is judged like any other."""
+    """Read with a leader lease. These reads are checked for linearizability like the others."""
     key = f"{worker.notes.phase}/{worker.rng.choice(KEYS)}"
     await worker.ask(worker.client.read(["get", key], CALL_SECONDS, consistency="lease"), False)
 
 
 def drawn(draw: Callable[[random.Random], Value]) -> Step:
-    """Return a step that writes what `draw` draws; what the machine refuses is an answer."""
+    """Return a step that writes a command from `draw`. A command's own error counts as "ok"."""
 
     async def commands(worker: ChaosClient) -> None:
         await worker.ask(worker.client.write(draw(worker.rng), CALL_SECONDS), True)
@@ -259,13 +260,13 @@ KINDS: Final[tuple[tuple[Step, Options], ...]] = (
     (registers, {"spread_reads": True}),
     (ledger, {"sessions": False}),
 )
-"""What clients do, and how they are made; a run takes them in this order."""
+"""The step and the client options of each kind of client, in the order in which a run uses them."""
 
 LEASES: Final[tuple[Step, Options]] = (lease_reads, {})
 UNRECORDED: Final = frozenset({ledger, counter, stale_reads})
 
 
-class Crowd:
+class ClientGroup:
     """All clients of a phase."""
 
     def __init__(
@@ -273,16 +274,16 @@ class Crowd:
         make: Callable[..., RaftClient],
         addresses: Sequence[str],
         count: int,
-        notes: Notes,
+        notes: ClientRecords,
         history: Path,
         rng: random.Random,
         leases: bool,
         draw: Callable[[random.Random], Value] | None = None,
     ) -> None:
-        """Make the clients; the judged ones write into `history`.
+        """Create the clients. Those that are checked for linearizability record to `history`.
 
-        With `draw`, all of them write what it draws and nothing else: nobody here knows what
-        the machine's results should be.
+        If `draw` is given, all clients only write commands from it and record no history, because
+        there is no model for that state machine's results.
         """
         self.notes = notes
         self.workers = []
@@ -305,11 +306,11 @@ class Crowd:
         self._running: list[Deferred[None]] = []
 
     def start(self, reactor: Any) -> None:
-        """Let all begin."""
+        """Start all clients."""
         self._running = [Deferred.fromCoroutine(each.run(reactor)) for each in self.workers]
 
     async def stop(self) -> None:
-        """Let all end what they do, and close their clients."""
+        """Wait for the clients to finish their current steps, and close them."""
         for worker in self.workers:
             worker.goes_on = False
         try:

@@ -1,4 +1,4 @@
-"""Real nodes that reach each other, and are reached by clients, through proxies alone."""
+"""The cluster of a chaos run: real nodes whose peers and clients connect through proxies."""
 
 from __future__ import annotations
 
@@ -25,24 +25,24 @@ DISK_BYTES: Final = 64 << 20
 """The size of a small disk, which can be filled up."""
 
 OFTEN: Final[Mapping[str, object]] = {
-    # Snapshots, and servers that are so far behind that they need one, must be daily fare.
+    # These small limits make snapshots, and snapshot transfers to lagging nodes, frequent.
     "snapshot_entries": 500,
     "trailing_bytes": 64 << 10,
     "segment_bytes": 256 << 10,
 }
-"""What every node's file says, whatever the template has."""
+"""The settings that every node gets, regardless of the template."""
 
 _DETACH = 2
 
 
 @frozen
 class Template:
-    """What all nodes have in common.
+    """The configuration that all nodes of a run share.
 
     Attributes:
-        machine: what is replicated, as `node.machine` has it.
-        settings: what else differs from the defaults of `raft init`.
-        election_timeout_seconds: the T of everything that is counted in it.
+        machine: the state machine, as in the setting `node.machine`.
+        settings: the other settings that differ from the defaults of `raft init`.
+        election_timeout_seconds: the election timeout T, which is the unit of fault durations.
     """
 
     machine: str = "kv"
@@ -51,7 +51,7 @@ class Template:
 
     @classmethod
     def of(cls, config: NodeConfig) -> Template:
-        """Take the machine and the options of a node's file; its addresses play no part."""
+        """Take the state machine and the settings from a node's configuration, but no addresses."""
         timings, limits = config.timings, config.limits
         settings = {
             name: getattr(table, name)
@@ -65,29 +65,29 @@ class Template:
 
 @frozen
 class DialledPlace(NodePlace):
-    """A place whose node is reached at other addresses than those where it listens."""
+    """A `NodePlace` whose advertised addresses are those of its proxies."""
 
-    peer_door: str = ""
-    client_door: str = ""
+    peer_proxy: str = ""
+    client_proxy: str = ""
 
     @property
     def peers(self) -> str:
         """The address that the other nodes dial."""
-        return self.peer_door
+        return self.peer_proxy
 
     @property
     def clients(self) -> str:
         """The address that clients dial."""
-        return self.client_door
+        return self.client_proxy
 
 
 class ChaosCluster(ProcessCluster):
-    """Nodes behind proxies, with wall clocks that can be set, and small disks if they may be.
+    """Nodes behind proxies, with adjustable wall clocks and optionally with small disks.
 
     Attributes:
-        mesh: the links.
-        retired: nodes that are members no more; their logs are still looked at.
-        disks: the ids of the nodes whose data directory is a small disk of its own.
+        mesh: the proxies and their links.
+        retired: the nodes that were removed from the cluster. Their logs are still checked.
+        disks: the ids of the nodes whose data directory is a separate small file system.
     """
 
     def __init__(
@@ -99,21 +99,21 @@ class ChaosCluster(ProcessCluster):
         reactor: Any,
         small_disks: bool = False,
     ) -> None:
-        """Write the nodes' files, and listen with the proxies; start nothing.
+        """Write the nodes' files and start the proxies, but do not start the nodes.
 
         Args:
-            directory: where everything goes.
+            directory: the directory for all files.
             size: how many nodes.
-            mesh: stands before the nodes.
-            template: what they have in common.
-            reactor: the proxies' and the clients'.
+            mesh: provides the proxies in front of the nodes.
+            template: the configuration that the nodes share.
+            reactor: the reactor for the proxies and the clients.
             small_disks: mount a small file system for each node, if that is allowed.
         """
         self.mesh = mesh
         self.template = template
         self.retired: list[NodeProcess] = []
         self.disks: list[str] = []
-        self._doors: dict[str, DialledPlace] = {}
+        self._proxied: dict[str, DialledPlace] = {}
         self._small_disks = small_disks
         self._numbers = size
         super().__init__(
@@ -129,12 +129,14 @@ class ChaosCluster(ProcessCluster):
             self._equip(node)
 
     def dialled(self, place: NodePlace) -> DialledPlace:
-        """Return the place with the addresses of its proxies, which are made once."""
-        found = self._doors.get(place.id)
+        """Return `place` with the addresses of its proxies, creating the proxies on first use."""
+        found = self._proxied.get(place.id)
         if found is None:
-            doors = self.mesh.add(place.id, place.port, place.port + PORTS_ABOVE[1])
-            found = DialledPlace(place.id, place.host, place.port, doors.peers, doors.clients)
-            self._doors[place.id] = found
+            proxy_addresses = self.mesh.add(place.id, place.port, place.port + PORTS_ABOVE[1])
+            found = DialledPlace(
+                place.id, place.host, place.port, proxy_addresses.peers, proxy_addresses.clients
+            )
+            self._proxied[place.id] = found
         return found
 
     def _equip(self, node: NodeProcess) -> None:
@@ -156,13 +158,13 @@ class ChaosCluster(ProcessCluster):
         return self.directory / f"{id}.calls"
 
     def block_calls(self, id: str, seconds: float) -> None:
-        """Let a node's calls into its state machine block until `seconds` from now."""
+        """Make a node's calls into its state machine block until `seconds` from now."""
         slow_calls.block_for(self._calls(id), seconds)
 
-    # -- Members that come and go --------------------------------------------------------------
+    # -- Membership changes --------------------------------------------------------------------
 
     def newcomer(self) -> NodeProcess:
-        """Write the file of one more node, which is no member yet; it is not started."""
+        """Write the configuration file of a new node, without starting it or making it a member."""
         self._numbers += 1
         (plain,) = places(1, free_base_port(1, PORTS_ABOVE), [HOST])
         place = NodePlace(f"node{self._numbers}", plain.host, plain.port)
@@ -174,7 +176,7 @@ class ChaosCluster(ProcessCluster):
         return node
 
     def wipe(self, id: str) -> None:
-        """Take all that a node has, which must not run; it will have to join again."""
+        """Delete the data of a stopped node, and configure it to join the cluster again."""
         node = self.node(id)
         for path in node.data_directory.iterdir():
             if path.is_dir():
@@ -190,45 +192,45 @@ class ChaosCluster(ProcessCluster):
         write_file(node.config_path, with_settings(text, self.template.settings))
 
     def member(self, id: str) -> dict[str, object]:
-        """Return what the cluster is told of a node that joins."""
-        door = self._doors[id]
-        return {"id": id, "peer_address": door.peers, "client_address": door.clients}
+        """Return the member description with which node `id` is added to the cluster."""
+        proxied = self._proxied[id]
+        return {"id": id, "peer_address": proxied.peers, "client_address": proxied.clients}
 
     def retire(self, id: str) -> None:
-        """End a node that is a member no more, and forget it but for its log."""
+        """Kill a node that has been removed, and keep it only for checking its log."""
         node = self.nodes.pop(id)
         node.destroy()
         self.retired.append(node)
 
     def recall(self, id: str) -> None:
-        """Take back a node that turned out to be a member after all, and start it."""
+        """Start a retired node again, because it turned out to be a member still."""
         (node,) = (each for each in self.retired if each.id == id)
         self.retired.remove(node)
         self.nodes[id] = node
         node.start()
 
-    # -- Ways in -------------------------------------------------------------------------------
+    # -- Client access -------------------------------------------------------------------------
 
     @property
-    def doors(self) -> list[str]:
+    def proxy_addresses(self) -> list[str]:
         """The addresses of the proxies that clients dial."""
-        return [self._doors[id].clients for id in self.nodes]
+        return [self._proxied[id].clients for id in self.nodes]
 
     def outside_client(self, **options: Any) -> RaftClient:
-        """Return a client that comes in through the proxies; closing it is yours."""
-        return RaftClient(self.doors, reactor=self._reactor, **options)
+        """Return a client that connects through the proxies. The caller must close it."""
+        return RaftClient(self.proxy_addresses, reactor=self._reactor, **options)
 
     # -- Disks ---------------------------------------------------------------------------------
 
     def fill_disk(self, id: str) -> None:
-        """Leave no room on a node's small disk."""
-        # The node takes and frees space meanwhile, so there is no size to ask for at once.
+        """Fill a node's small disk with a ballast file."""
+        # The node allocates and frees space meanwhile, so write until the disk refuses.
         with contextlib.suppress(OSError), self._ballast(id).open("wb", buffering=0) as file:
             while file.tell() < DISK_BYTES:
                 file.write(bytes(1 << 16))
 
     def clear_disk(self, id: str) -> None:
-        """Give the room back."""
+        """Delete the ballast file from a node's disk."""
         self._ballast(id).unlink(missing_ok=True)
 
     def _ballast(self, id: str) -> Path:
@@ -245,16 +247,16 @@ class ChaosCluster(ProcessCluster):
 
 
 def template_of(path: Path) -> Template:
-    """Return what the nodes of a run have from the file of a user's node.
+    """Return the template for a run from a user's node configuration file.
 
     Raises:
-        BadConfiguration: the file is wrong; the text says what.
+        BadConfiguration: the file is invalid.
     """
     return Template.of(read_config(path))
 
 
 def mounted(path: Path, size_bytes: int) -> bool:
-    """Mount a file system in memory; tell whether that was allowed."""
+    """Mount a tmpfs of `size_bytes` at `path`, and return whether that succeeded."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return False
     path.mkdir(mode=0o700, exist_ok=True)
@@ -264,5 +266,5 @@ def mounted(path: Path, size_bytes: int) -> bool:
 
 
 def unmounted(path: Path) -> None:
-    """Take a file system in memory away, with all that is on it."""
+    """Unmount the tmpfs at `path`, discarding its contents."""
     ctypes.CDLL(None, use_errno=True).umount2(os.fsencode(path), _DETACH)

@@ -1,4 +1,4 @@
-"""Faults of links: between nodes, and between nodes and their clients."""
+"""Network faults, between nodes and between nodes and their clients."""
 
 from __future__ import annotations
 
@@ -50,21 +50,21 @@ def _any_link(stage: Stage, rng: random.Random) -> Link:
 async def one_way(stage: Stage, rng: random.Random) -> None:
     """Cut one link in one direction."""
     units, link = stage.units(rng), _any_link(stage, rng)
-    stage.tell("cut one way", f"{link.source} -> {link.target} is cut for {units:.1f} T")
+    stage.record("cut one way", f"{link.source} -> {link.target} is cut for {units:.1f} T")
     await _during(stage, [link], Mode.CUT, units)
 
 
 async def deaf(stage: Stage, rng: random.Random) -> None:
-    """Let a node speak and hear no other node (sc-E2, sc-E3)."""
+    """Cut all links from the other nodes to one node, which can still send (sc-E2, sc-E3)."""
     units, (one, others) = stage.units(rng), _one(stage, rng)
-    stage.tell("deaf", f"{one} hears no other node for {units:.1f} T")
+    stage.record("deaf", f"{one} receives nothing from other nodes for {units:.1f} T")
     await _during(stage, [stage.mesh.link(id, one) for id in others], Mode.CUT, units)
 
 
 async def mute(stage: Stage, rng: random.Random) -> None:
-    """Let a node hear and be heard by no other node."""
+    """Cut all links from one node to the other nodes, from which it can still receive."""
     units, (one, others) = stage.units(rng), _one(stage, rng)
-    stage.tell("mute", f"no other node hears {one} for {units:.1f} T")
+    stage.record("mute", f"no other node receives from {one} for {units:.1f} T")
     await _during(stage, [stage.mesh.link(one, id) for id in others], Mode.CUT, units)
 
 
@@ -73,88 +73,92 @@ async def isolate(stage: Stage, rng: random.Random) -> None:
     units, (one, others) = stage.units(rng), _one(stage, rng)
     with_clients = [CLIENTS] if rng.random() < 0.5 else []
     also = " and its clients" if with_clients else ""
-    stage.tell("isolated", f"{one} is cut off from the others{also} for {units:.1f} T")
+    stage.record("isolated", f"{one} is cut off from the others{also} for {units:.1f} T")
     await _during(stage, stage.mesh.around(one, [*others, *with_clients]), Mode.CUT, units)
 
 
 async def halves(stage: Stage, rng: random.Random) -> None:
-    """Cut the cluster into two halves."""
+    """Partition the cluster into two random groups."""
     units, ids = stage.units(rng), _ids(stage)
     rng.shuffle(ids)
     cut = rng.randrange(1, len(ids))
-    stage.tell("halves", f"{ids[:cut]} and {ids[cut:]} are parted for {units:.1f} T")
+    stage.record("halves", f"{ids[:cut]} and {ids[cut:]} are partitioned for {units:.1f} T")
     links = [link for one in ids[:cut] for link in stage.mesh.around(one, ids[cut:])]
     await _during(stage, links, Mode.CUT, units)
 
 
 async def black_hole(stage: Stage, rng: random.Random) -> None:
-    """Let one link, or all links to a node, accept bytes and deliver them late."""
+    """Stall one link to a node, or all of them, so that bytes arrive only after the fault."""
     units, (one, others) = stage.units(rng), _one(stage, rng)
     sources = others if rng.random() < 0.5 else [rng.choice(others)]
-    stage.tell("black hole", f"{sources} -> {one} is a black hole for {units:.1f} T")
+    stage.record("black hole", f"{sources} -> {one} is a black hole for {units:.1f} T")
     await _during(stage, [stage.mesh.link(id, one) for id in sources], Mode.STALL, units)
 
 
 async def trickle(stage: Stage, rng: random.Random) -> None:
-    """Let a link pass a byte a second."""
+    """Slow a link down to one byte per second."""
     units, link = stage.units(rng, 3.0), _any_link(stage, rng)
-    stage.tell("trickle", f"{link.source} -> {link.target} passes a byte a second, {units:.1f} T")
+    stage.record(
+        "trickle", f"{link.source} -> {link.target} passes one byte per second for {units:.1f} T"
+    )
     await _during(stage, [link], Mode.TRICKLE, units)
 
 
 async def delay(stage: Stage, rng: random.Random) -> None:
-    """Let all that a node hears, or everything, arrive late by up to 2 T."""
+    """Delay the links to one node, or all links between nodes, by up to 2 T."""
     units, late = stage.units(rng, 3.0), stage.units(rng, 0.05, 2.0)
     one, others = _one(stage, rng)
     links = [stage.mesh.link(id, one) for id in others]
     if rng.random() < 0.3:
         links = [link for id in [one, *others] for link in stage.mesh.around(id, others)]
-    stage.tell("delay", f"{len(links)} links around {one} are {late:.2f} T late for {units:.1f} T")
+    stage.record(
+        "delay", f"{len(links)} links around {one} are {late:.2f} T late for {units:.1f} T"
+    )
     await _during(stage, links, Mode.OPEN, units, late * stage.unit_seconds)
 
 
 async def refuse(stage: Stage, rng: random.Random) -> None:
     """Reset the connections between two nodes, and all new ones, for a while."""
     units, link = stage.units(rng), _any_link(stage, rng)
-    stage.tell("refuse", f"{link.source} -> {link.target} is reset for {units:.1f} T")
+    stage.record("refuse", f"{link.source} -> {link.target} is reset for {units:.1f} T")
     await _during(stage, [link], Mode.REFUSE, units)
 
 
 async def flap(stage: Stage, rng: random.Random) -> None:
-    """Cut a node off and join it again, ten times, every T/20 to 2 T."""
+    """Isolate a node and reconnect it ten times, at intervals of T/20 to 2 T."""
     units, (one, others) = stage.units(rng, 0.05, 2.0), _one(stage, rng)
-    stage.tell("flapping", f"{one} is cut off and back again 10 times, every {units:.2f} T")
+    stage.record("flapping", f"{one} is cut off and reconnected 10 times, every {units:.2f} T")
     for _ in range(10):
         await _during(stage, stage.mesh.around(one, others), Mode.CUT, units)
         await stage.sleep_units(units)
 
 
 async def reset(stage: Stage, rng: random.Random) -> None:
-    """Break all connections of a node; they may be dialled again at once."""
+    """Reset all connections of a node. They can be reestablished at once."""
     one, others = _one(stage, rng)
     count = sum(link.reset() for link in stage.mesh.around(one, [*others, CLIENTS]))
-    stage.tell("reset", f"{count} flows of {one} are reset")
+    stage.record("reset", f"{count} flows of {one} are reset")
 
 
 async def duplicate(stage: Stage, rng: random.Random) -> None:
     """Send earlier messages again, on new connections."""
     one, others = _one(stage, rng)
     count = sum(stage.mesh.link(id, one).duplicate() for id in others)
-    stage.tell("duplicate", f"{count} connections to {one} are said twice")
+    stage.record("duplicate", f"{count} connections to {one} are replayed")
 
 
 async def garbage(stage: Stage, rng: random.Random) -> None:
-    """Put nonsense between the messages that a node hears."""
+    """Insert random bytes into the peer connections to a node."""
     one, others = _one(stage, rng)
     count = sum(stage.mesh.link(id, one).garble(rng) for id in others)
-    stage.tell("garbage", f"{count} connections to {one} are garbled")
+    stage.record("garbage", f"{count} connections to {one} are garbled")
 
 
 async def sleeper(stage: Stage, rng: random.Random) -> None:
-    """Stop a leader, cut it off meanwhile, and let it wake up as if it led (sc-P2).
+    """Pause and isolate a leader, and resume it while it still believes that it leads (sc-P2).
 
-    Others elect another one in the meantime. Its clients' questions wait in its sockets, and no
-    message from another node tells it otherwise.
+    Meanwhile the other nodes elect a new leader. When the old one resumes, client requests are
+    waiting in its sockets, and no peer can inform it of the new term.
     """
     units, place = stage.units(rng, 2.5, 6.0), rng.random()
     free = stage.free
@@ -163,7 +167,7 @@ async def sleeper(stage: Stage, rng: random.Random) -> None:
     one = stage.leader if stage.leader in free else free[int(place * len(free))]
     links = list(stage.mesh.around(one, [id for id in _ids(stage) if id != one]))
     with stage.held(one):
-        stage.tell("sleeper", f"{one} sleeps for {units:.1f} T and wakes up cut off")
+        stage.record("sleeper", f"{one} is paused for {units:.1f} T and resumes while cut off")
         for link in links:
             link.become(Mode.CUT)
         stage.cluster.pause(one)
@@ -182,5 +186,5 @@ async def clients_cut(stage: Stage, rng: random.Random) -> None:
     if rng.random() < 0.7:
         links = [rng.choice(links)]
     names = ", ".join(f"{link.source} -> {link.target}" for link in links)
-    stage.tell("clients cut", f"{names}: {mode.value} for {units:.1f} T")
+    stage.record("clients cut", f"{names}: {mode.value} for {units:.1f} T")
     await _during(stage, links, mode, units)

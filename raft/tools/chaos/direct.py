@@ -1,7 +1,7 @@
-"""Reads that wait at one node, whatever becomes of it, for the history that is judged.
+"""Readers that each stay connected to one node, and record their reads in the history.
 
-`RaftClient` leaves a node that is silent for a second, and so never hears what that node would
-say when it wakes up. These readers stay: they find a node that leads for too long.
+`RaftClient` abandons a node that is silent for a second, so it never sees what that node answers
+when it resumes. These readers keep waiting, and so detect a deposed leader that still serves reads.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ SPACING_SECONDS: Final = 0.05
 READ_SECONDS: Final = 3.0
 DIAL_SECONDS: Final = 1.0
 MOST_WAITING: Final = 40
-"""Reads that wait at one node; no more are sent there meanwhile."""
+"""The maximum number of reads in flight to one node."""
 
 
 class DirectReader:
-    """Reads one key from each of some nodes, again and again, over a connection to each."""
+    """Repeatedly reads one key from each node, over a separate connection to each."""
 
     def __init__(
         self, reactor: Any, addresses: Callable[[], Iterable[str]], key: str, history: Path
     ) -> None:
-        """Read `key` from all that `addresses` tells at the time, and write into `history`."""
+        """Read `key` from the nodes that `addresses` currently returns, recording to `history`."""
         self._reactor = reactor
         self._addresses = addresses
         self._key = key
@@ -45,11 +45,11 @@ class DirectReader:
         self._loop = LoopingCall(self._read_all)
 
     def start(self) -> None:
-        """Begin."""
+        """Start reading."""
         self._loop.start(SPACING_SECONDS)
 
     def stop(self) -> None:
-        """End: what is still without an answer shows nothing."""
+        """Stop reading. Reads that are still unanswered are recorded as unknown."""
         if self._loop.running:
             self._loop.stop()
         for connection in self._connections.values():

@@ -1,8 +1,9 @@
 """All links between the nodes of a cluster, and between them and their clients.
 
-Members' addresses are the same for all, so each node has one proxy, and the greeting on a
-connection tells its caller. A link is a direction between two parties: each connection has
-messages one way, but its answer and its end go the other way.
+A member has the same address for all its peers, so one proxy serves its peer port, and the
+handshake of a connection identifies the caller. A link is one direction between two parties. A peer
+connection carries messages one way, but the reply to its handshake and its closing travel the other
+way.
 """
 
 from __future__ import annotations
@@ -17,32 +18,32 @@ from raft.testing.ports import HOST
 from raft.tools.chaos.proxy import Link, Mode, Proxy
 
 CLIENTS: Final = "*clients*"
-"""All clients together, as one party; no node can be called so."""
+"""The name of the party that stands for all clients. It is not a valid node id."""
 
 
 @frozen
-class Doors:
-    """The addresses at which a node is dialled: those of its proxies."""
+class ProxyAddresses:
+    """The addresses of the proxies for a node's peer port and client port."""
 
     peers: str
     clients: str
 
 
 class Mesh:
-    """Proxies before every node, and the links that lead through them.
+    """The proxies in front of all nodes, and the links that pass through them.
 
     Attributes:
-        links: by (source, target), those that were used or asked for.
+        links: the links that have been used or requested, by (source, target).
     """
 
     def __init__(self, reactor: Any) -> None:
-        """Stand before nobody."""
+        """Start without any proxies."""
         self.links: dict[tuple[str, str], Link] = {}
         self._reactor = reactor
         self._proxies: dict[str, tuple[Proxy, Proxy]] = {}
 
-    def add(self, id: str, peer_port: int, client_port: int) -> Doors:
-        """Stand before a node that will listen on these ports of the loopback.
+    def add(self, id: str, peer_port: int, client_port: int) -> ProxyAddresses:
+        """Start proxies for a node that will listen on these loopback ports.
 
         Raises:
             CannotListenError: no port is free.
@@ -50,10 +51,10 @@ class Mesh:
         peers = Proxy(self._reactor, id, (HOST, peer_port), self.link)
         clients = Proxy(self._reactor, id, (HOST, client_port), self.link, CLIENTS)
         self._proxies[id] = (peers, clients)
-        return Doors(f"tcp:{HOST}:{peers.listen()}", f"tcp:{HOST}:{clients.listen()}")
+        return ProxyAddresses(f"tcp:{HOST}:{peers.listen()}", f"tcp:{HOST}:{clients.listen()}")
 
     def link(self, source: str, target: str) -> Link:
-        """Return the link from one party to another: ids of nodes, or CLIENTS."""
+        """Return the link from `source` to `target`, each of which is a node id or `CLIENTS`."""
         found = self.links.get((source, target))
         if found is None:
             found = self.links[source, target] = Link(source, target)
@@ -76,11 +77,11 @@ class Mesh:
                 link.become(Mode.OPEN)
 
     def connection_count(self) -> int:
-        """Return how many connections stand."""
+        """Return the number of open connections."""
         return sum(len(proxy.pairs) for pair in self._proxies.values() for proxy in pair)
 
     async def close(self) -> None:
-        """Break everything and listen no more."""
+        """Abort all connections and stop listening."""
         closing = [proxy.close() for pair in self._proxies.values() for proxy in pair]
         self._proxies.clear()
         await DeferredList(closing, consumeErrors=True)

@@ -14,7 +14,7 @@ from raft.testing.processes import start_process
 from raft.tools.chaos.stage import Nobody, Stage, tried
 
 END_SECONDS: Final = 10.0
-"""How long a node may take to end in good order."""
+"""How long a node may take to shut down gracefully."""
 
 HOUR: Final = 3600.0
 JUMPS_SECONDS: Final = (-24 * HOUR, -HOUR, -10.0, 10.0, HOUR, 24 * HOUR)
@@ -26,14 +26,14 @@ async def kill(stage: Stage, rng: random.Random) -> None:
     """Kill a process, and start it again after up to 10 T."""
     units, hurry = stage.units(rng, 0.05, 10.0), rng.random() < 0.3
     with stage.taken(rng) as id:
-        stage.tell("kill -9", f"kill -9 of {id} for {units:.1f} T")
+        stage.record("kill -9", f"kill -9 of {id} for {units:.1f} T")
         stage.kill(id)
         await stage.sleep_units(units)
         stage.start(id)
         if hurry:
-            # Once more while it still recovers.
+            # Kill it again while it is still recovering.
             await stage.sleep(rng.uniform(0.2, 1.0))
-            stage.tell("kill -9 in recovery", f"kill -9 of {id} while it starts")
+            stage.record("kill -9 in recovery", f"kill -9 of {id} while it starts")
             stage.kill(id)
             stage.start(id)
 
@@ -45,7 +45,7 @@ async def kill_all(stage: Stage, rng: random.Random) -> None:
         raise Nobody
     pauses = {id: stage.units(rng, 0.05, 5.0) for id in ids}
     with stage.held(*ids):
-        stage.tell("kill -9 of all", "kill -9 of all at once")
+        stage.record("kill -9 of all", "kill -9 of all at once")
         for id in ids:
             stage.kill(id)
         for id in sorted(ids, key=lambda each: pauses[each]):
@@ -54,10 +54,10 @@ async def kill_all(stage: Stage, rng: random.Random) -> None:
 
 
 async def pause(stage: Stage, rng: random.Random) -> None:
-    """Let a process stand still for 0.5 to 20 T; its connections stay."""
+    """Suspend a process for 0.5 to 20 T. Its connections stay open."""
     units = stage.units(rng)
     with stage.taken(rng) as id:
-        stage.tell("SIGSTOP", f"SIGSTOP of {id} for {units:.1f} T")
+        stage.record("SIGSTOP", f"SIGSTOP of {id} for {units:.1f} T")
         stage.cluster.pause(id)
         try:
             await stage.sleep_units(units)
@@ -70,7 +70,7 @@ async def slow_call(stage: Stage, rng: random.Random) -> None:
     units, strikes_all = stage.units(rng, 0.5, 50.0), rng.random() < 0.3
     with stage.taken(rng) as id:
         ids = [id, *stage.free] if strikes_all else [id]
-        stage.tell("slow call", f"a slow call in {', '.join(ids)} for {units:.1f} T")
+        stage.record("slow call", f"a slow call in {', '.join(ids)} for {units:.1f} T")
         for each in ids:
             stage.cluster.block_calls(each, units * stage.unit_seconds)
         with stage.held(*ids):
@@ -82,8 +82,8 @@ async def slow_call(stage: Stage, rng: random.Random) -> None:
 
 
 async def roll(stage: Stage, _rng: random.Random) -> None:
-    """End and start every node in good order, one after another."""
-    stage.tell("rolling restart", "rolling restart")
+    """Restart every node gracefully, one after another."""
+    stage.record("rolling restart", "rolling restart")
     for id in list(stage.free):
         if id not in stage.free:
             continue
@@ -92,7 +92,7 @@ async def roll(stage: Stage, _rng: random.Random) -> None:
             stage.cluster.kill(id, signal.SIGTERM)
             code = await stage.ended(id, END_SECONDS)
             if code is None:
-                stage.violated(f"{id} had not ended {END_SECONDS:g} s after SIGTERM")
+                stage.violated(f"{id} was still running {END_SECONDS:g} s after SIGTERM")
                 stage.cluster.kill(id)
             elif code not in (0, -signal.SIGTERM):
                 stage.violated(f"{id} ended with code {code} after SIGTERM")
@@ -101,14 +101,14 @@ async def roll(stage: Stage, _rng: random.Random) -> None:
 
 
 async def disk_error(stage: Stage, rng: random.Random) -> None:
-    """Let a sync fail: the node must end, and promise nothing."""
+    """Make an fsync fail with EIO. The node must exit without acknowledging the write."""
     with stage.taken(rng) as id:
         injection = "fdatasync,pwritev2:error=EIO:when=1"
         await _injected(stage, id, injection, "EIO", rng.uniform(5, 10))
 
 
 async def disk_full_call(stage: Stage, rng: random.Random) -> None:
-    """Refuse space for new files of the log for a while."""
+    """Make the allocation of new log segments fail with ENOSPC for a while."""
     with stage.taken(rng) as id:
         await _injected(stage, id, "fallocate:error=ENOSPC", "ENOSPC", stage.units(rng, 2, 20))
 
@@ -118,7 +118,7 @@ async def _injected(stage: Stage, id: str, injection: str, name: str, units: flo
     strace = shutil.which("strace")
     if process is None or strace is None:
         raise Nobody
-    stage.tell(name, f"{name} at {injection.partition(':')[0]} of {id} for {units:.1f} T")
+    stage.record(name, f"{name} at {injection.partition(':')[0]} of {id} for {units:.1f} T")
     call = injection.partition(":")[0]
     command = [strace, "-f", "-p", str(process.pid), "-o", "/dev/null", "-e", f"trace={call}"]
     tracing = start_process(
@@ -134,8 +134,8 @@ async def _injected(stage: Stage, id: str, injection: str, name: str, units: flo
 
 
 async def _forgiven(stage: Stage, id: str) -> None:
-    """Excuse a node no more, once it answers, perhaps after it has ended and begun again."""
-    # It may notice within its next turns, and must then be found excused.
+    """Wait until a node answers, possibly after a restart, and then stop tolerating its exits."""
+    # The node may only notice the fault in its next turns, and may still exit then.
     await stage.sleep(0.5)
     await stage.settled([id], END_SECONDS)
     stage.excused.discard(id)
@@ -147,8 +147,8 @@ async def disk_full(stage: Stage, rng: random.Random) -> None:
     with stage.taken(rng) as id:
         if id not in stage.cluster.disks or not await stage.settled([id], 3.0):
             raise Nobody
-        stage.tell("disk full", f"the disk of {id} is full for {units:.1f} T")
-        # Where its last segment is full as well, it stops.
+        stage.record("disk full", f"the disk of {id} is full for {units:.1f} T")
+        # The node exits if its last log segment is full too.
         stage.excused.add(id)
         stage.cluster.fill_disk(id)
         try:
@@ -159,7 +159,7 @@ async def disk_full(stage: Stage, rng: random.Random) -> None:
 
 
 async def few_descriptors(stage: Stage, rng: random.Random) -> None:
-    """Let a node open almost no more files, and connect to it all the time."""
+    """Leave a node only three free file descriptors, and open many connections to it."""
     units = stage.units(rng, 1.0, 10.0)
     with stage.taken(rng) as id:
         process = stage.cluster.node(id).process
@@ -167,14 +167,14 @@ async def few_descriptors(stage: Stage, rng: random.Random) -> None:
             raise Nobody
         open_now = len(list(Path(f"/proc/{process.pid}/fd").iterdir()))
         soft, hard = resource.prlimit(process.pid, resource.RLIMIT_NOFILE)
-        stage.tell("descriptors", f"{id} has 3 descriptors left for {units:.1f} T")
+        stage.record("descriptors", f"{id} has 3 descriptors left for {units:.1f} T")
         stage.excused.add(id)
         resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (open_now + 3, hard))
-        besiegers = [_connected(stage.cluster.node(id).place.port + 1000) for _ in range(20)]
+        connections = [_connected(stage.cluster.node(id).place.port + 1000) for _ in range(20)]
         try:
             await stage.sleep_units(units)
         finally:
-            for each in besiegers:
+            for each in connections:
                 each.close()
             if process.poll() is None:
                 resource.prlimit(process.pid, resource.RLIMIT_NOFILE, (soft, hard))
@@ -182,17 +182,17 @@ async def few_descriptors(stage: Stage, rng: random.Random) -> None:
 
 
 async def wall_clock(stage: Stage, rng: random.Random) -> None:
-    """Set a node's wall clock, by seconds or by a day."""
+    """Shift a node's wall clock, by ten seconds to a day in either direction."""
     jump = rng.choice(JUMPS_SECONDS)
     with stage.taken(rng) as id:
-        stage.tell("wall clock", f"the wall clock of {id} is set {jump:+.0f} s off")
+        stage.record("wall clock", f"the wall clock of {id} is set {jump:+.0f} s off")
         stage.cluster.set_clock(id, jump)
 
 
 async def strangers(stage: Stage, rng: random.Random) -> None:
-    """Send nonsense to the ports of a node."""
+    """Open connections that send random bytes to a node's peer and client ports."""
     with stage.taken(rng) as id:
-        stage.tell("strangers", f"{STRANGERS} strangers dial {id}")
+        stage.record("strangers", f"{STRANGERS} connections send random bytes to {id}")
         place = stage.cluster.node(id).place
         dialled = []
         for number in range(STRANGERS):
@@ -200,7 +200,7 @@ async def strangers(stage: Stage, rng: random.Random) -> None:
             try:
                 each.send(rng.randbytes(rng.randrange(1, STRANGE_BYTES)))
             except OSError:
-                # It is not connected yet: then it is silent, which is another nuisance.
+                # The socket is not connected yet. It stays silent, which is also worth testing.
                 pass
             dialled.append(each)
         await stage.sleep_units(3.0)
@@ -216,13 +216,13 @@ def _connected(port: int) -> socket.socket:
 
 
 async def transfer(stage: Stage, _rng: random.Random) -> None:
-    """Ask the leader to hand its leadership on."""
-    stage.tell("transfer", "the leadership is handed on")
+    """Ask the leader to transfer its leadership."""
+    stage.record("transfer", "a leadership transfer is requested")
     await tried(stage.client.transfer_leadership(timeout=5.0))
 
 
 async def all_started(stage: Stage, seconds: float) -> bool:
-    """Start every node that is down; tell whether all answer in time."""
+    """Start every node that is down, and return whether all of them answer in time."""
     ids = [id for id in stage.cluster.nodes if id not in stage.damaged]
     for id in ids:
         stage.start(id)

@@ -1,12 +1,12 @@
-"""A TCP proxy whose links fail on demand: one for each door of a node, one link for each direction.
+"""A TCP proxy for one port of a node, with faults that can be injected in each direction.
 
-A `Link` governs all bytes that go from one party to another, over whichever connection. Between
-servers each connection carries one direction of messages, but the answer to its greeting, and
-the news that it was closed, go the other way: a link that is cut holds those back, too. So a
-side that is cut off learns nothing, not even that the other side has died.
+A `Link` governs all bytes from one party to another, over any connection. Each connection between
+nodes carries messages in one direction, but the reply to its handshake and the notice that it was
+closed travel the other way, and a cut link holds those back too. A node that is cut off therefore
+learns nothing, not even that the other side has died.
 
-What a proxy in user space cannot do: lose or reorder single packets of a connection. A stream that
-has lost bytes is never continued; it is broken when the link heals.
+A proxy in user space cannot lose or reorder single packets of a connection. A stream that has lost
+bytes is never continued, but is reset when the link heals.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from zope.interface import implementer
 from raft.transport.boxes import HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS, BadBox, Box, BoxParser
 
 QUEUE_BYTES: Final = 256 << 10
-"""What may wait in a flow that is slowed down before its sender is read no more."""
+"""The number of bytes that a slowed flow may queue before it stops reading from its sender."""
 
 REMEMBERED_BYTES: Final = 64 << 10
-"""How much of the beginning of each stream is kept, to be sent a second time."""
+"""The number of bytes kept from the start of each stream, for `Link.duplicate` to replay."""
 
 DUPLICATE_SECONDS: Final = 1.0
 CONNECT_SECONDS: Final = 5.0
 
-STRANGER: Final = "?"
-"""A caller that greets not at all, or wrongly."""
+UNIDENTIFIED: Final = "?"
+"""The name of a caller that sends no valid handshake."""
 
 
 class Mode(Enum):
@@ -46,18 +46,18 @@ class Mode(Enum):
 
     OPEN = "open"
     CUT = "cut"
-    """They are taken and thrown away: the sender notices nothing."""
+    """Bytes are accepted and discarded, so the sender notices nothing."""
     STALL = "stall"
-    """They are not taken: the sender's buffers fill. They arrive late, when it opens again."""
+    """Bytes are not read, so the sender's buffers fill. They arrive when the link opens again."""
     TRICKLE = "trickle"
     """One byte arrives each second."""
     REFUSE = "refuse"
-    """Connections are reset, those that stand and new ones."""
+    """Existing and new connections are reset."""
 
 
 @define(eq=False)
 class Link:
-    """All bytes from one party to another; `open`, `cut` and the others change how they go."""
+    """All traffic from one party to another. `become` changes how it is treated."""
 
     source: str
     target: str
@@ -66,7 +66,7 @@ class Link:
     flows: set[Flow] = Factory(set)
 
     def become(self, mode: Mode, delay_seconds: float = 0.0) -> None:
-        """Treat bytes this way from now on; what lost bytes meanwhile is broken."""
+        """Switch to `mode`. Connections that lost bytes during a cut are reset when it ends."""
         self.mode = mode
         self.delay_seconds = delay_seconds
         for flow in list(self.flows):
@@ -76,17 +76,17 @@ class Link:
                 flow.review()
 
     def reset(self) -> int:
-        """Break all connections whose bytes go this way; return how many."""
+        """Reset all connections that use this link, and return their number."""
         flows = list(self.flows)
         for flow in flows:
             flow.pair.abort()
         return len(flows)
 
     def garble(self, rng: random.Random) -> int:
-        """Put garbage into all streams that were dialled this way; return how many.
+        """Inject garbage into all connections from source to target, and return their number.
 
-        No byte of it is ASCII: whatever it becomes part of is no number, no name and no
-        record, so that nobody can take it for a message.
+        No byte of the garbage is ASCII, so it cannot form a valid number, name or record, and
+        cannot be mistaken for a message.
         """
         flows = [flow for flow in self.flows if flow.is_forward and not flow.has_ended]
         for flow in flows:
@@ -94,7 +94,7 @@ class Link:
         return len(flows)
 
     def duplicate(self) -> int:
-        """Dial again and send what streams began with a second time; return how many."""
+        """Replay the start of each stream on a new connection, and return their number."""
         flows = [flow for flow in self.flows if flow.is_forward and flow.remembered]
         for flow in flows:
             flow.pair.proxy.repeat(bytes(flow.remembered))
@@ -103,10 +103,10 @@ class Link:
 
 @implementer(IPushProducer)
 class Flow:
-    """One direction of one connection; the side that speaks is its sender."""
+    """One direction of one connection, from its `sender` to its `receiver`."""
 
     def __init__(self, pair: Pair, link: Link, is_forward: bool) -> None:
-        """Carry nothing yet: `sender` and `receiver`, transports, are set once there are any."""
+        """Start empty. The transports `sender` and `receiver` are set once they exist."""
         self.pair = pair
         self.link = link
         self.is_forward = is_forward
@@ -123,28 +123,28 @@ class Flow:
         link.flows.add(self)
 
     def write(self, octets: bytes) -> None:
-        """Take bytes of the sender; none at all are its end."""
+        """Accept bytes from the sender. An empty string marks the end of the stream."""
         if self.pair.is_over:
             return
         if self.link.mode is Mode.CUT:
             self.has_lost = True
             return
-        room = REMEMBERED_BYTES - len(self.remembered)
-        if room > 0 and self.is_forward:
-            self.remembered += octets[:room]
+        space = REMEMBERED_BYTES - len(self.remembered)
+        if space > 0 and self.is_forward:
+            self.remembered += octets[:space]
         due = self.pair.proxy.seconds() + self.link.delay_seconds
         self._queue.append((due, octets))
         self._queued_bytes += len(octets)
         self.review()
 
     def end(self) -> None:
-        """Note that the sender is gone; the receiver hears of it behind all that was sent."""
+        """Record that the sender has closed. The receiver sees this after all earlier bytes."""
         if not self.has_ended:
             self.has_ended = True
             self.write(b"")
 
     def review(self) -> None:
-        """Deliver what is due, and read the sender only as long as there is room."""
+        """Deliver the bytes that are due, and pause or resume the sender as buffers allow."""
         self._stop_timer()
         if self.receiver is not None:
             self._deliver()
@@ -186,7 +186,7 @@ class Flow:
             self._timer = None
 
     def forget(self) -> None:
-        """Drop everything: the connection is gone."""
+        """Discard all queued bytes and leave the link, because the connection is closed."""
         self.link.flows.discard(self)
         self._queue.clear()
         self._stop_timer()
@@ -194,26 +194,26 @@ class Flow:
     # -- What the receiver's transport calls ---------------------------------------------------
 
     def pauseProducing(self) -> None:
-        """Read no more of the sender: the receiver's buffer is full."""
+        """Stop reading from the sender, because the receiver's buffer is full."""
         self._is_full = True
         self.review()
 
     def resumeProducing(self) -> None:
-        """Go on."""
+        """Resume reading from the sender."""
         self._is_full = False
         self.review()
 
     def stopProducing(self) -> None:
-        """Do nothing: the receiver is gone, and its end says so."""
+        """Do nothing, because the receiver's `connectionLost` handles the closing."""
 
 
 class Pair(Protocol):
-    """A connection that was accepted, and the one that was dialled for it."""
+    """An accepted connection, paired with the proxy's own connection to the node."""
 
     transport: Any
 
     def __init__(self, proxy: Proxy) -> None:
-        """Dial nobody before the caller is known."""
+        """Do not connect to the node until the caller has been identified."""
         self.proxy = proxy
         self.is_over = False
         self._parser = BoxParser(HANDSHAKE_BOX_BYTES, HANDSHAKE_KEYS)
@@ -225,13 +225,13 @@ class Pair(Protocol):
         self._backward: Flow | None = None
 
     def connectionMade(self) -> None:
-        """Begin; where clients come in, nothing need be heard first."""
+        """Connect to the node at once on a client port, where the caller is already known."""
         self.proxy.pairs.add(self)
         if self.proxy.source:
             self._begin(self.proxy.source)
 
     def dataReceived(self, data: bytes) -> None:
-        """Pass bytes on; the first ones name the caller."""
+        """Forward bytes, after identifying the caller from the handshake in the first of them."""
         if self._forward is not None:
             self._forward.write(data)
             return
@@ -239,11 +239,11 @@ class Pair(Protocol):
         try:
             self._parser.feed(data, self._handshake_received)
         except BadBox:
-            self._begin(STRANGER)
+            self._begin(UNIDENTIFIED)
 
     def _handshake_received(self, box: Box) -> None:
         self._parser.stop()
-        self._begin(box.get(b"server_id", STRANGER.encode()).decode("utf-8", "replace"))
+        self._begin(box.get(b"server_id", UNIDENTIFIED.encode()).decode("utf-8", "replace"))
 
     def _begin(self, source: str) -> None:
         proxy = self.proxy
@@ -259,7 +259,7 @@ class Pair(Protocol):
         proxy.dial(_Far(self))
 
     def reached(self, far: Any) -> None:
-        """Join both sides: the node has accepted."""
+        """Join the two connections, now that the node has accepted the proxy's."""
         self._far = far
         if self.is_over or self._forward is None or self._backward is None:
             far.abortConnection()
@@ -270,19 +270,19 @@ class Pair(Protocol):
         self._backward.review()
 
     def heard(self, octets: bytes) -> None:
-        """Pass on what the node says."""
+        """Forward bytes from the node to the caller."""
         if self._backward is not None:
             self._backward.write(octets)
 
     def far_lost(self) -> None:
-        """Tell the caller, as soon as that may be told, that the node has closed, or is not."""
+        """Close the caller's side once the link allows, because the node closed or refused."""
         self._far_is_gone = True
         if self._backward is not None:
             self._backward.end()
         self._finish_if_alone()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell the node, as soon as that may be told, that the caller is gone."""
+        """Close the node's side once the link allows, because the caller has closed."""
         self._near_is_gone = True
         if self._forward is not None:
             self._forward.end()
@@ -293,7 +293,7 @@ class Pair(Protocol):
             self._finish()
 
     def abort(self) -> None:
-        """Break both sides at once."""
+        """Reset both connections at once."""
         self._finish()
         for transport in (self.transport, self._far):
             if transport is not None:
@@ -308,7 +308,7 @@ class Pair(Protocol):
 
 
 class _Far(Protocol):
-    """The side that was dialled."""
+    """The proxy's connection to the node."""
 
     transport: Any
 
@@ -316,20 +316,20 @@ class _Far(Protocol):
         self.pair = pair
 
     def connectionMade(self) -> None:
-        """Join it to the accepted side."""
+        """Join this connection to the accepted one."""
         self.pair.reached(self.transport)
 
     def dataReceived(self, data: bytes) -> None:
-        """Pass bytes on."""
+        """Forward bytes to the caller."""
         self.pair.heard(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Pass the end on."""
+        """Forward the closing to the caller."""
         self.pair.far_lost()
 
 
 class _Repeated(Protocol):
-    """A connection that says what another said, and listens to nothing."""
+    """A connection that replays another connection's bytes, and ignores all replies."""
 
     transport: Any
 
@@ -338,18 +338,18 @@ class _Repeated(Protocol):
         self._closes = closes
 
     def connectionMade(self) -> None:
-        """Say it all at once, and hang up a little later."""
+        """Send all the bytes at once, and close a little later."""
         self.transport.write(self._octets)
         self._closes(self.transport)
 
 
 class Proxy:
-    """One door of a node: accepts in its place, and dials it for each connection.
+    """A proxy for one port of a node, which connects to the node for each accepted connection.
 
     Attributes:
         target: the node's id.
-        source: the caller, if it is always the same; empty if greetings tell.
-        pairs: the connections that stand.
+        source: the caller's name if it is always the same, or "" to take it from handshakes.
+        pairs: the open connections.
         port: the port on loopback, once it listens.
     """
 
@@ -361,7 +361,7 @@ class Proxy:
         link: Callable[[str, str], Link],
         source: str = "",
     ) -> None:
-        """Stand before the node `target`, which listens at `address`: a host and a port.
+        """Set up a proxy for the node `target`, which listens at `address`, a (host, port) pair.
 
         `link` returns the link from one party to another.
         """
@@ -375,7 +375,7 @@ class Proxy:
         self._listening: Any = None
 
     def listen(self, host: str = "127.0.0.1", port: int = 0) -> int:
-        """Accept from now on; return the port."""
+        """Start listening, and return the port number."""
         factory = ProtocolFactory.forProtocol(lambda: Pair(self))
         factory.noisy = False
         self._listening = self._reactor.listenTCP(port, factory, interface=host)
@@ -387,12 +387,12 @@ class Proxy:
         self._connect(lambda: far).addErrback(lambda _: far.pair.far_lost())
 
     def repeat(self, octets: bytes) -> None:
-        """Connect once more and say `octets`, which somebody else has said before."""
+        """Open a new connection to the node, and replay `octets` on it."""
 
         def close(transport: Any) -> None:
             self.call_later(DUPLICATE_SECONDS, transport.abortConnection)
 
-        # If nobody listens, there is nobody to confuse.
+        # Ignore a failure to connect: the node may be down.
         self._connect(lambda: _Repeated(octets, close)).addErrback(lambda _: None)
 
     def _connect(self, protocol: Callable[[], Protocol]) -> Deferred[Any]:
@@ -402,15 +402,15 @@ class Proxy:
         return endpoint.connect(factory)
 
     def seconds(self) -> float:
-        """Return the time."""
+        """Return the reactor's time."""
         return float(self._reactor.seconds())
 
     def call_later(self, seconds: float, call: Callable[[], object]) -> Any:
-        """Call later."""
+        """Schedule `call` on the reactor."""
         return self._reactor.callLater(seconds, call)
 
     def close(self) -> Deferred[Any]:
-        """Break all connections and listen no more; fires when that is over."""
+        """Reset all connections and stop listening. The Deferred fires when the port is closed."""
         for pair in list(self.pairs):
             pair.abort()
         return maybeDeferred(self._listening.stopListening)

@@ -1,7 +1,7 @@
-"""A whole run: phases of storm, each followed by healing and judgement.
+"""A chaos run: phases of fault injection, each followed by healing and checks.
 
-So a fault shows in the phase in which it came. Keys begin with the phase, which keeps histories
-short.
+A bug is therefore detected in the phase that triggered it. Each phase has its own key prefix, which
+keeps the histories short.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raft.client import RaftClient
 from raft.errors import CommandError, CommandFailed, RaftError, ResultDropped
 from raft.interfaces import Value
 from raft.tools.chaos.changes import reconcile
-from raft.tools.chaos.clients import KEYS, Crowd, Notes
+from raft.tools.chaos.clients import KEYS, ClientGroup, ClientRecords
 from raft.tools.chaos.cluster import ChaosCluster, Template
 from raft.tools.chaos.direct import DirectReader
 from raft.tools.chaos.mesh import Mesh
@@ -42,7 +42,7 @@ from raft.tools.chaos.verdict import (
 
 HEALING_SECONDS: Final = 30.0
 HEALING_UNITS: Final = 40.0
-"""Within the longer of these a healed cluster has a leader, and a fresh write is done."""
+"""A healed cluster must accept a write within HEALING_SECONDS or this many T, if that is longer."""
 
 EQUAL_SECONDS: Final = 60.0
 START_SECONDS: Final = 60.0
@@ -50,25 +50,25 @@ BATCH: Final = 200
 YOUNG_SECONDS: Final = 30.0
 OLD_SECONDS: Final = 60.0
 MEMORY_SECONDS: Final = 5.0
-"""How often memory is looked at."""
+"""The interval between two samples of the nodes' memory."""
 KEPT_KEYS: Final = 100
 """The number of keys of each phase's ledger that must still be there at the very end."""
 
 
 @frozen
 class ChaosPlan:
-    """What a run shall be.
+    """The parameters of a chaos run.
 
     Attributes:
-        seconds: how long storms rage, all together.
-        phase_seconds: how long one of them does.
-        seed: of everything that is drawn.
-        nodes: how many.
-        clients: how many, at most 8.
-        faults: the names of the kinds; all if it is empty.
-        mean_seconds: between two faults.
+        seconds: the total duration of fault injection.
+        phase_seconds: the duration of fault injection in one phase.
+        seed: the seed of all random choices.
+        nodes: the number of nodes.
+        clients: the number of clients, at most 8.
+        faults: the names of the faults to inject, or empty for all.
+        mean_seconds: the mean time between two faults.
         small_disks: whether small file systems may be mounted.
-        draw: draws commands for a machine other than the key-value store; None for that.
+        draw: generates commands for a custom state machine. None means the key-value store.
     """
 
     seconds: float
@@ -84,19 +84,19 @@ class ChaosPlan:
 
 @define
 class ChaosResult:
-    """What came of a run.
+    """The result of a chaos run.
 
     Attributes:
-        seed: it was drawn from.
-        violations: sentences; none where all is well.
-        undecided: histories that could not be judged within the time for it.
-        faults: how often what was done.
-        outcomes: how many operations ended how.
-        judged: how many operations were judged in histories.
-        phases: how many.
+        seed: the run's seed.
+        violations: a message for each violated guarantee. It is empty if the run passed.
+        undecided: the histories whose linearizability check ran out of time.
+        faults: the number of injected faults of each kind.
+        outcomes: the number of operations with each outcome.
+        judged: the number of operations that were checked for linearizability.
+        phases: the number of phases.
         longest_seconds: the longest time in which no write was acknowledged.
         healing_seconds: the longest time from healing to a fresh write.
-        memory_slope: of the nodes' resident bytes per hour, if it could be told.
+        memory_slope: the growth of the nodes' resident bytes per hour, or None if unknown.
     """
 
     seed: int
@@ -122,7 +122,7 @@ class Run:
         template: Template,
         report: Callable[[str], object],
     ) -> None:
-        """Write the nodes' files into `directory`; start nothing."""
+        """Write the nodes' files into `directory`, without starting the nodes."""
         self.directory = directory
         self.plan = plan
         self.outcome = ChaosResult(plan.seed)
@@ -142,7 +142,7 @@ class Run:
             self._mesh,
             self._client,
             template.election_timeout_seconds,
-            self._tell,
+            self._log_event,
         )
         self.outcome.violations = self.stage.violations
         self.outcome.faults = self.stage.tally
@@ -150,19 +150,19 @@ class Run:
         self._logs = Logs()
         self._sampling: LoopingCall | None = None
         self._memory: dict[int, list[tuple[float, int]]] = {}
-        self._ledgers: list[Notes] = []
+        self._ledgers: list[ClientRecords] = []
         self._asked: Counter[str] = Counter()
         self._done: Counter[str] = Counter()
 
-    def _tell(self, text: str) -> None:
+    def _log_event(self, text: str) -> None:
         self._events.write(f"{time.monotonic() - self._began:9.3f} {text}\n")
         self._report(text)
 
     async def run(self) -> ChaosResult:
-        """Do all of it, and end every process that was started.
+        """Run all phases, stop every process that was started, and return the result.
 
         Raises:
-            RaftError: the nodes cannot even be started.
+            RaftError: the cluster could not be started.
         """
         try:
             await self.start()
@@ -174,9 +174,9 @@ class Run:
             for text in idle(self._asked, self._done):
                 self.stage.violated(text)
             if not self.outcome.outcomes["ok"]:
-                self.stage.violated("no operation of any client was done")
+                self.stage.violated("no client operation succeeded")
             if not self.outcome.violations:
-                await self._reckon()
+                await self._check_kept_keys()
         finally:
             await self.end()
         return self.outcome
@@ -192,16 +192,16 @@ class Run:
         self._sampling = LoopingCall(self._sample_memory)
         self._sampling.start(MEMORY_SECONDS)
 
-    async def _reckon(self) -> None:
-        """Hold the cluster, at the very end, to what it promised long ago."""
+    async def _check_kept_keys(self) -> None:
+        """Check at the end of the run that the keys kept from earlier phases are still there."""
         for notes in self._ledgers:
             found = await found_under(self._client, notes.prefix)
             for text in notes.lost(found):
                 self.stage.violated(text)
 
     async def end(self) -> None:
-        """End everything that was started."""
-        self.stage.rest()
+        """Stop the nodes, the proxies and the client."""
+        self.stage.stop_watching()
         if self._sampling is not None and self._sampling.running:
             self._sampling.stop()
         self.outcome.memory_slope = slope(list(self._memory.values()))
@@ -215,28 +215,28 @@ class Run:
 
     async def _phase(self, seconds: float) -> None:
         number = self.outcome.phases
-        crowd, notes, history = self.crowd(f"p{number}")
-        self._tell(f"phase {number}: storm for {seconds:.0f} s")
+        client_group, notes, history = self.client_group(f"p{number}")
+        self._log_event(f"phase {number}: injecting faults for {seconds:.0f} s")
         reader = self.direct_reader(notes, history)
-        crowd.start(self.reactor)
+        client_group.start(self.reactor)
         try:
             seed = f"{self.plan.seed} {number}"
-            storm = FaultSchedule(self.stage, seed, self.plan.faults, self.plan.mean_seconds)
-            await storm.rage(seconds)
+            schedule = FaultSchedule(self.stage, seed, self.plan.faults, self.plan.mean_seconds)
+            await schedule.inject(seconds)
             await self.heal(notes.phase)
         finally:
             if reader is not None:
                 reader.stop()
-            await crowd.stop()
-        await self.judge(notes, history)
+            await client_group.stop()
+        await self.check_phase(notes, history)
 
-    def crowd(self, phase: str) -> tuple[Crowd, Notes, Path]:
-        """Return the clients of a phase, what they will note, and the file of their history."""
-        notes = Notes(phase, self.directory / f"{phase}.acknowledged")
+    def client_group(self, phase: str) -> tuple[ClientGroup, ClientRecords, Path]:
+        """Return the clients of a phase, the record of their answers, and their history file."""
+        notes = ClientRecords(phase, self.directory / f"{phase}.acknowledged")
         history = self.directory / f"{phase}.history.jsonl"
-        crowd = Crowd(
+        client_group = ClientGroup(
             self._cluster.outside_client,
-            self._cluster.doors,
+            self._cluster.proxy_addresses,
             self.plan.clients,
             notes,
             history,
@@ -244,21 +244,21 @@ class Run:
             self._leases,
             self.plan.draw,
         )
-        return crowd, notes, history
+        return client_group, notes, history
 
-    def direct_reader(self, notes: Notes, history: Path) -> DirectReader | None:
-        """Return the running readers of single nodes; None for other machines."""
+    def direct_reader(self, notes: ClientRecords, history: Path) -> DirectReader | None:
+        """Start and return a `DirectReader`, or return None for a custom state machine."""
         if self.plan.draw is not None:
             return None
         key = f"{notes.phase}/{KEYS[0]}"
-        reader = DirectReader(self.reactor, lambda: self._cluster.doors, key, history)
+        reader = DirectReader(self.reactor, lambda: self._cluster.proxy_addresses, key, history)
         reader.start()
         return reader
 
     async def heal(self, phase: str) -> None:
-        """Undo every fault; then a leader, and a fresh write, must come within a bound."""
+        """Undo every fault, and check that the cluster accepts a new write within a time limit."""
         stage = self.stage
-        self._tell("healing")
+        self._log_event("healing")
         self._mesh.heal()
         began = time.monotonic()
         bound = max(HEALING_SECONDS, HEALING_UNITS * stage.unit_seconds)
@@ -268,15 +268,17 @@ class Run:
         try:
             await self._fresh_write(phase, left)
         except RaftError as error:
-            stage.violated(f"no write is done {bound:.0f} s after everything was healed: {error!r}")
+            stage.violated(
+                f"no write succeeded within {bound:.0f} s after everything was healed: {error!r}"
+            )
             return
         took = time.monotonic() - began
         self.outcome.healing_seconds = max(self.outcome.healing_seconds, took)
-        self._tell(f"a fresh write {took:.2f} s after healing")
+        self._log_event(f"the first write succeeded {took:.2f} s after healing")
         try:
             await reconcile(stage, self.plan.nodes)
         except RaftError as error:
-            stage.violated(f"the members cannot be put in order: {error!r}")
+            stage.violated(f"the membership could not be restored: {error!r}")
 
     async def _fresh_write(self, phase: str, seconds: float) -> None:
         draw = self.plan.draw
@@ -284,16 +286,16 @@ class Run:
         try:
             await self._client.write(command, seconds)
         except (CommandError, CommandFailed, ResultDropped):
-            # The command was committed, and the machine has answered it.
+            # The command was committed and applied, whatever its result.
             pass
 
-    async def judge(self, notes: Notes, history: Path) -> None:
-        """Hold the cluster to everything that clients were told in this phase."""
+    async def check_phase(self, notes: ClientRecords, history: Path) -> None:
+        """Check the cluster against all answers that the clients received in this phase."""
         violations = list(notes.violations)
         violations += await equal(self.stage, EQUAL_SECONDS)
         if self.plan.draw is None:
             violations += await kept(self._client, notes)
-            violations += await self._judge_history(history)
+            violations += await self._check_history(history)
         violations += await descriptors_are_few(self.stage)
         nodes = [*self._cluster.nodes.values(), *self._cluster.retired]
         violations += self._logs.complaints(nodes)
@@ -306,10 +308,10 @@ class Run:
         if not self.stage.violations:
             await self._thin_out(notes)
 
-    async def _judge_history(self, history: Path) -> list[str]:
-        """Return what is wrong with a history; one that is well goes."""
+    async def _check_history(self, history: Path) -> list[str]:
+        """Check a history and return its violations. Delete the file if it is linearizable."""
         judgement = await judged(history, history.with_suffix(".svg"))
-        self._tell(f"history of {judgement.operations} operations: {judgement.verdict}")
+        self._log_event(f"history of {judgement.operations} operations: {judgement.verdict}")
         self.outcome.judged += judgement.operations
         if judgement.verdict == "unknown":
             self.outcome.undecided.append(f"{history}: {judgement.text}")
@@ -319,8 +321,8 @@ class Run:
             history.unlink(missing_ok=True)
         return []
 
-    async def _thin_out(self, notes: Notes) -> None:
-        """Keep some keys until the end, and delete the others: the state must not only grow."""
+    async def _thin_out(self, notes: ClientRecords) -> None:
+        """Delete all but `KEPT_KEYS` of a phase's ledger keys, to keep the state small."""
         gone = [*list(notes.acknowledged)[KEPT_KEYS:], *notes.unknown, *notes.refused]
         for start in range(0, len(gone), BATCH):
             deleting = [self._client.write(["delete", key]) for key in gone[start : start + BATCH]]
@@ -338,10 +340,10 @@ class Run:
 
 
 def slope(samples: list[list[tuple[float, int]]]) -> float | None:
-    """Return by how many bytes an hour processes grow, of those that were seen often enough.
+    """Return the memory growth in bytes per hour, fitted to the processes that ran long enough.
 
-    Each process is measured against itself alone, from half a minute after its start: one that
-    has just started is small, and few live long.
+    Each process is compared only with itself, and its first half minute is ignored, because a new
+    process is small and most processes are short-lived.
     """
     above = below = 0.0
     for seen in samples:

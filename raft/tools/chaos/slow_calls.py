@@ -1,7 +1,7 @@
-"""Slow calls in the state machine of a node under test, whatever its machine is.
+"""Injection of slow state machine calls into a node under test, for any state machine.
 
-A file holds one double, in the host's own order: the monotonic time until which each command and
-query of the node blocks. `follow` runs in the node's process, and changes only that process.
+A file holds one double in native byte order: the monotonic time until which each command and query
+of the node blocks. `install` runs in the node's process, and patches only that process.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ _FORMAT = struct.Struct("d")
 
 
 def block_for(path: Path, seconds: float) -> None:
-    """Let each call of the node that follows `path` block until `seconds` from now."""
+    """Make each call of the node that has mapped `path` block until `seconds` from now."""
     # In place, because the node has mapped the file.
     with path.open("r+b" if path.exists() else "wb") as file:
         file.write(_FORMAT.pack(time.monotonic() + seconds))
 
 
-def follow(path: str) -> None:
-    """Let the commands and queries of this process block as the file says."""
+def install(path: str) -> None:
+    """Patch `Replica` so that commands and queries block until the time in the file."""
     with open(path, "rb") as file:
         until = mmap.mmap(file.fileno(), _FORMAT.size, prot=mmap.PROT_READ)
 

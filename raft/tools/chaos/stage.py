@@ -1,4 +1,4 @@
-"""What faults act upon, and which nodes are busy, down, damaged or excused."""
+"""The shared state of a chaos run: the cluster, and which nodes are affected by faults."""
 
 from __future__ import annotations
 
@@ -21,31 +21,31 @@ from raft.tools.chaos.mesh import Mesh
 
 WATCH_SECONDS: Final = 0.2
 LEADER_BIAS: Final = 0.4
-"""How often a fault strikes the present leader."""
+"""The probability that a fault deliberately targets the current leader."""
 
 
 class Nobody(Exception):
-    """There is no node left that this may befall now."""
+    """A fault is skipped, because no node is currently eligible for it."""
 
 
 @define(eq=False)
 class Stage:
-    """A cluster with its links, and what is being done to it.
+    """A cluster with its links, and the faults that are in progress on it.
 
     Attributes:
         cluster: the nodes.
         mesh: the links.
-        client: goes to the nodes themselves, around the proxies.
-        unit_seconds: T, the election timeout; durations are drawn in it.
-        report: called with a sentence for each thing that is done.
-        tally: how often what was done, and what followed.
-        violations: sentences about what must not be.
-        busy: the nodes struck by a fault that must end before the next one.
-        down: whose process was ended here, or not started yet.
-        excused: the nodes that may end by themselves: their disks or descriptors fail.
-        damaged: each node that lost its data and is no member again yet, and whether it has been
-            removed meanwhile.
-        is_changing: whether members are being changed.
+        client: a client that connects directly to the nodes, bypassing the proxies.
+        unit_seconds: the election timeout T, which is the unit of fault durations.
+        report: called with a message for each event.
+        tally: the number of events of each kind.
+        violations: a message for each violated guarantee.
+        busy: the nodes that are reserved by a fault in progress.
+        down: the nodes whose process was deliberately stopped, or has not been started yet.
+        excused: the nodes that are allowed to exit, because of a disk or descriptor fault.
+        damaged: the nodes that lost their data and have not rejoined yet, each with whether it has
+            already been removed from the cluster.
+        is_changing: whether a membership change is in progress.
     """
 
     reactor: Any
@@ -67,7 +67,7 @@ class Stage:
     # -- Time ----------------------------------------------------------------------------------
 
     async def sleep(self, seconds: float) -> None:
-        """Let time pass."""
+        """Wait for `seconds`."""
         await deferLater(self.reactor, seconds)
 
     async def sleep_units(self, units: float) -> None:
@@ -75,20 +75,20 @@ class Stage:
         await self.sleep(units * self.unit_seconds)
 
     def units(self, rng: random.Random, least: float = 0.5, most: float = 20.0) -> float:
-        """Draw a time in T; each order of magnitude is as likely as the next."""
+        """Draw a duration in units of T, from a log-uniform distribution."""
         return math.exp(rng.uniform(math.log(least), math.log(most)))
 
     # -- Nodes ---------------------------------------------------------------------------------
 
     @property
     def free(self) -> list[str]:
-        """The nodes that run and that no fault holds."""
+        """The running nodes that are not reserved by a fault, down or damaged."""
         unable = self.busy | self.down | self.damaged.keys()
         return [id for id in self.cluster.running if id not in unable]
 
     @contextmanager
     def taken(self, rng: random.Random) -> Iterator[str]:
-        """Choose a node, the leader more often than others, and hold it.
+        """Choose a free node, preferring the leader, and reserve it for the `with` block.
 
         Raises:
             Nobody: none is free.
@@ -103,27 +103,27 @@ class Stage:
 
     @contextmanager
     def held(self, *ids: str) -> Iterator[None]:
-        """Keep other faults from these nodes."""
+        """Reserve these nodes for the `with` block, so that other faults do not choose them."""
         self.busy.update(ids)
         try:
             yield
         finally:
             self.busy.difference_update(ids)
 
-    # -- What ----------------------------------------------------------------------------------
+    # -- Actions -------------------------------------------------------------------------------
 
-    def tell(self, kind: str, text: str) -> None:
-        """Count what is done, and say it."""
+    def record(self, kind: str, text: str) -> None:
+        """Count an event of this `kind`, and report its description."""
         self.tally[kind] += 1
         self.report(text)
 
     def violated(self, text: str) -> None:
-        """Note what must not be."""
+        """Record and report a violated guarantee."""
         self.violations.append(text)
         self.report(f"VIOLATION: {text}")
 
     def kill(self, id: str) -> None:
-        """End a node's process at once, without a word."""
+        """Kill a node's process with SIGKILL, and mark the node as down."""
         self.down.add(id)
         self.cluster.kill(id)
 
@@ -143,12 +143,12 @@ class Stage:
     # -- Watching ------------------------------------------------------------------------------
 
     def watch(self) -> None:
-        """Find the leader, and nodes that end by themselves, until `rest`."""
+        """Track the leader and restart nodes that exit, until `stop_watching`."""
         if self._watching is None:
             self._watching = Deferred.fromCoroutine(self._watch())
 
-    def rest(self) -> None:
-        """Watch no more."""
+    def stop_watching(self) -> None:
+        """Stop watching the nodes."""
         watching, self._watching = self._watching, None
         if watching is not None:
             watching.addErrback(lambda _: None)
@@ -157,7 +157,7 @@ class Stage:
     async def _watch(self) -> None:
         while True:
             for id in list(self.cluster.nodes):
-                self._look_after(id)
+                self._restart_if_exited(id)
             for id in self.cluster.running:
                 if id not in self.busy:
                     status = await self.cluster.status(id, 0.3)
@@ -165,21 +165,21 @@ class Stage:
                         self.leader = id
             await self.sleep(WATCH_SECONDS)
 
-    def _look_after(self, id: str) -> None:
-        """Start a node again that has ended by itself; without an excuse it must not."""
+    def _restart_if_exited(self, id: str) -> None:
+        """Restart a node that has exited by itself, which is a violation unless it is excused."""
         node = self.cluster.nodes[id]
         if node.running or node.process is None or id in self.down:
             return
         lines = [line for line in node.log.splitlines() if line.startswith("raft: ")]
         said = lines[-1] if lines else node.log[-200:]
         if id in self.excused:
-            self.tell("ended by itself", f"{id} ended: {said}")
+            self.record("ended by itself", f"{id} ended: {said}")
         else:
             self.violated(f"{id} ended by itself with code {node.exit_code}: {said}")
         node.start()
 
     async def settled(self, ids: list[str], seconds: float) -> bool:
-        """Wait until these nodes answer; tell whether they do."""
+        """Wait until these nodes answer, and return whether they did so in time."""
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             statuses = await self.cluster.statuses(ids)
@@ -189,10 +189,10 @@ class Stage:
         return False
 
     async def members(self, seconds: float = 5.0) -> dict[str, bool] | None:
-        """Return the members, and whether each votes; None while that is not committed.
+        """Return whether each member is a voter, by id, or None during a membership change.
 
         Raises:
-            RaftError: no leader told them in time.
+            RaftError: no leader answered in time.
         """
         _, address = await self.client.leader(seconds)
         status: Any = await self.client.status(address or None, seconds)
@@ -202,7 +202,7 @@ class Stage:
 
 
 async def tried(work: Any) -> bool:
-    """Await something that may fail for any reason that a cluster may have; tell whether not."""
+    """Await `work`, and return True if it succeeded or False if it raised a `RaftError`."""
     try:
         await work
     except RaftError:

@@ -1,7 +1,7 @@
-"""One fault after another, drawn from a seed: which, when, for how long.
+"""The random schedule of faults: their kinds, start times and durations.
 
-What is drawn for the n-th fault depends on the seed and n alone, never on what came of earlier
-ones: the same seed gives the same schedule. Its victims may depend on the leader.
+The choices for the n-th fault depend only on the seed and n, and never on the outcome of earlier
+faults, so the same seed gives the same schedule. The affected nodes may depend on which node leads.
 """
 
 from __future__ import annotations
@@ -54,34 +54,34 @@ FAULTS: Final[Mapping[str, tuple[Fault, float]]] = {
     "learner": (changes.grow_and_shrink, 0.4),
     "wipe": (changes.wipe, 0.4),
 }
-"""By name: what is done, and how often in proportion to the others."""
+"""The function and the relative weight of each fault, by name."""
 
 STRACE: Final = ("eio", "enospc")
 
 AT_ONCE: Final = 3
-"""The most faults that go on at the same time."""
+"""The maximum number of concurrent faults."""
 
 SWARM: Final = (0.0, 1.0, 1.0, 3.0)
-"""What the share of each kind is multiplied with, drawn anew for every phase."""
+"""The factors from which each phase draws one per fault, to multiply that fault's weight."""
 
 
 def unavailable() -> dict[str, str]:
-    """Return which faults are not possible on this machine, by name, and why."""
+    """Return the faults that this host cannot inject, by name, each with the reason."""
     found = {}
     if shutil.which("strace") is None:
         found = dict.fromkeys(STRACE, "strace is not installed")
     if sys.platform != "linux":
-        found |= dict.fromkeys((*STRACE, "descriptors"), "only Linux can do that")
+        found |= dict.fromkeys((*STRACE, "descriptors"), "this fault requires Linux")
     if sys.platform != "linux" or os.geteuid() != 0:
-        found["full"] = "only root may mount a small disk, on Linux"
+        found["full"] = "mounting a small disk requires root on Linux"
     return found
 
 
 class FaultSchedule:
-    """Faults on a stage, until their time is over.
+    """Injects the random faults of one phase.
 
     Attributes:
-        weights: of the kinds of faults, by name, as drawn for this phase.
+        weights: the weight of each kind of fault in this phase, by name.
         count: how many faults were drawn.
     """
 
@@ -91,10 +91,10 @@ class FaultSchedule:
         """Draw the weights.
 
         Args:
-            stage: what is struck.
-            seed: of this phase.
-            kinds: the names of the kinds to draw from, all of which come; every kind that the
-                draw lets in if there are none.
+            stage: the cluster to inject faults into.
+            seed: the seed of this phase.
+            kinds: the names of the faults to choose from, with their standard weights. If it is
+                empty, all faults are used with randomly scaled weights, some of which are zero.
             mean_seconds: the mean time between two faults.
         """
         rng, missing = random.Random(f"{seed} weights"), unavailable()
@@ -111,14 +111,14 @@ class FaultSchedule:
         self._running: dict[int, Deferred[None]] = {}
 
     def draw(self, number: int) -> tuple[float, str, random.Random]:
-        """Return what the fault of this number is: seconds before it, kind, and its own chance."""
+        """Return the delay before fault `number`, its kind, and its random number generator."""
         rng = random.Random(f"{self._seed} {number}")
         pause = min(4 * self._mean_seconds, rng.expovariate(1 / self._mean_seconds))
         (kind,) = rng.choices(list(self.weights), list(self.weights.values()))
         return pause, kind, rng
 
-    async def rage(self, seconds: float) -> None:
-        """Let faults come for so long, then wait until the last has ended."""
+    async def inject(self, seconds: float) -> None:
+        """Inject faults for `seconds`, and then wait until the last one has ended."""
         end = time.monotonic() + seconds
         while True:
             self.count += 1
@@ -143,7 +143,7 @@ class FaultSchedule:
     def _ended(self, result: object, number: int) -> None:
         self._running.pop(number, None)
         if isinstance(result, Failure):
-            # The fault itself went wrong, which says nothing of the cluster.
+            # The fault's own code failed. That is not a violation by the cluster.
             self._failure = self._failure or result
 
     async def _strike(self, fault: Fault, rng: random.Random) -> None:

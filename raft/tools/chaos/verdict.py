@@ -1,4 +1,4 @@
-"""What a cluster must have kept through all of it, looked at once everything is healed."""
+"""The checks that a cluster must pass after all faults have been healed."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from raft.client import RaftClient
 from raft.errors import RaftError
 from raft.interfaces import Value
 from raft.testing.processes import NodeProcess, Status
-from raft.tools.chaos.clients import Notes
+from raft.tools.chaos.clients import ClientRecords
 from raft.tools.chaos.stage import Stage
 
 PAGE: Final = 10_000
 READ_SECONDS: Final = 20.0
 DESCRIPTORS: Final = 48
-"""The most that a node without clients has open: its log, its doors and its peers."""
+"""The most descriptors that a node without clients needs for its log, listeners and peers."""
 
 DESCRIPTORS_SECONDS: Final = 15.0
 CHECK_SECONDS: Final = 60
 IDLE_OPERATIONS: Final = 20
-"""A client that began this number of operations in a run must have seen one done."""
+"""A client that started this many operations in a run must have had at least one succeed."""
 
 DIFFERING: Final = 3
-"""So often nodes that have applied the same entries are seen with different digests."""
+"""How often nodes at the same index must show different digests before that is a violation."""
 
 _FORBIDDEN = re.compile(
     r"^.*(Traceback \(most recent call last\)|InvariantViolated|Unhandled error).*$", re.MULTILINE
@@ -40,7 +40,7 @@ _FORBIDDEN = re.compile(
 
 
 async def found_under(client: RaftClient, prefix: str) -> dict[str, Value]:
-    """Return all pairs whose key begins with `prefix`, in pages of one moment each.
+    """Return all pairs whose key begins with `prefix`, reading them page by page.
 
     Raises:
         RaftError: they cannot be read.
@@ -56,7 +56,7 @@ async def found_under(client: RaftClient, prefix: str) -> dict[str, Value]:
 
 
 async def equal(stage: Stage, seconds: float) -> list[str]:
-    """Wait until all nodes are in the same state; return what keeps them from it."""
+    """Wait until all nodes have the same state. Return a violation if they do not in time."""
     deadline, differing = time.monotonic() + seconds, 0
     while True:
         statuses = await stage.cluster.statuses(stage.cluster.nodes)
@@ -78,8 +78,8 @@ def _state(status: Status | None) -> tuple[object, object, object] | None:
     return status["last_applied"], status["last_index"], status["digest"]
 
 
-async def kept(client: RaftClient, notes: Notes) -> list[str]:
-    """Return what of the ledger is lost or false."""
+async def kept(client: RaftClient, notes: ClientRecords) -> list[str]:
+    """Return a violation for each ledger key that is lost or has a wrong value."""
     try:
         found = await found_under(client, notes.prefix)
     except RaftError as error:
@@ -88,9 +88,9 @@ async def kept(client: RaftClient, notes: Notes) -> list[str]:
 
 
 def idle(asked: Counter[str], done: Counter[str]) -> list[str]:
-    """Return which clients asked often and got nothing done: of them all else proves nothing."""
+    """Return a violation for each client that never succeeded, and so has tested nothing."""
     return [
-        f"client {name} has begun {count} operations, and none was done"
+        f"client {name} started {count} operations, and none succeeded"
         for name, count in sorted(asked.items())
         if count >= IDLE_OPERATIONS and not done[name]
     ]
@@ -98,7 +98,7 @@ def idle(asked: Counter[str], done: Counter[str]) -> list[str]:
 
 @define
 class JudgedHistory:
-    """What `raft check` says of a history."""
+    """The result of `raft check` for one history."""
 
     verdict: str
     operations: int = 0
@@ -106,9 +106,9 @@ class JudgedHistory:
 
 
 async def judged(history: Path, picture: Path) -> JudgedHistory:
-    """Let `raft check` judge a history, in a process of its own."""
+    """Check a history with `raft check`, in a separate process."""
     if not history.exists():
-        return JudgedHistory("bad", 0, "nobody has written it")
+        return JudgedHistory("bad", 0, "no client wrote a history file")
     command = ["-c", "from raft.cli.main import main; main()", "check", str(history)]
     command += ["--budget", f"{CHECK_SECONDS}s", "--svg", str(picture), "--json"]
     out, err, code = await getProcessOutputAndValue(sys.executable, command, env=None)
@@ -121,12 +121,12 @@ async def judged(history: Path, picture: Path) -> JudgedHistory:
 
 @define
 class Logs:
-    """The nodes' logs, each part of which is looked at once."""
+    """Scans the nodes' logs for errors, and remembers how far each has been read."""
 
     _seen: dict[Path, int] = Factory(dict)
 
     def complaints(self, nodes: Iterable[NodeProcess]) -> list[str]:
-        """Return the lines that no log may have, of what was not looked at yet."""
+        """Return a violation for each new log line that shows a traceback or an internal error."""
         found = []
         for node in nodes:
             text = node.log
@@ -140,7 +140,7 @@ class Logs:
 
 
 async def descriptors_are_few(stage: Stage) -> list[str]:
-    """Return which nodes keep more open than they need, with no client left."""
+    """Return a violation for each node that keeps too many descriptors open without clients."""
     deadline = time.monotonic() + DESCRIPTORS_SECONDS
     while True:
         counts = {
@@ -148,14 +148,18 @@ async def descriptors_are_few(stage: Stage) -> list[str]:
             for node in stage.cluster.nodes.values()
             if node.running and node.process is not None
         }
-        many = [f"{id} has {count} open" for id, count in counts.items() if count > DESCRIPTORS]
+        many = [
+            f"{id} has {count} open file descriptors"
+            for id, count in counts.items()
+            if count > DESCRIPTORS
+        ]
         if not many or time.monotonic() > deadline:
             return many
         await stage.sleep(0.2)
 
 
 def descriptor_count(pid: int) -> int:
-    """Return how many descriptors a process has open; 0 if nothing tells."""
+    """Return the number of open descriptors of a process, or 0 if it cannot be determined."""
     try:
         return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
     except OSError:
@@ -163,7 +167,7 @@ def descriptor_count(pid: int) -> int:
 
 
 def resident_bytes(pid: int) -> int:
-    """Return how much memory a process has resident; 0 if nothing tells."""
+    """Return the resident memory of a process, or 0 if it cannot be determined."""
     try:
         text = Path(f"/proc/{pid}/status").read_text()
     except OSError:

@@ -1,11 +1,11 @@
-"""Run twistd with a wall clock that somebody else may set at any time.
+"""A launcher for twistd with a wall clock that another process can shift at any time.
 
     python -P wall_clock.py FILE CALLS ARGUMENTS...
 
-FILE holds one double, in the machine's own order: how many seconds this process's wall clock is
-ahead of the true one. It is read anew whenever the time is asked for. Time that is monotonic stays
-as it is, as it does if an operator sets a clock. Nothing but this script's own process is
-changed. CALLS is the file of `raft.tools.chaos.slow_calls`.
+FILE holds one double in native byte order: the number of seconds by which this process's wall clock
+is ahead of the real one. It is read each time the clock is read. Monotonic time is unaffected, as
+it is when an operator sets the clock. Only this process is changed. CALLS is the file used by
+`raft.tools.chaos.slow_calls`.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ _FORMAT = struct.Struct("d")
 
 
 def set_ahead(path: Path, seconds: float) -> None:
-    """Write a clock's file, so that its wall clock is ahead by the given time from now on."""
+    """Write a clock file, so that the wall clock that uses it is `seconds` ahead from now on."""
     if not path.exists():
         path.write_bytes(_FORMAT.pack(seconds))
         return
     with path.open("r+b") as file:
-        # In place and in one write: the processes that have mapped it see it.
+        # Overwrite in place with a single write, so that processes that mapped the file see it.
         file.write(_FORMAT.pack(seconds))
 
 
-def follow(path: str) -> None:
-    """Let `time.time` and `time.time_ns` of this process follow the file."""
+def install(path: str) -> None:
+    """Patch `time.time` and `time.time_ns` in this process to add the offset in the file."""
     with open(path, "rb") as file:
         ahead = mmap.mmap(file.fileno(), _FORMAT.size, prot=mmap.PROT_READ)
     true, true_ns = time.time, time.time_ns
@@ -39,11 +39,11 @@ def follow(path: str) -> None:
 
 
 if __name__ == "__main__":
-    follow(sys.argv.pop(1))
-    # A module that imports `time.time` by name must get the one above.
+    install(sys.argv.pop(1))
+    # Import only now, so that modules that import `time.time` by name get the patched one.
     from twisted.scripts.twistd import run
 
     from raft.tools.chaos import slow_calls
 
-    slow_calls.follow(sys.argv.pop(1))
+    slow_calls.install(sys.argv.pop(1))
     run()

@@ -49,7 +49,7 @@ class StateComparison:
 
 @frozen
 class StoredState:
-    """What the installed code makes of one of the node's snapshots."""
+    """The digest and state hash of one of the node's snapshots, restored with this code."""
 
     digest: Digest
     state: StateHash | None
@@ -57,7 +57,7 @@ class StoredState:
 
 @define(eq=False)
 class SnapshotComparison:
-    """Compares a replay with the snapshots that it passes: they hold what the node computed."""
+    """Compares a replay with the node's later snapshots, which hold what the node computed."""
 
     report: Report
     stored: dict[int, StoredState]
@@ -75,7 +75,8 @@ class SnapshotComparison:
         stored_state = self.stored[index].state
         is_comparable = theirs.origin == digest.origin
         if not is_comparable:
-            # The snapshot is of a release without digests. Go on as a node that starts from it.
+            # The snapshot is from a release without digests. Continue with its digest, as a node
+            # that starts from it would.
             digest.resume(index, theirs.records_crc, theirs.value, theirs.origin)
         elif theirs.value != digest.value:
             self.report.add(Difference("digest", "snapshot", index, self._equal_index))
@@ -107,7 +108,7 @@ class RecordingComparison:
         self._recording, self._source, self._report = recording, source, report
         theirs, ours = recording.header.cluster_id, source.log.survey.identity.cluster_id
         if first_id(theirs) != first_id(ours):
-            raise self._foreign(f"it is of the cluster {theirs}, and this node of {ours}")
+            raise self._foreign(f"it is from cluster {theirs}, but this node belongs to {ours}")
         self._first = max(recording.first_index, source.first_index)
         self._last = min(recording.last_index, source.last_index)
         self.state_indexes = {
@@ -167,17 +168,21 @@ class RecordingComparison:
                 report.add(found)
 
     def _end_at_other_entry(self, index: int, has_other_term: bool) -> None:
-        """Two logs of a cluster differ only in entries of other terms, and one is not committed."""
+        """Stop comparing where the logs differ, or raise if they cannot be from one cluster.
+
+        Logs of one cluster differ only after a recovery, or in uncommitted entries of different
+        terms.
+        """
         header, identity = self._recording.header, self._source.log.survey.identity
         is_committed = index <= min(header.committed_index, self._source.committed_index)
         was_recovered = header.cluster_id != identity.cluster_id
         if index == self._first or not (was_recovered or (has_other_term and not is_committed)):
-            raise self._foreign(f"its entry {index} is not that of this node")
+            raise self._foreign(f"its entry {index} differs from this node's")
         self._last = index - 1
         self.state_indexes = {each for each in self.state_indexes if each < index}
         self._report.note(
-            f"From entry {index} on the recording has other entries than this log, because a new "
-            "leader or a recovery replaced them. They are not compared."
+            f"From entry {index} on, the recording has other entries than this log, because a "
+            "new leader or a recovery replaced them. They are not compared."
         )
 
     def compare_state(self, index: int, state: StateHash) -> None:
@@ -196,7 +201,7 @@ class RecordingComparison:
         self._report.equal_state_index = self._states.equal_index
 
     def _has_other_form(self, recorded: State, state: StateHash) -> bool:
-        """Tell whether a state that both replays must share is written differently by this code."""
+        """Return whether this code serializes the shared starting state with different bytes."""
         source, server_id = self._source, self._recording.header.server_id
         return (
             recorded.index == source.snapshot_index

@@ -14,7 +14,7 @@ base64 instead. Dicts and sets are in sorted order. An entry with `repeated` has
 repeats a command of a session that was applied before the replay began.
 
 If the recording is encrypted, `key` is a key note in base64, with `raft recording` as the magic.
-Each further line is then an encrypted piece in base64, with its line's number, from 2 on.
+Each further line is then an encrypted chunk in base64, numbered by its line, starting at 2.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class _Version(msgspec.Struct):
 
 
 class Header(msgspec.Struct, tag="recording", frozen=True, omit_defaults=True):
-    """The first line."""
+    """The first line of a recording."""
 
     format_version: int
     cluster_id: str
@@ -114,13 +114,13 @@ _decode_line: Final = msgspec.json.Decoder(Entry | State | _End).decode
 
 
 class RecordingWriter:
-    """A recording that is being written. It gets its name only at `commit`; `close` it always."""
+    """Writes a recording, which appears under its name only at `commit`. Always call `close`."""
 
     def __init__(self, path: str, header: Header, keys: Keyring) -> None:
-        """Begin a file for its owner alone, encrypted if `keys` do so.
+        """Create a temporary file that only its owner can read, encrypted if `keys` encrypt.
 
         Raises:
-            BadConfiguration: there is a file of that name, or it cannot be made.
+            BadConfiguration: `path` already exists, or the file cannot be created.
         """
         self.path = os.path.abspath(path)
         self.is_committed = False
@@ -140,7 +140,7 @@ class RecordingWriter:
         return self._cipher is not None
 
     def write(self, items: list[Entry] | list[State] | list[_End]) -> None:
-        """Add lines; raise `BadConfiguration` if the disk refuses."""
+        """Append lines. Raise `BadConfiguration` if the write fails."""
         lines = [_encode_json(item) for item in items]
         self._hash.update(b"".join(lines))
         if self._cipher is not None:
@@ -178,13 +178,13 @@ def _writing(path: str) -> Iterator[None]:
 
 @frozen
 class Recording:
-    """A recording whose every line was checked.
+    """A recording file that has been validated in full.
 
     Attributes:
-        path: of the file.
+        path: the file's path.
         header: its first line.
-        first_index: of its entries.
-        last_index: of its entries; below `first_index` if it has only a state.
+        first_index: the index of its first entry.
+        last_index: the index of its last entry, or `first_index` - 1 if it has only a state.
         state_indexes: the entries after which it has a state.
     """
 
@@ -200,7 +200,8 @@ class Recording:
         """Check the whole file.
 
         Raises:
-            BadConfiguration: it cannot be read, is no recording, is damaged, or lacks its key.
+            BadConfiguration: the file is unreadable, damaged or not a recording, or its key is
+                missing.
         """
         first = last = 0
         states: list[int] = []
@@ -224,10 +225,10 @@ class Recording:
 @contextlib.contextmanager
 def _opened(path: str) -> Iterator[BinaryIO]:
     try:
-        # Without O_NONBLOCK a named pipe would stop the process.
+        # Without O_NONBLOCK, opening a named pipe would block.
         with open(path, "rb", opener=lambda at, how: os.open(at, how | os.O_NONBLOCK)) as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                raise BadConfiguration(f"{path} is no regular file: copy the recording to one")
+                raise BadConfiguration(f"{path} is not a regular file: copy the recording to one")
             yield file
     except OSError as error:
         raise BadConfiguration(f"{path} cannot be read: {error.strerror}") from error
@@ -275,7 +276,8 @@ def _items(
         expected = last_index + isinstance(item, Entry)
         if last_index >= 0 and item.index != expected:
             raise BadConfiguration(
-                f"{path}, line {number}: index {item.index} stands where {expected} must; {_REMEDY}"
+                f"{path}, line {number}: found index {item.index}, but expected {expected}; "
+                f"{_REMEDY}"
             )
         digest.update(line)
         last_index = item.index

@@ -1,4 +1,4 @@
-"""The node's replica, with the results and exceptions that a node has no use for."""
+"""A `Replica` for replays, which also keeps the results and exceptions that a node discards."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raft.replica.replica import LONG
 from raft.replica.restoration import RestorationState
 
 SLICE_SECONDS: Final = 0.02
-"""Bounds the results that are held at once."""
+"""The duration of one step, which bounds the number of results held in memory."""
 QUERY_SECONDS: Final = 86_400.0
 
 
@@ -38,12 +38,12 @@ class ReplayingReplica(Replica):
     The order of a set differs between processes, and that of a dict may differ between nodes.
 
     Attributes:
-        results: of the last `step`, also if the machine failed in it.
+        results: the results of the last `step`, even if the state machine failed during it.
         raised: the exceptions other than `CommandError` in the last `step` or `ask`, by index.
     """
 
     def __init__(self, machine: object, codec: Codec) -> None:
-        """Check the machine; raise `BadConfiguration` if it is none."""
+        """Raise `BadConfiguration` if `machine` is not a valid state machine."""
         self._encode_as_given = codec.encode_result
         super().__init__(machine, copy.copy(codec), slice_seconds=SLICE_SECONDS)
         self.codec.encode_result = self._encode_canonically
@@ -64,7 +64,7 @@ class ReplayingReplica(Replica):
             return content
 
     def step(self, records: bytes, offset: int) -> int:
-        """Apply a slice of the entries from `offset` on; return the offset behind them.
+        """Apply one time slice of the records from `offset` on, and return the next offset.
 
         Raises:
             NodeFailed: a node would stop.

@@ -11,13 +11,13 @@ from raft.replica import Result
 
 @frozen
 class Difference:
-    """A place at which the replay departs from a recording, or from what the node has stored.
+    """A point at which the replay differs from a recording, or from what the node has stored.
 
     Attributes:
         kind: what differs: one result, the state, or the digest of all results so far.
         source: what the replay was compared with.
         index: the entry at or after which it differs.
-        equal_index: the last entry after which the same was found equal; None if there is none.
+        equal_index: the last entry after which both were found equal, or None.
         recorded: the outcome in the recording, for a result.
         replayed: the outcome in the replay, for a result.
         raised: the machine's exception in the replay, if the result is one.
@@ -44,8 +44,8 @@ class Report:
     """What a replay did and found.
 
     Attributes:
-        last_index: of the last entry that was applied.
-        digest: there, as in a node's status.
+        last_index: the index of the last entry that was applied.
+        digest: the digest at that index, as a node's status reports it.
         commands: how many of the entries were commands.
         refused: how many commands ended with an error, exceptions included.
         exceptions: how many commands raised something other than a `CommandError`.
@@ -57,7 +57,7 @@ class Report:
         compared_snapshots: the node's snapshots that the replay was compared with.
         differences: the first of each kind and source.
         failure: the error with which a node would stop, or refuse to start.
-        failed_index: the entry at which it would stop, if it is one.
+        failed_index: the entry at which a node would stop, if an entry caused the failure.
         answer: the outcome of the query.
         query_exception: what the machine raised at the query, other than a `CommandError`.
         notes: what else the user should know, in sentences.
@@ -82,12 +82,12 @@ class Report:
     notes: list[str] = Factory(list)
 
     def note(self, sentence: str) -> None:
-        """Add a note, unless it is there."""
+        """Add a note for the user, unless it is already present."""
         if sentence not in self.notes:
             self.notes.append(sentence)
 
     def add(self, difference: Difference) -> None:
-        """Add a difference, unless an earlier one of its kind and source is there."""
+        """Add a difference, unless one of the same kind and source is already recorded."""
         known = {(each.kind, each.source) for each in self.differences}
         if (difference.kind, difference.source) not in known:
             self.differences.append(difference)

@@ -32,10 +32,10 @@ SMALL_STATE_BYTES: Final = 16 << 10
 STATE_BYTES_PER_ENTRY: Final = 32
 """Hashing this many bytes of a larger state takes about as long as replaying a small command."""
 STATES_IN_RANGE: Final = 100
-"""Two hashes are at least this fraction of the entries so far apart."""
+"""The gap between two state hashes is at least the entries so far divided by this number."""
 
 MachineFactory = Callable[[str], tuple[object, Codec]]
-"""Returns a new machine and its codec; one on disk must keep its files in the given directory."""
+"""Returns a new state machine and its codec. An on-disk one must use the given directory."""
 
 
 @frozen
@@ -43,9 +43,9 @@ class Options:
     """What a replay does besides applying entries.
 
     Attributes:
-        writer: takes the results.
-        recording: to compare the results with.
-        query: to answer after the last entry, encoded.
+        writer: records the results.
+        recording: the recording to compare the results with.
+        query: an encoded query to run after the last entry.
         state_every: the entries between two recorded states; None lets their size decide, and 0
             turns off all hashing of states.
         migrates: whether to switch to the code's own schema after the last entry.
@@ -82,7 +82,7 @@ def replay(
 
 @contextmanager
 def _as_a_node() -> Iterator[None]:
-    """Tell the errors of the machine's code from those of the data."""
+    """Turn an error of the state machine into `_NodeWouldStop`, but let storage errors pass."""
     try:
         yield
     except StorageFailed:
@@ -93,7 +93,11 @@ def _as_a_node() -> Iterator[None]:
 
 @contextmanager
 def _machine_directory() -> Iterator[str]:
-    """Yield a path for a machine on disk, and remove it. Lack of room there is no verdict."""
+    """Yield a temporary path for an on-disk state machine, and remove it afterwards.
+
+    A failure while that disk is full is reported as a configuration error, since it says nothing
+    about the code.
+    """
     try:
         scratch = make_scratch("raft-replay-")
     except OSError as error:
@@ -106,8 +110,8 @@ def _machine_directory() -> Iterator[str]:
     except _NodeWouldStop as stop:
         if os.path.exists(directory) and shutil.disk_usage(scratch).free < LEAST_FREE_BYTES:
             raise BadConfiguration(
-                f"{os.path.dirname(scratch)} has no room for the machine's files; set TMPDIR to a "
-                "directory that has"
+                f"{os.path.dirname(scratch)} has no space for the state machine's files; set "
+                "TMPDIR to a directory with more free space"
             ) from stop
         raise
     finally:
@@ -134,7 +138,7 @@ class _Run:
         self._hashes_states = options.state_every != 0
         self._record_state_at = source.first_index - 1
         self._kept: dict[bytes, frozenset[int]] = {}
-        """By session, the numbers whose results came with the snapshot, in the node's encoding."""
+        """The sequence numbers, by session, whose results are in the snapshot's own encoding."""
 
     def run(self) -> None:
         source = self._source
@@ -158,7 +162,7 @@ class _Run:
                 self.report.query_exception = replica.raised.get(replica.last_applied)
 
     def _migrate(self, replica: ReplayingReplica) -> None:
-        """Try the switch that a leader would append next, or say that there is one."""
+        """Try the pending schema switch if `migrates` is set, or else note that one is pending."""
         machine, report = replica.class_machine, self.report
         if machine is None or machine.active_schema in (b"", machine.schema):
             if self._options.migrates:
@@ -201,7 +205,7 @@ class _Run:
             return StoredState(replica.rolling, self._hash(replica)[0])
 
     def _prepare(self, replica: ReplayingReplica) -> None:
-        """Do what a node does between its snapshot and its first entry."""
+        """Prepare the replica as a node does between restoring a snapshot and applying entries."""
         log = self._log
         self.report.digest = replica.digest
         replica.restorations.read = log.read
@@ -312,7 +316,7 @@ class _Run:
         return None, 0
 
     def _check_divergence(self, replica: ReplayingReplica) -> None:
-        """Say on which side of the node's divergence this replay is."""
+        """If the node diverged at this entry, note whose digest the replay has reproduced."""
         found = self._log.survey.divergence
         if found is None or found.compared_index != replica.last_applied:
             return
@@ -320,7 +324,7 @@ class _Run:
             found.majority_digest: "the majority's digest: the fault does not repeat here",
             found.digest: "the node's own digest: the cause is in this code, host or snapshot",
         }
-        other = "a third digest: the code is another one, or it is not deterministic"
+        other = "a third digest: this code differs from the nodes', or is not deterministic"
         side = sides.get(f"{replica.rolling.value:016x}", other)
         self.report.note(f"At entry {found.compared_index} the replay has {side}.")
 

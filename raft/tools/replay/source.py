@@ -16,11 +16,11 @@ class Source:
 
     Attributes:
         log: the open data directory.
-        snapshot_index: of the snapshot that it begins with; 0 for the initial state.
-        first_index: of the entries that are recorded and compared.
-        last_index: of the entries that are applied.
-        later_snapshots: the indexes of the node's snapshots that it passes.
-        notes: what the user should know of this data, in sentences.
+        snapshot_index: the index of the starting snapshot, or 0 for the initial state.
+        first_index: the first entry that is recorded and compared.
+        last_index: the last entry that is applied.
+        later_snapshots: the indexes of the node's snapshots within the replayed range.
+        notes: messages for the user about this data.
     """
 
     log: StoppedLog
@@ -32,7 +32,7 @@ class Source:
 
     @classmethod
     def of(cls, log: StoppedLog, first: int | None = None, last: int | None = None) -> Source:
-        """Begin as early as the data allows, or else at the last snapshot before entry `first`.
+        """Choose the last snapshot before entry `first`, or by default the earliest possible start.
 
         Raises:
             BadConfiguration: the data does not reach from `first` to `last`.
@@ -60,17 +60,17 @@ class Source:
 
     @property
     def committed_index(self) -> int:
-        """Entries up to this one are certainly committed; a node does not store how many are."""
+        """The last index known to be committed. Nodes do not store their commit index."""
         survey = self.log.survey
         if survey.configuration.majority({survey.identity.server_id}) and not survey.is_repairing:
-            # No other server can replace an entry of the only voter.
+            # No other node can replace an entry of the only voter.
             return survey.last_index
         compared = survey.divergence.compared_index if survey.divergence else 0
         return min(max(survey.committed, compared), survey.last_index)
 
 
 def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
-    """Return the indexes from which the log goes on, in order, and notes on damaged snapshots."""
+    """Return the sorted indexes at which a replay can start, and notes on damaged snapshots."""
     survey = log.survey
     starts, notes = [0] if survey.first_index == 1 else [], []
     for index in sorted(log.snapshots.indexes()):
@@ -82,7 +82,7 @@ def _starts(log: StoppedLog) -> tuple[list[int], list[str]]:
         except StorageDamaged as error:
             notes.append(f"{error.path} is damaged, and is not used.")
             continue
-        # A later one counts only once the log has its mark.
+        # A newer snapshot is valid only once the log has recorded it.
         if index <= survey.snapshot_index:
             starts.append(index)
     return starts, notes

@@ -60,7 +60,7 @@ class StateHash(msgspec.Struct, frozen=True):
 
 
 class NoHash(Exception):
-    """The state of a machine cannot be hashed; the text says why."""
+    """A state machine's state cannot be hashed. The message gives the reason."""
 
 
 def hash_state(replica: Replica) -> tuple[StateHash, int] | None:
@@ -69,7 +69,7 @@ def hash_state(replica: Replica) -> tuple[StateHash, int] | None:
     Returns None at the start of a log, while the state still depends on the code alone.
 
     Raises:
-        NoHash: this machine has none.
+        NoHash: this state machine's state cannot be hashed.
     """
     if replica.versions.is_behind or (replica.schemas and not replica.schemas.active_schema):
         return None
@@ -164,7 +164,7 @@ def _sqlite_rows(machine: SQLiteDatabase) -> _Rows:
         schema = database.execute(listed).fetchall()
         yield from (("sqlite_schema", row) for row in schema)
         selects = {name: _select(database, name) for kind, name, _ in schema if kind == "table"}
-        # Text need not be UTF-8, and must not pass for a blob.
+        # Text may be invalid UTF-8, and must hash differently from a blob.
         database.text_factory = lambda text: (text,)
         for name, select in selects.items():
             yield from ((name, row) for row in database.execute(select))
