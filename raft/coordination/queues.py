@@ -57,11 +57,11 @@ class Item:
 
     def done(self) -> Deferred[bool]:
         """Remove the finished item. Fire with False if this delivery has already ended."""
-        return self._write("done").addCallback(self._settled)
+        return self._end("done")
 
     def back(self, delay: float = 0) -> Deferred[bool]:
         """Count a failed attempt, and offer the item again after `delay` seconds."""
-        return self._write("back", delay).addCallback(self._settled)
+        return self._end("back", delay)
 
     def leave(self) -> Deferred[None]:
         """Return the item to the queue unprocessed, without using up an attempt."""
@@ -71,6 +71,12 @@ class Item:
     def extend(self, seconds: float) -> Deferred[bool]:
         """Extend this delivery so that it ends `seconds` from now."""
         return self._write("extend", seconds)
+
+    def _end(self, verb: str, *words: object) -> Deferred[bool]:
+        """End this delivery. An outage must not leave the item with a worker that has moved on."""
+        return self._place.release_with(lambda: self._write(verb, *words)).addCallback(
+            self._settled
+        )
 
     def _write(self, verb: str, *words: object) -> Deferred[bool]:
         access, seconds = self._place.access, self._place.lease.seconds

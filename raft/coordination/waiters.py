@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from attrs import Factory, define
@@ -106,11 +107,17 @@ class PlaceInLine:
                 [self.verbs[2], lease.id, self.name, self.id], lease.seconds
             )
 
+        leaving = self.release_with(write)
+        access.linger.flush()
+        return shielded(leaving)
+
+    def release_with(self, write: Callable[[], Deferred[Any]]) -> Deferred[Any]:
+        """Call `write`, and if that fails, retry it in the background while the lease lives."""
+        access, lease = self.access, self.lease
+
         def keep_retrying(failure: Any) -> Any:
             if not lease.is_lost:
                 unheard(access.run(access.retry(write, lambda: not lease.is_lost)))
             return failure
 
-        leaving = write().addErrback(keep_retrying)
-        access.linger.flush()
-        return shielded(leaving)
+        return write().addErrback(keep_retrying)

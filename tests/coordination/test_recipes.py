@@ -414,3 +414,21 @@ def test_work_that_is_cancelled_in_a_write_fails_with_the_loss(cluster: Any) -> 
     lease.abandon()
     cluster.until(lambda: outcome.fired)
     assert isinstance(outcome.value, errors.LeaseLost)
+
+
+@pytest.mark.parametrize(("kind", "ready"), [(KeyError, 1), (None, 0)])
+def test_the_end_of_an_item_s_block_is_retried_after_an_outage(cluster, kind, ready):
+    """An outage extends the lease, so the item would stay with its worker for 300 seconds."""
+    queue = cluster.coordination().queue("q")
+    cluster.run(queue.put("x"))
+    item = cluster.run(queue.get())
+    ids = list(cluster.nodes)
+    for id in ids:
+        cluster.crash(id)
+    Outcome(ensureDeferred(item.__aexit__(kind, kind and kind(), None)))
+    cluster.advance(25)
+    for id in ids:
+        cluster.restart(id)
+    cluster.advance(8)
+    counts = cluster.run(queue.counts())
+    assert (counts["given"], counts["ready"]) == (0, ready)

@@ -9,9 +9,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raft.core.events import Propose, Read, TransferLeadership, Unreachable
 from tests.core.cluster import TIMEOUT, Cluster, build, configuration
-import pytest
 
 ROOT = Path(__file__).parents[2]
 IDS = ["alpha", "beta", "gamma", "delta", "epsilon"]

@@ -20,13 +20,13 @@ from tests.simulation.monitor_rules import ONCE, RULES
 ROOMS = sorted({each.room for each in SENTINELS})
 SPEAKS = "tests/simulation/test_monitors.py::test_"
 KILLERS = {
-    sequence_range: f"{SPEAKS}{test}[{sequence_range}]"
+    place: f"{SPEAKS}{test}[{place}]"
     for test, places in (
         ("a_watcher_of_the_simulator_speaks", BROKEN),
         ("the_watcher_of_sessions_speaks", ONCE),
         ("a_rule_of_the_small_models_speaks", RULES),
     )
-    for sequence_range in places
+    for place in places
 }
 """By the place where a watcher speaks: the test that breaks the promise it is for."""
 
@@ -98,7 +98,7 @@ def test_each_sentinel_is_killed_by_its_test(room: str) -> None:
 def test_each_watcher_that_is_switched_off_is_missed() -> None:
     """In each place where one speaks, by the test that breaks its promise, and not by another."""
     planted = [
-        Planted(watch.sequence_range, module, watch.source, KILLERS[watch.sequence_range])
+        Planted(watch.place, module, watch.source, KILLERS[watch.place])
         for module in WATCHERS
         for watch in watches(module)
     ]

@@ -28,7 +28,7 @@ DIFFERENCES = {
     "a leader counts itself unsaved": ("server.log.saved_index)", "server.log.last_index)"),
     "learners count": ("if peer in voters", "if True"),
     "a leader beats without a quorum": (" and replication.has_quorum(server, leader)", ""),
-    "an earlier answer confirms a read": ("ReadRound(leader.sequence + 1", "ReadRound(1"),
+    "an earlier answer confirms a read": (">= reading.sequence", ">= 1"),
     "a transfer changes nothing": ("or leader.transfer", ""),
     "a lost message is not missed": ("result.sequence > progress.append_sequence", "False"),
     "a refusal leaves a trace": ("server.now = before", "pass"),
