@@ -26,7 +26,7 @@ from raft.coordination.blocks import (
 )
 from raft.coordination.deferreds import Signal, unheard
 from raft.coordination.leases import Lease
-from raft.coordination.waiters import AT_LOCK, PlaceInLine
+from raft.coordination.waiters import AT_LOCK, WaitingRequest
 from raft.errors import AlreadyHeld, LeaseInDoubt, LeaseLost, NotAppended, OutcomeUnknown, RaftError
 from raft.interfaces import Value
 
@@ -53,7 +53,7 @@ class Hold:
     name: str
     token: int
     lease: Lease = field(repr=False)
-    _place: PlaceInLine = field(repr=False)
+    _place: WaitingRequest = field(repr=False)
     is_released: bool = False
     _lost: Signal = field(factory=Signal, repr=False)
     _losing: Deferred[None] | None = field(default=None, repr=False)
@@ -248,7 +248,7 @@ class Lock:
             self._options if waits else {**self._options, "wait": False},
             self._users.claim,
         )
-        place = PlaceInLine(self._access, self._lease(), AT_LOCK, self.name)
+        place = WaitingRequest(self._access, self._lease(), AT_LOCK, self.name)
         is_limited = waits and claim.kind != "barrier"
         words = (self._share, self._size, options) if options else (self._share, self._size)
         token = await place.take(*words, is_limited=is_limited)

@@ -13,7 +13,7 @@ from raft.coordination.access import Access
 from raft.coordination.blocks import ErrorType
 from raft.coordination.deferreds import shielded
 from raft.coordination.leases import Lease
-from raft.coordination.waiters import AT_QUEUE, PlaceInLine
+from raft.coordination.waiters import AT_QUEUE, WaitingRequest
 from raft.errors import CommandError, LeaseLost
 from raft.interfaces import Value
 from raft.machines.coordination.queues import ATTEMPTS
@@ -42,7 +42,7 @@ class Item:
     token: int
     attempt: int
     due: datetime | None
-    _place: PlaceInLine = field(repr=False)
+    _place: WaitingRequest = field(repr=False)
     is_settled: bool = False
 
     @property
@@ -127,7 +127,7 @@ class WorkQueue:
         lease = self._lease()
         given: Any = None
         while given is None:
-            place = PlaceInLine(self._access, lease, AT_QUEUE, self.name)
+            place = WaitingRequest(self._access, lease, AT_QUEUE, self.name)
             given = await _confirmed(place, seconds)
         id, value, token, attempt, date = given
         due = None if date is None else datetime.fromtimestamp(date, UTC)
@@ -157,7 +157,7 @@ class WorkQueue:
         return self._access.write("drop", self.name, id)
 
 
-async def _confirmed(place: PlaceInLine, seconds: float) -> Any:
+async def _confirmed(place: WaitingRequest, seconds: float) -> Any:
     """Take an item. One that arrives during the wait is only reserved, so confirm it."""
     try:
         given = await place.take(seconds, True)
@@ -165,7 +165,7 @@ async def _confirmed(place: PlaceInLine, seconds: float) -> Any:
         if error.reason != "bad-command":
             raise
         # Version 1 of the machine has no reservations.
-        return await PlaceInLine(place.access, place.lease, AT_QUEUE, place.name).take(seconds)
+        return await WaitingRequest(place.access, place.lease, AT_QUEUE, place.name).take(seconds)
     while given is not None and not given[3]:
         given = await place.take(seconds, True)
     return given

@@ -23,7 +23,7 @@ MOST_WAITING: Final = 1000
 
 
 @define(eq=False)
-class PlaceInLine:
+class WaitingRequest:
     """One waiting request. Its random id lets the state machine recognise a retried command."""
 
     access: Access

@@ -51,13 +51,15 @@ def reset_timer(server: Server) -> None:
     """
     if not server.may_campaign:
         follows = server.leader_id not in (None, server.id)
-        server.patience_seconds = server.options.election_timeout_seconds
-        server.election_deadline = server.now + server.patience_seconds if follows else math.inf
+        server.election_wait_seconds = server.options.election_timeout_seconds
+        server.election_deadline = (
+            server.now + server.election_wait_seconds if follows else math.inf
+        )
         return
     timeout = server.options.election_timeout_seconds * (1 + server.rng.random())
-    server.patience_seconds = timeout * min(2.0, 1 + 0.25 * server.failed_elections)
+    server.election_wait_seconds = timeout * min(2.0, 1 + 0.25 * server.failed_elections)
     begin = max(server.now, founding.waits_until(server))
-    server.election_deadline = begin + server.patience_seconds
+    server.election_deadline = begin + server.election_wait_seconds
 
 
 def heard_leader(server: Server, asker: str) -> bool:

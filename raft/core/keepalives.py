@@ -79,8 +79,8 @@ def resume(server: Server, began_at: float, progress_seconds: float = 0.0) -> No
     if isinstance(state, Leader):
         if began_at - _quorum_alive_at(server, state) < options.election_timeout_seconds:
             state.grace_until = server.now + options.election_timeout_seconds / 2
-    elif isinstance(state, Follower) and began_at - server.heard_at < server.patience_seconds:
-        grace_until = server.now + server.patience_seconds / 2
+    elif isinstance(state, Follower) and began_at - server.heard_at < server.election_wait_seconds:
+        grace_until = server.now + server.election_wait_seconds / 2
         server.election_deadline = max(server.election_deadline, grace_until)
 
 

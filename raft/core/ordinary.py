@@ -106,7 +106,7 @@ def _step_follower(server: Server, follower: Follower, event: Event | None) -> E
             or len(entries.runs) > 1
         ):
             return None
-        server.heard_at, server.election_deadline = now, now + server.patience_seconds
+        server.heard_at, server.election_deadline = now, now + server.election_wait_seconds
         follower.sequence = max(follower.sequence, sequence)
         last = follower.verified_index = entries.runs[0].end - 1 if entries.runs else log.last_index
         server.commit_index = max(server.commit_index, min(request.leader_commit, last))

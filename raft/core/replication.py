@@ -154,7 +154,7 @@ def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
         and now >= server.founding_until
     ):
         # This leader's first message has already done the rest.
-        server.heard_at, server.election_deadline = now, now + server.patience_seconds
+        server.heard_at, server.election_deadline = now, now + server.election_wait_seconds
         follower.sequence = max(follower.sequence, sequence)
         return follower
     if isinstance(server.state, Leader) or server.leader_id not in (None, sender):

@@ -115,7 +115,7 @@ class Server:
     heard_at: float = -math.inf
     """When a leader of the current term was last heard."""
     election_deadline: float = math.inf
-    patience_seconds: float = 0.0
+    election_wait_seconds: float = 0.0
     """The current election timeout, which is drawn again for each leader [RULES E9]."""
     failed_elections: int = 0
     crashed_leader: str = ""

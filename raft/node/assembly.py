@@ -38,7 +38,7 @@ from raft.node.health.start_report import log_start
 from raft.node.health.status import Parts
 from raft.node.health.unfit_leader import UnfitLeader
 from raft.node.log.entries import stored_records
-from raft.node.members.bootstrap import FoundingWatch, has_committed
+from raft.node.members.bootstrap import BootstrapWatch, has_committed
 from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories, KnownStarts, durable_term
@@ -200,7 +200,7 @@ def _build_membership(
 ) -> None:
     """Create the components that track the other nodes."""
     context, network = node.context, node.network
-    node.founding = FoundingWatch(context)
+    node.founding = BootstrapWatch(context)
     node.clones = ClonedDirectories(node.clock, network)
     node.turn.heard = node.clones.heard
     node.upgrades = Upgrades(context, network, node.waiters)

@@ -33,7 +33,7 @@ from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
 from raft.node.health.status import Parts
 from raft.node.health.unfit_leader import UnfitLeader
-from raft.node.members.bootstrap import FoundingWatch
+from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.changes import Changes
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import ClonedDirectories
@@ -88,7 +88,7 @@ class Components:
     network: PeerNetwork
     connections: Connections
     members: KnownMembers
-    founding: FoundingWatch
+    founding: BootstrapWatch
     clones: ClonedDirectories
     changes: Changes
     versions: MachineVersions

@@ -83,7 +83,7 @@ class RateLimitedLog:
                 # There are too many subjects to track, so the further ones share one limit.
                 about = ""
             kind = self._kinds.setdefault((format, about), _Kind(BURST_LINES, now))
-        # A clock that was set back neither adds nor removes allowance.
+        # A clock that was set back neither adds nor removes tokens.
         kind.allowed = min(BURST_LINES, kind.allowed + max(0.0, now - kind.at) / SECONDS_PER_LINE)
         kind.at = now
         return kind

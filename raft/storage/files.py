@@ -29,8 +29,8 @@ MOST_BUFFERS = 512
 _DSYNC: int = getattr(os, "RWF_DSYNC", 0)
 
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
-NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
-FULL = (*NO_ROOM, *NO_DESCRIPTOR)
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+FULL = (*NO_SPACE, *NO_DESCRIPTOR)
 """Errors that mean a lack of space or descriptors. The files themselves are intact [RULES D4]."""
 
 

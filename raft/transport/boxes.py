@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 Box = dict[bytes, bytes]
 """A parsed box, as values by key. If a key is repeated, the last value wins, as in AMP."""
 
-Piece = bytes | memoryview
+Buffer = bytes | memoryview
 """A chunk of bytes to write."""
 
 KEY_BYTES = 255
@@ -195,7 +195,7 @@ def spread(key: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
     ]  # fmt: skip
 
 
-def close_box(head: bytes, key: bytes, value: Piece) -> bytes:
+def close_box(head: bytes, key: bytes, value: Buffer) -> bytes:
     """Return a box of the encoded pairs in `head`, followed by `value` under `key`."""
     return b"".join(cut_box(head, key, value))
 
@@ -210,7 +210,7 @@ def answer_box(ask: bytes, results: bytes) -> bytes:
     return b"\0\x07_answer\0%c%b\0\x07results%c%c%b\0\0" % tail
 
 
-def cut_box(head: bytes, key: bytes, value: Piece) -> list[Piece]:
+def cut_box(head: bytes, key: bytes, value: Buffer) -> list[Buffer]:
     """Return the box that `close_box` would, as a list of chunks to be written in order.
 
     The chunks of a large value are memory views, because copying a megabyte costs more than all
@@ -220,7 +220,7 @@ def cut_box(head: bytes, key: bytes, value: Piece) -> list[Piece]:
     if size <= CHUNK_BYTES:
         tail = (len(key), key, size >> 8, size & 255, bytes(value))
         return [b"%b\0%c%b%c%c%b\0\0" % (head, *tail)]
-    chunks: list[Piece] = [head]
+    chunks: list[Buffer] = [head]
     view = memoryview(value)
     for offset in range(0, size, CHUNK_BYTES):
         name = key if offset == 0 else b"%b.%d" % (key, offset // CHUNK_BYTES)

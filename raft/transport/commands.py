@@ -184,7 +184,7 @@ def _same(value: object) -> object:
     return value
 
 
-def _question(command: type[Question]) -> type[Question]:
+def _declare(command: type[Question]) -> type[Question]:
     # AMP would call an error class with the description alone, which does not match the
     # constructors of these errors.
     factories = {code.encode(): partial(error_from_description, code) for code in errors.BY_CODE}
@@ -199,7 +199,7 @@ class OneWay(amp.Command):
     requiresAnswer = False
 
 
-@_question
+@_declare
 class Hello(Question):
     """The handshake: the first command on a connection between nodes, sent by the one that dials.
 
@@ -478,7 +478,7 @@ class ReadIndexResult(OneWay):
     ]
 
 
-@_question
+@_declare
 class Write(Question):
     """Replicate and apply commands in order, and respond when all have been applied.
 
@@ -512,7 +512,7 @@ class Write(Question):
     raises: ClassVar = (*_OF_ALL, *_OF_WRITES, errors.SessionExpired)
 
 
-@_question
+@_declare
 class OpenSession(Question):
     """Open a session, in which each command is applied exactly once, however often it is sent.
 
@@ -542,7 +542,7 @@ class OpenSession(Question):
     }
 
 
-@_question
+@_declare
 class KeepSessions(Question):
     """Keep idle sessions alive, and report whether each one exists.
 
@@ -560,7 +560,7 @@ class KeepSessions(Question):
     gives: ClassVar = {"present": pack_plain}
 
 
-@_question
+@_declare
 class CloseSessions(Question):
     """Close sessions, and report whether each one existed.
 
@@ -577,7 +577,7 @@ class CloseSessions(Question):
     gives: ClassVar = {"present": pack_plain}
 
 
-@_question
+@_declare
 class Read(Question):
     """Answer queries; `queries`, `results` and `timeout_ms` are as in `Write`.
 
@@ -609,7 +609,7 @@ class Read(Question):
     raises: ClassVar = (*_OF_ALL, *_OF_READS, errors.MachineHeld)
 
 
-@_question
+@_declare
 class Wait(Question):
     """Answer one encoded `query` when the state machine has an answer, or after `timeout_ms`.
 
@@ -631,7 +631,7 @@ class Wait(Question):
     raises: ClassVar = (*Read.raises, errors.Refused)
 
 
-@_question
+@_declare
 class Status(Question):
     """Return the node's view of itself and its cluster. `status` is a MessagePack map."""
 
@@ -641,7 +641,7 @@ class Status(Question):
     gives: ClassVar = {"status": pack_plain}
 
 
-@_question
+@_declare
 class Leader(Question):
     """Return the leader's id and client address. Both are empty while no leader is known.
 
@@ -669,7 +669,7 @@ class Leader(Question):
     }
 
 
-@_question
+@_declare
 class SetConfiguration(Question):
     """Add or update `members`, and respond when the change is complete.
 
@@ -711,7 +711,7 @@ class SetConfiguration(Question):
     }
 
 
-@_question
+@_declare
 class GetEntry(Question):
     """Return the committed entry at `index`: `entry` is a MessagePack map."""
 
@@ -723,7 +723,7 @@ class GetEntry(Question):
     gives: ClassVar = {"entry": pack_plain}
 
 
-@_question
+@_declare
 class TransferLeadership(Question):
     """Transfer leadership to `target`, or to the most up-to-date voter if it is empty."""
 
@@ -746,7 +746,7 @@ class TransferLeadership(Question):
     gives: ClassVar = {"leader": _or_empty}
 
 
-@_question
+@_declare
 class BeginBackup(Question):
     """Begin a backup of the node's state at this moment or later.
 
@@ -764,7 +764,7 @@ class BeginBackup(Question):
     gives: ClassVar = {"name": itemgetter(0), "meta": itemgetter(1)}
 
 
-@_question
+@_declare
 class BackupPiece(Question):
     """Return chunk `number` of a backup, of up to 262,144 bytes; it is empty after the last one.
 
@@ -779,7 +779,7 @@ class BackupPiece(Question):
     gives: ClassVar = {"piece": _same}
 
 
-@_question
+@_declare
 class EndBackup(Question):
     """End a backup, and release what the node holds for it."""
 
@@ -789,7 +789,7 @@ class EndBackup(Question):
     role: ClassVar = "admin"
 
 
-@_question
+@_declare
 class BeginRestore(Question):
     """Prepare the leader to receive the chunks of a backup. Nothing changes before `EndRestore`.
 
@@ -818,7 +818,7 @@ class BeginRestore(Question):
     takes: ClassVar = {"replace": bool}
 
 
-@_question
+@_declare
 class RestorePiece(Question):
     """Append the chunk of the backup that begins at `offset`, and respond once it is applied.
 
@@ -839,7 +839,7 @@ class RestorePiece(Question):
     raises: ClassVar = (*_OF_ALL, *_OF_WRITES, errors.RestoreAbandoned, errors.RestoreInProgress)
 
 
-@_question
+@_declare
 class EndRestore(Question):
     """Replace the state with the backup. `index` is the log entry that does so.
 
@@ -866,7 +866,7 @@ class EndRestore(Question):
     gives: ClassVar = {"index": _same}
 
 
-@_question
+@_declare
 class Skip(Question):
     """Make all nodes skip the command at `index`; respond with the index of the skip entry.
 
@@ -884,7 +884,7 @@ class Skip(Question):
     gives: ClassVar = {"index": _same}
 
 
-@_question
+@_declare
 class FinalizeUpgrade(Question):
     """Switch to the version or schema that all members run, and respond once that is applied.
 
@@ -901,7 +901,7 @@ class FinalizeUpgrade(Question):
     gives: ClassVar = {"switched": int}
 
 
-@_question
+@_declare
 class TakeSnapshot(Question):
     """Take a snapshot on this node, and respond when it is durable. `index` is its last entry."""
 

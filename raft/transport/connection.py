@@ -22,7 +22,7 @@ from zope.interface import implementer
 
 from raft.runtime.rate_limited_log import RateLimitedLog
 from raft.runtime.twisted_internals import can_bypass_tls
-from raft.transport.boxes import BadBox, Box, BoxParser, Piece
+from raft.transport.boxes import BadBox, Box, BoxParser, Buffer
 from raft.transport.direct import Write, direct_write
 from raft.transport.tls.fast_path import TlsFastPath
 from raft.transport.tls.handshakes import HandshakeTurns
@@ -110,7 +110,7 @@ class BoxConnection(Protocol):
         self.queued_bytes = 0
         self.written_bytes = 0
         self.closed: Deferred[str] = Deferred()
-        self._queue: deque[Piece] = deque()
+        self._queue: deque[Buffer] = deque()
         self._ending = ""
         self._reads_much = False
         self._ticks_silent = self._ticks_unfinished = self._ticks_paused = 0
@@ -241,7 +241,7 @@ class BoxConnection(Protocol):
         self._queue.append(box_bytes)
         self.queued_bytes += len(box_bytes)
 
-    def post_chunks(self, chunks: list[Piece]) -> None:
+    def post_chunks(self, chunks: list[Buffer]) -> None:
         """Queue a box as a list of chunks, as `cut_box` returns it."""
         self._queue += chunks
         self.queued_bytes += sum(map(len, chunks))
@@ -252,7 +252,7 @@ class BoxConnection(Protocol):
         while queue and not self.is_paused and self.is_open:
             size_bytes = self.queued_bytes
             if size_bytes <= JOINED_BYTES:
-                chunks: list[Piece] = [b"".join(queue)]
+                chunks: list[Buffer] = [b"".join(queue)]
                 queue.clear()
             else:
                 size_bytes, chunks = self._portion()
@@ -260,8 +260,8 @@ class BoxConnection(Protocol):
             self.written_bytes += size_bytes
             self._write(chunks)
 
-    def _portion(self) -> tuple[int, list[Piece]]:
-        chunks: list[Piece] = []
+    def _portion(self) -> tuple[int, list[Buffer]]:
+        chunks: list[Buffer] = []
         size_bytes = 0
         while self._queue and size_bytes < WRITE_BYTES:
             size_bytes += len(self._queue[0])

@@ -16,9 +16,9 @@ from typing import Any, Final
 from twisted.internet import tcp
 
 from raft.runtime.twisted_internals import EMPTY_BUFFERS, can_bypass, write_buffers
-from raft.transport.boxes import Piece
+from raft.transport.boxes import Buffer
 
-Write = Callable[[list[Piece]], object]
+Write = Callable[[list[Buffer]], object]
 """A function that writes a list of chunks in order."""
 
 MOST_CHUNKS: Final = 512
@@ -30,7 +30,7 @@ def direct_write(transport: Any) -> Write:
     if not (isinstance(transport, tcp.Connection) and can_bypass(transport)):
         return lambda chunks: transport.write(b"".join(chunks))
 
-    def write_at_once(chunks: list[Piece]) -> None:
+    def write_at_once(chunks: list[Buffer]) -> None:
         if (
             write_buffers(transport) != EMPTY_BUFFERS
             or transport.disconnecting
@@ -52,7 +52,7 @@ def direct_write(transport: Any) -> Write:
     return write_at_once
 
 
-def _remainder(chunks: list[Piece], done: int) -> list[Piece]:
+def _remainder(chunks: list[Buffer], done: int) -> list[Buffer]:
     """Return what remains of `chunks` after the first `done` bytes."""
     for at, chunk in enumerate(chunks):
         if done < len(chunk):

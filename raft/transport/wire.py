@@ -35,7 +35,7 @@ from raft.core.messages import (
 from raft.transport.arguments import NUMBER_END, BadValue, pack_configuration, unpack_configuration
 from raft.transport.boxes import (
     Box,
-    Piece,
+    Buffer,
     close_box,
     cut_box,
     encode_box,
@@ -137,12 +137,12 @@ def encode(message: Message, records: bytes = b"", chunk: SnapshotChunk | None =
     return encode_box([(b"_command", kind.__name__.encode()), *_PAIRS[kind](message)])
 
 
-def encode_append(message: AppendEntries, records: Piece, fragment_bytes: int = 0) -> bytes:
+def encode_append(message: AppendEntries, records: Buffer, fragment_bytes: int = 0) -> bytes:
     """Return the box of an AppendEntries whose first `fragment_bytes` were sent before."""
     return b"".join(cut_append(message, records, fragment_bytes))
 
 
-def cut_append(message: AppendEntries, records: Piece, fragment_bytes: int = 0) -> list[Piece]:
+def cut_append(message: AppendEntries, records: Buffer, fragment_bytes: int = 0) -> list[Buffer]:
     """Return the box of `encode_append` as a list of chunks, without copying large records."""
     term, index = b"%d" % message.term, b"%d" % message.prev_log_index
     prev_term, commit = b"%d" % message.prev_log_term, b"%d" % message.leader_commit
@@ -156,7 +156,7 @@ def cut_append(message: AppendEntries, records: Piece, fragment_bytes: int = 0) 
     return cut_box(head, b"records", records)
 
 
-def encode_fragment(message: AppendEntries, offset_bytes: int, chunk: Piece) -> bytes:
+def encode_fragment(message: AppendEntries, offset_bytes: int, chunk: Buffer) -> bytes:
     """Return the box of one fragment of the records of `message`."""
     head = b"%b%b%b%b" % (
         _FRAGMENT,

@@ -20,7 +20,7 @@ from raft.tools.chaos.clients import ChaosClient, ClientRecords, stale_reads
 from raft.tools.chaos.run import slope
 from raft.tools.chaos.stage import Nobody, Stage
 from raft.tools.chaos.storm import FAULTS, SWARM, FaultSchedule
-from raft.tools.chaos.verdict import Logs, idle, judged
+from raft.tools.chaos.verdict import Logs, checked, idle
 
 
 def storm(seed: str, *kinds: str) -> FaultSchedule:
@@ -144,8 +144,8 @@ def test_a_client_that_never_gets_anything_done_is_a_violation() -> None:
 @pytest_twisted.ensureDeferred
 async def test_a_history_that_nobody_wrote_is_not_linearizable(tmp_path: Path) -> None:
     """I18: what was never recorded was never judged."""
-    judgement = await judged(tmp_path / "none.jsonl", tmp_path / "none.svg")
-    assert (judgement.verdict, judgement.operations) == ("bad", 0)
+    history_check = await checked(tmp_path / "none.jsonl", tmp_path / "none.svg")
+    assert (history_check.verdict, history_check.operations) == ("bad", 0)
 
 
 # -- Logs and memory -------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from typing import Any
 from raft.client.waits import QueryWaiter
 from raft.coordination import Coordination, Lease, SingletonService, Watch
 from raft.coordination.elections import Succession
-from raft.coordination.waiters import PlaceInLine
+from raft.coordination.waiters import WaitingRequest
 from raft.machines.coordination import history, leases, locks, queues, snapshots, ticking, timers
 from raft.machines.coordination.state import Tables
 from raft.machines.coordination.topics import ChangedTopics
@@ -37,8 +37,8 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
         "state.places[thing.key].token and state.places.put(thing.key, None)",
     ),
     "line-kept": (Tables._index_place, "(row.asked, key)", "(0, key)"),
-    "no-ghost": (PlaceInLine._granted, "client.write", "express.write"),
-    "cancel-leaves-nothing": (PlaceInLine.leave, "if not lease.is_lost:", "if False:"),
+    "no-ghost": (WaitingRequest._granted, "client.write", "express.write"),
+    "cancel-leaves-nothing": (WaitingRequest.leave, "if not lease.is_lost:", "if False:"),
     "elections-cost-nothing": (Ticks.append_due, "if is_new or (", "if is_new: pass\n    elif ("),
     "elections-do-not-feed": (ticking.is_wanted, " or time - state.head.time > silence", ""),
     "stall-forgiven": (Ticks.append_due, "self._has_stalled(leader, now)", "False"),

@@ -56,9 +56,9 @@ def test_who_gets_a_vote_waits_for_a_time_of_its_own() -> None:
     """E8: learners wait for the least; voters draw, so that not all of them stand at once."""
     server = build("a", [1], members=configuration("bc", "a"))
     hear(server, "b", append((1, 1)))
-    assert server.patience_seconds == TIMEOUT
+    assert server.election_wait_seconds == TIMEOUT
     hear(server, "b", append((1, 1), [1], sequence=2, configurations=((2, configuration()),)))
-    assert TIMEOUT < server.patience_seconds < 2 * TIMEOUT
+    assert TIMEOUT < server.election_wait_seconds < 2 * TIMEOUT
 
 
 def test_what_a_step_said_is_not_said_again() -> None:

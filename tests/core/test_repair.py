@@ -89,7 +89,7 @@ def test_it_is_whole_once_its_log_is_saved_as_far_as_it_was() -> None:
     outputs = save(server)
     assert outputs.changes == (LogRepaired(6),)
     # From here on it stands for elections, and so waits for a time of its own.
-    assert TIMEOUT < server.patience_seconds < 2 * TIMEOUT
+    assert TIMEOUT < server.election_wait_seconds < 2 * TIMEOUT
     assert not answer(hear(server, "b", append((8, 3), term=3, sequence=3))).repairing
 
 

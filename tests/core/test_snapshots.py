@@ -542,7 +542,7 @@ def test_a_snapshot_that_makes_a_voter_winds_its_clock() -> None:
     server = newcomer("a")
     hear(server, "b", offer())
     assert server.is_voter
-    assert TIMEOUT < server.patience_seconds < 2 * TIMEOUT
+    assert TIMEOUT < server.election_wait_seconds < 2 * TIMEOUT
 
 
 def test_whoever_lost_the_answer_hears_from_the_next_that_the_snapshot_is_there() -> None:

@@ -178,7 +178,7 @@ def test_names_make_no_difference() -> None:
 
 def test_a_state_knows_every_field_of_the_core() -> None:
     """What the core keeps is part of a state, but for these, which decide nothing by themselves."""
-    drawn = {"rng", "patience_seconds"}
+    drawn = {"rng", "election_wait_seconds"}
     assert {"options", "pending", "now"} | drawn == normal._MEANINGLESS
     assert set(fields_dict(Server)) >= normal._MEANINGLESS
 

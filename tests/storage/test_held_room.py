@@ -9,7 +9,7 @@ import pytest
 
 from raft.errors import StorageFull
 from raft.formats.start_history import StartHistory
-from raft.storage.directory.reserved_space import ROOM_NAME
+from raft.storage.directory.reserved_space import RESERVED_NAME
 from raft.storage.directory.starts import begin_life, read_peers, write_peers
 from raft.storage.files import RealFiles
 
@@ -33,7 +33,7 @@ class SmallDisk(RealFiles):
 
     def unlink(self, path: str) -> None:
         super().unlink(path)
-        self.free += BLOCKS if path.endswith(ROOM_NAME) else 1
+        self.free += BLOCKS if path.endswith(RESERVED_NAME) else 1
 
     def rename(self, old: str, new: str) -> None:
         self.free += Path(new).exists()
@@ -70,14 +70,14 @@ def test_the_starts_of_others_are_noted_on_a_full_disk(tmp_path: Path) -> None:
 def test_room_that_is_used_up_is_held_back_again_once_there_is_some(tmp_path: Path) -> None:
     disk = SmallDisk(20)
     begin_life(disk, str(tmp_path))
-    (tmp_path / ROOM_NAME).unlink()
+    (tmp_path / RESERVED_NAME).unlink()
     disk.free = 0
     with pytest.raises(StorageFull, match="no space while recording this start"):
         begin_life(disk, str(tmp_path))
-    assert not (tmp_path / ROOM_NAME).exists()
+    assert not (tmp_path / RESERVED_NAME).exists()
     disk.free = 20
     assert begin_life(disk, str(tmp_path)).count == 2
-    assert (tmp_path / ROOM_NAME).exists()
+    assert (tmp_path / RESERVED_NAME).exists()
     assert disk.free == 20 - BLOCKS
 
 
@@ -93,4 +93,4 @@ def test_a_want_of_file_descriptors_is_no_want_of_room(tmp_path: Path) -> None:
 
     with pytest.raises(StorageFull, match="no file descriptor"):
         begin_life(NoDescriptors(20), str(tmp_path))
-    assert (tmp_path / ROOM_NAME).exists()
+    assert (tmp_path / RESERVED_NAME).exists()

@@ -214,8 +214,8 @@ class ClientService:
         self, id: bytes, offset: int, chunk: bytes, timeout_seconds: float
     ) -> Deferred[None]:
         """Append a chunk of the backup that is being restored."""
-        piecewise = self.restorations.chunk(id, offset, chunk, timeout_seconds)
-        return Deferred.fromCoroutine(piecewise)
+        in_chunks = self.restorations.chunk(id, offset, chunk, timeout_seconds)
+        return Deferred.fromCoroutine(in_chunks)
 
     def end_restore(
         self, id: bytes, size_bytes: int, digest: bytes, timeout_seconds: float

@@ -25,7 +25,7 @@ from raft.node.health.measurements import Load
 from raft.node.health.self_check import SelfCheck
 from raft.node.health.slow_calls import SlowCalls
 from raft.node.health.slowness import SlownessWatch
-from raft.node.members.bootstrap import FoundingWatch
+from raft.node.members.bootstrap import BootstrapWatch
 from raft.node.members.known_members import KnownMembers
 from raft.node.members.machine_versions import MachineVersions
 from raft.node.turn.ticks import Ticks
@@ -205,7 +205,7 @@ class Parts:
     forwarder: Forwarder
     sessions: SessionEntries
     members: KnownMembers
-    founding: FoundingWatch
+    founding: BootstrapWatch
     versions: MachineVersions
     divergence: DivergenceWatch
     slowness: SlownessWatch

@@ -60,7 +60,7 @@ def has_committed(server: Server) -> bool:
 
 
 @define(eq=False)
-class FoundingWatch:
+class BootstrapWatch:
     """Tracks what peers say about the cluster, until this node has an entry from a leader.
 
     Attributes:

@@ -14,7 +14,7 @@ from raft.core.roles import Leader
 from raft.core.server import Server
 from raft.errors import BadConfiguration
 from raft.node.context import NodeContext
-from raft.node.members.bootstrap import FoundingWatch, new_cluster_id
+from raft.node.members.bootstrap import BootstrapWatch, new_cluster_id
 from raft.node.members.checks import check_founders
 from raft.node.members.connections import Connections
 from raft.node.members.directory_checks import REJOIN, ClonedDirectories, KnownStarts
@@ -49,7 +49,7 @@ class KnownMembers:
 
     context: NodeContext
     network: PeerNetwork
-    founding: FoundingWatch
+    founding: BootstrapWatch
     clones: ClonedDirectories
     starts: KnownStarts
     connections: Connections

@@ -12,10 +12,10 @@ import contextlib
 import os
 from typing import Final
 
-from raft.storage.files import NO_ROOM, Files, replace_file
+from raft.storage.files import NO_SPACE, Files, replace_file
 
-ROOM_NAME: Final = "held-room"
-ROOM_BYTES: Final = 16 * 1024
+RESERVED_NAME: Final = "held-room"
+RESERVED_BYTES: Final = 16 * 1024
 
 
 def replace_in_reserved_space(files: Files, directory: str, name: str, content: bytes) -> None:
@@ -27,7 +27,7 @@ def replace_in_reserved_space(files: Files, directory: str, name: str, content: 
     try:
         replace_file(files, directory, name, content)
     except OSError as error:
-        if error.errno not in NO_ROOM or not _free_reserve(files, directory):
+        if error.errno not in NO_SPACE or not _free_reserve(files, directory):
             raise
         replace_file(files, directory, name, content)
     # If the space cannot be reserved now, the next call tries again.
@@ -38,7 +38,7 @@ def replace_in_reserved_space(files: Files, directory: str, name: str, content: 
 def _free_reserve(files: Files, directory: str) -> bool:
     """Free the reserved space; return whether there was any."""
     try:
-        files.unlink(os.path.join(directory, ROOM_NAME))
+        files.unlink(os.path.join(directory, RESERVED_NAME))
     except OSError:
         return False
     return True
@@ -46,12 +46,12 @@ def _free_reserve(files: Files, directory: str) -> bool:
 
 def _reserve_space(files: Files, directory: str) -> None:
     """Create the placeholder file that reserves space, unless it exists."""
-    path = os.path.join(directory, ROOM_NAME)
-    if ROOM_NAME in files.names(directory):
+    path = os.path.join(directory, RESERVED_NAME)
+    if RESERVED_NAME in files.names(directory):
         return
     fd = files.open(path, create=True)
     try:
-        files.allocate(fd, 0, ROOM_BYTES)
+        files.allocate(fd, 0, RESERVED_BYTES)
     except OSError:
         with contextlib.suppress(OSError):
             files.unlink(path)

@@ -18,7 +18,7 @@ from raft.formats.encryption import ADDED_BYTES
 from raft.storage.files import (
     FULL,
     NO_DESCRIPTOR,
-    NO_ROOM,
+    NO_SPACE,
     Files,
     failure,
     keys_of,
@@ -244,7 +244,7 @@ class LogWriter:
             try:
                 self._prepare()
             except OSError as error:
-                if error.errno not in NO_ROOM:
+                if error.errno not in NO_SPACE:
                     raise
                 self._record_full(error)
                 if not self.wait_for_space():

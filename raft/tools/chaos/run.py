@@ -31,11 +31,11 @@ from raft.tools.chaos.stage import Stage
 from raft.tools.chaos.storm import FaultSchedule
 from raft.tools.chaos.verdict import (
     Logs,
+    checked,
     descriptors_are_few,
     equal,
     found_under,
     idle,
-    judged,
     kept,
     resident_bytes,
 )
@@ -310,13 +310,15 @@ class Run:
 
     async def _check_history(self, history: Path) -> list[str]:
         """Check a history and return its violations. Delete the file if it is linearizable."""
-        judgement = await judged(history, history.with_suffix(".svg"))
-        self._log_event(f"history of {judgement.operations} operations: {judgement.verdict}")
-        self.outcome.judged += judgement.operations
-        if judgement.verdict == "unknown":
-            self.outcome.undecided.append(f"{history}: {judgement.text}")
-        elif judgement.verdict != "linearizable":
-            return [f"{history.name} is {judgement.verdict}: {judgement.text}"]
+        history_check = await checked(history, history.with_suffix(".svg"))
+        self._log_event(
+            f"history of {history_check.operations} operations: {history_check.verdict}"
+        )
+        self.outcome.judged += history_check.operations
+        if history_check.verdict == "unknown":
+            self.outcome.undecided.append(f"{history}: {history_check.text}")
+        elif history_check.verdict != "linearizable":
+            return [f"{history.name} is {history_check.verdict}: {history_check.text}"]
         else:
             history.unlink(missing_ok=True)
         return []

@@ -97,7 +97,7 @@ def idle(asked: Counter[str], done: Counter[str]) -> list[str]:
 
 
 @define
-class JudgedHistory:
+class CheckedHistory:
     """The result of `raft check` for one history."""
 
     verdict: str
@@ -105,18 +105,18 @@ class JudgedHistory:
     text: str = ""
 
 
-async def judged(history: Path, picture: Path) -> JudgedHistory:
+async def checked(history: Path, picture: Path) -> CheckedHistory:
     """Check a history with `raft check`, in a separate process."""
     if not history.exists():
-        return JudgedHistory("bad", 0, "no client wrote a history file")
+        return CheckedHistory("bad", 0, "no client wrote a history file")
     command = ["-c", "from raft.cli.main import main; main()", "check", str(history)]
     command += ["--budget", f"{CHECK_SECONDS}s", "--svg", str(picture), "--json"]
     out, err, code = await getProcessOutputAndValue(sys.executable, command, env=None)
     if code > 2:
-        return JudgedHistory("bad", 0, err.decode("utf-8", "replace").strip())
+        return CheckedHistory("bad", 0, err.decode("utf-8", "replace").strip())
     told = json.loads(out)
     text = f"key {told['key']!r}, see {picture}" if told["key"] is not None else ""
-    return JudgedHistory(told["verdict"], told["operations"], text)
+    return CheckedHistory(told["verdict"], told["operations"], text)
 
 
 @define

@@ -34,7 +34,7 @@ from raft.transport.boxes import (
     CHUNK_BYTES,
     Box,
     BoxParser,
-    Piece,
+    Buffer,
     cut_box,
     encode_box,
     pair,
@@ -300,7 +300,7 @@ class ClientConnection(BoxConnection):
 
     def ask(
         self,
-        body: list[Piece],
+        body: list[Buffer],
         read: Callable[[Box], Any],
         changes: bool,
         timeout_seconds: float,

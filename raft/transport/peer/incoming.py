@@ -119,8 +119,8 @@ class Incoming(BoxConnection):
     def dataReceived(self, data: bytes) -> None:
         """Deliver a single steady-state message on the fast path; parse anything else normally."""
         is_plain = self.has_handshake and self.parser.is_between_boxes and not self._reads_much
-        if is_plain and (lone := lone_message(data)):
-            self._receive_alone(self.speaker, *lone, None)
+        if is_plain and (parsed := lone_message(data)):
+            self._receive_alone(self.speaker, *parsed, None)
         else:
             super().dataReceived(data)
 

@@ -152,7 +152,7 @@ class ClientServer(ThrottledConnection):
         elif command == b"Hello":
             self._handle_handshake(ask, box)
         else:
-            request = _QUESTIONS.get(command)
+            request = _REQUESTS.get(command)
             if request is None:
                 self._refuse_unknown(ask, command)
             else:
@@ -452,7 +452,7 @@ def _statement(stated: Stated) -> bytes:
     return index + pair(b"age_ms", b"%d" % math.ceil(stated.age_seconds * 1000))
 
 
-_QUESTIONS: Final = {request.commandName: request for request in commands.QUESTIONS}
+_REQUESTS: Final = {request.commandName: request for request in commands.QUESTIONS}
 
 
 def _error_box(ask: bytes, code: bytes, description: str) -> bytes:

@@ -14,7 +14,7 @@ from OpenSSL import SSL
 from twisted.python.failure import Failure
 
 from raft.runtime.twisted_internals import EMPTY_BUFFERS, end_tls, write_buffers
-from raft.transport.boxes import Piece
+from raft.transport.boxes import Buffer
 
 RECORD_BYTES: Final = 1 << 14
 """The most plaintext in one record."""
@@ -60,7 +60,7 @@ class TlsFastPath:
         if failure is not None:
             end_tls(self._layer, failure)
 
-    def write_chunks(self, chunks: list[Piece]) -> None:
+    def write_chunks(self, chunks: list[Buffer]) -> None:
         """Encrypt `chunks`, and write them directly to the socket if nothing is buffered."""
         layer, transport, tls = self._layer, self._transport, self._tls
         plain = b"".join(chunks)

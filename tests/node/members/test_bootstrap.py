@@ -20,7 +20,7 @@ from raft.core.messages import AppendEntries, Entries
 from raft.core.outputs import Role
 from raft.node.health.start_report import founders_warning
 from raft.node.members import connections
-from raft.node.members.bootstrap import FoundingWatch, has_committed, is_ordered
+from raft.node.members.bootstrap import BootstrapWatch, has_committed, is_ordered
 from raft.node.service import RaftService
 from raft.transport.boxes import BoxParser
 from raft.transport.handshake import Handshake, Identity, encode_handshake, read_handshake
@@ -270,7 +270,7 @@ def test_a_member_with_data_that_lets_a_founder_in_does_not_end_its_wait() -> No
     members = tuple(Member(id) for id in "abc")
     context = a_context(newcomer("a"), Clock(), first_members=members)
     context.network.identity = evolve(context.identity, cluster_id=CLUSTER)
-    watch = FoundingWatch(context)
+    watch = BootstrapWatch(context)
     watch.begin()
     peer = Identity(CLUSTER, "b", "1", committed=True)
     boxes: list[Any] = []

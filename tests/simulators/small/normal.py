@@ -29,7 +29,7 @@ HORIZON_SECONDS = 8.0
 """What lies further back is as good as this: no timeout of a small model is longer."""
 
 _SHARED = frozenset({"options", "rng"})
-_MEANINGLESS = frozenset({"options", "rng", "pending", "now", "patience_seconds"})
+_MEANINGLESS = frozenset({"options", "rng", "pending", "now", "election_wait_seconds"})
 
 _PAST: dict[type, tuple[str, ...]] = {
     Server: ("heard_at", "started_at", "unsaved_since"),
