@@ -317,7 +317,10 @@ class Call(Generic[T]):
         self._thread.finish(self)
 
     def give_up(self, error: Exception) -> None:
-        """Fail a call whose thread is gone. A release succeeds, as nothing is left to release."""
+        """Fail a call whose thread is gone.
+
+        A call that releases a lock, lease or item succeeds instead, as nothing is left to release.
+        """
         self._finish(None if self._is_release else Failure(error))
 
     def cancel(self) -> None:

@@ -76,7 +76,7 @@ class Names(click.ParamType):  # type: ignore[type-arg]
 @click.option(
     "--nodes",
     type=click.IntRange(1, NODES_MOST),
-    help="The number of nodes. [default: 3, or as many as files]",
+    help="The number of nodes. [default: one per --config file, or 3]",
 )
 @click.option(
     "--seed", type=click.IntRange(0, SEEDS_END - 1), help="Repeat the faults of an earlier run."

@@ -229,7 +229,7 @@ class RaftClient:
             OutcomeUnknown: the command may or may not be applied. With sessions, this means that
                 the session ended before there was an answer, or that the call was cancelled.
             Overloaded: too many requests are unanswered.
-            Refused: the state machine or the node refused the query. See the subclasses, such as
+            Refused: the state machine or the node refused the command. See the subclasses, such as
                 `CommandError`.
         """
         return self._write(command, timeout, self._write_options)
@@ -315,7 +315,7 @@ class RaftClient:
         Raises:
             Timeout: there was no answer in time.
             Overloaded: too many requests are unanswered.
-            Refused: the state machine or the node refused the command. See the subclasses, such as
+            Refused: the state machine or the node refused the query. See the subclasses, such as
                 `CommandError`.
         """
         return self._read(query, timeout, consistency, min_index, max_age, False)

@@ -97,7 +97,7 @@ def listens_on_ipv4(listen: str) -> bool:
 
 
 def ipv4_warning(key: str, listen: str, dialled: str) -> str:
-    """Return the warning that `listen.key` cannot be reached at the IPv6 address `dialled`."""
+    """Return the warning that the listener `key` is IPv4-only, but is dialled on IPv6."""
     return (
         f"listen.{key} = {shown(listen)} listens only on IPv4, but others reach {dialled} on IPv6; "
         f'write {key} = "tcp6:{parse_listen(listen).port}"'

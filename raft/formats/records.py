@@ -247,7 +247,7 @@ def _pass_batch(
 
 
 def session_id(index: int, nonce: bytes) -> bytes:
-    """Return the 16 bytes that name a session [RULES S1]: as in `SESSION_HEADER`.
+    """Return a session's id: the index of its opening entry, then the nonce [RULES S1].
 
     The index alone could identify another client's session after a cluster has been restored.
     """

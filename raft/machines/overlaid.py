@@ -97,7 +97,10 @@ class Overlaid:
         return True
 
     def starting(self, prefix: Key, after: Key | None) -> Iterator[tuple[Key, object]]:
-        """Yield keys and values like `SortedKeys.starting`. Do not modify the dict meanwhile."""
+        """Yield, in order, the items whose keys begin with `prefix` and are greater than `after`.
+
+        Do not modify the dict meanwhile.
+        """
         overlay = self._overlay
         if overlay is None:
             for key in self._keys.starting(prefix, after):

@@ -171,7 +171,8 @@ def _check_names(kind: Any, stored: Mapping[str, str]) -> None:
     for each, stored_name in stored.items():
         if list(stored.values()).count(stored_name) > 1 or not stored_name.isidentifier():
             raise BadConfiguration(
-                f"{name}.{each}: `renamed` must give it an identifier of its own"
+                f"{name}.{each}: its stored name {stored_name!r} is a duplicate or not an "
+                "identifier; correct `renamed`"
             )
     if type(kind._version) is not int or kind._version < 1:
         raise BadConfiguration(f"{name}: version is {kind._version!r}; give an integer from 1 on")

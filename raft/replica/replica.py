@@ -1122,7 +1122,8 @@ class Replica:
 
         If `may_work` is false, this turn has no time left, and the state machine does no
         preparation. After `ANSWERS_BYTES` of answers or `ANSWERS_SECONDS`, the remaining queries
-        are refused, to be retried. With `only_quick`, an answer may be `LONG`.
+        are refused, to be retried. With `only_quick`, a slow query gets the placeholder `LONG`,
+        and must be answered from a read view in another thread.
         """
         if self._failure is not None:
             raise self._failure

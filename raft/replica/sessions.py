@@ -208,7 +208,7 @@ class Sessions:
         return self._by_id.get(session)
 
     def applied_end(self, session: bytes, last_applied: int) -> int:
-        """Return the sequence number after the session's highest that may have been applied.
+        """Return one more than the highest sequence number that may have been applied.
 
         For a session that has ended, any number may have been applied. For one that opens after
         `last_applied`, none has been.

@@ -185,7 +185,7 @@ class Functions:
 
 
 def _as_read(argument: Scalar) -> str:
-    """Return an argument as SQLite's date functions compare it: a blob too, up to the first NUL."""
+    """Return an argument as SQLite's date functions read it: lower-case text up to any NUL."""
     text = argument.decode(errors="replace") if isinstance(argument, bytes) else str(argument)
     return text.partition("\0")[0].lower()
 

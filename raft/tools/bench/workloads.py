@@ -126,12 +126,12 @@ def chosen(
     Raises:
         BadConfiguration: a name is unknown, or a number is out of range.
     """
-    for number, most in (
-        *((number, COUNTS["most_outstanding"]) for number in outstanding),
-        *((number, COUNTS["most_value_bytes"]) for number in value_bytes),
+    for option, number, most in (
+        *(("--outstanding", number, COUNTS["most_outstanding"]) for number in outstanding),
+        *(("--value-bytes", number, COUNTS["most_value_bytes"]) for number in value_bytes),
     ):
         if not 0 < number <= most:
-            raise BadConfiguration(f"{number} is not from 1 to {most}")
+            raise BadConfiguration(f"{option} must be from 1 to {most}, not {number}")
     found: list[Workload] = []
     for name in names or [each.name for each in WORKLOADS]:
         fitting = [each for each in WORKLOADS if each.name.lower() == name.lower()] or [
