@@ -416,7 +416,7 @@ class RequestQueue:
             error.after(batch.timeout_seconds, self.operation)
 
     def _released(self) -> None:
-        """Schedule a `send` if batches are waiting, or if returned ones can now be resent."""
+        """Schedule a `send` for waiting batches; for a retry, only once nothing is in flight."""
         if not self.sent if self.returned else self.waiting:
             self._hooks.wake()
 

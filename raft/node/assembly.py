@@ -245,6 +245,8 @@ def _build_frontend(node: Components, api: NodeApi, date: Callable[[], float]) -
     node.writes = LocalWrites(context, pending, node.replica.codec)
     node.reads = LocalReads(context)
     node.ticks, node.parked = Ticks.of(node.turn, date), WaitingQueries.of(node.turn)
+    if (waiting := node.parked) is not None:
+        node.turn.applying.is_watched = lambda: waiting.waiting_count
     if node.ticks is not None:
         node.ticks.withheld = node.upgrades.withheld
     node.forwarder = Forwarder(context, node.connections.client_address, node.tls)

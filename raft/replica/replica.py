@@ -1053,7 +1053,7 @@ class Replica:
         return "", answer
 
     def _enter(self, index: int, term: int, now_us: int, appended_us: int) -> None:
-        """Set up the context for an entry that is not an ordinary command."""
+        """Set the index, term and times of the state machine's `Context`."""
         context = self._context
         context.index, context.term = index, term
         context.time_us, context.appended_us = now_us, appended_us

@@ -46,7 +46,7 @@ class Ledger:
         A write that was not acknowledged may be repeated with the same key and value.
 
         Raises:
-            Refused: or one of its subclasses, which an outage cannot explain.
+            Refused: the cluster rejected the write; an outage never causes this.
         """
         self.refused.pop(key, None)
         self.unknown[key] = value

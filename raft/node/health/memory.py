@@ -60,7 +60,7 @@ class Memory:
 
     @property
     def own_quota(self) -> int | None:
-        """The quota that this node proposes, or None if the state machine does not support one."""
+        """The limit on the state's size that this node proposes; None if the machine has none."""
         machine = self.context.replica.quota
         if machine is None or machine.inherited_bytes is None:
             return None

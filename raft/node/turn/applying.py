@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import define
 
+from raft.core.roles import Follower
 from raft.errors import InvariantViolated
 from raft.node.context import NodeContext
 from raft.node.log.node_log import NodeLog
@@ -20,6 +21,9 @@ APPLY_SECONDS: Final = 0.005
 
 ANSWER_SECONDS: Final = 0.02
 """The time limit for answering queries in one turn. A batch that has begun is completed."""
+
+POSTPONED_ENTRIES: Final = 16
+"""How many committed entries a follower collects during sequential writes before applying them."""
 
 APPLY_BYTES: Final = 256 * 1024
 LOOK_AHEAD_BYTES: Final = 4 << 20
@@ -38,6 +42,7 @@ class Applying:
         leader_commit: the highest commit index that a leader has announced.
         seconds: the total time spent on runs of entries that did not fit into one turn.
         marked: called when the last applied entry requests a checksum of the state.
+        is_watched: returns whether a query is waiting for the state to change.
     """
 
     context: NodeContext
@@ -48,8 +53,23 @@ class Applying:
     leader_commit: int = 0
     seconds: float = 0.0
     marked: Callable[[], object] = bool
+    is_watched: Callable[[], object] = bool
     _begun: tuple[int, int, bytes, int] = NOTHING_BEGUN
     """(next index, end index, records, byte offset) of partly applied committed records."""
+
+    def may_postpone(self) -> bool:
+        """Return whether this node, which has just saved new entries, may skip applying.
+
+        A follower learns of a commit only with the next write or heartbeat, so it is up to a
+        heartbeat behind in any case. Applying several entries at once costs far less than applying
+        each one. The next heartbeat saves nothing, and so applies the rest.
+        """
+        server, reads = self.context.server, self.pending.reads
+        return (
+            type(server.state) is Follower
+            and server.apply_end - self.context.replica.last_applied <= POSTPONED_ENTRIES
+            and not (reads.confirmed or reads.local or self.is_watched())
+        )
 
     def turn(self) -> None:
         """Apply entries for a few milliseconds, and queue the answers that become available."""

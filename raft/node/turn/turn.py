@@ -249,6 +249,7 @@ class Turn:
             self.staleness.record_arrivals(server, context.replica, now)
         self.staleness.turned_at, changes = now, outputs.changes
         has_work = not self.took_fast_path or outputs.send or outputs.save or outputs.confirmed
+        ticket = 0
         if (has_work or self._sending.held) and (ticket := self._carry_out(outputs, waits=True)):
             saved = ev.Saved(ticket)
             outputs = server.fast_step(saved, now)
@@ -259,7 +260,8 @@ class Turn:
         self.log.encoding.arrivals.clear()
         if turns.is_open:
             # This turn's acknowledgements have been sent by now [RULES L1].
-            self.applying.turn()
+            if not (ticket and self.took_fast_path and self.applying.may_postpone()):
+                self.applying.turn()
             is_busy = pending.backlog.is_watching or len(pending.writes.appended) > 1
             if is_busy or not self.took_fast_path:
                 pending.backlog.turned(context.clock())

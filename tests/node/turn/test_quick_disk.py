@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raft.core import messages as ms
 from raft.core.roles import Leader
+from raft.node.turn.applying import POSTPONED_ENTRIES
 from tests.node.turn.quick_disk import quick_cluster
 from tests.node.world import others
 
@@ -91,3 +92,27 @@ def test_a_followers_last_answer_is_never_older_than_two_heartbeats() -> None:
         world.run(0.001)
         oldest = min(progress.heard_at for progress in state.progress.values())
         assert world.seconds() - oldest <= 2 * heartbeat + 0.005
+
+
+def lags_during_writes(world, leader, follower, count):
+    lags = []
+    for _ in range(count):
+        leader.write(["add", 1])
+        world.run(0.0025)
+        lags.append(follower.context.server.commit_index - follower.replica.last_applied)
+    return lags
+
+
+def test_a_follower_applies_sequential_writes_in_runs_and_the_rest_at_a_heartbeat():
+    world, wire, leader = quick_cluster(3)
+    follower = others(wire, leader)[0]
+    assert 1 < max(lags_during_writes(world, leader, follower, 60)) < POSTPONED_ENTRIES
+    world.run(0.11)
+    assert follower.replica.last_applied == leader.replica.last_applied
+
+
+def test_a_follower_with_a_waiting_query_postpones_nothing():
+    world, wire, leader = quick_cluster(3)
+    follower = others(wire, leader)[0]
+    follower.turn.applying.is_watched = lambda: 1
+    assert max(lags_during_writes(world, leader, follower, 20)) == 0
