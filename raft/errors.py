@@ -666,7 +666,9 @@ def _with_facts(kind: type[RaftError], named: dict[str, object], message: str) -
         return HistoryGone(_number(named["oldest"]))
     if kind is LogLost:
         return LogLost(_number(named["last_applied"]), _number(named["last_index"]))
-    raise InvariantViolated(f"{kind.__name__} has facts that from_wire cannot decode")
+    raise InvariantViolated(
+        f"{kind.__name__} has facts that from_wire cannot decode; this is a bug"
+    )
 
 
 def _text(value: object) -> str | None:

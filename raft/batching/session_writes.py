@@ -299,7 +299,7 @@ class SessionWriteQueue(WriteQueue):
     def _ask(self, link: BatchLink, batch: RequestBatch, timeout_ms: int) -> Deferred[Results]:
         client_session = self.client_session
         if client_session is None:
-            raise ValueError("there is no session")
+            raise ValueError("there is no session in which to send the batch; this is a bug")
         return link.connection.write_batch(
             batch.payloads, timeout_ms, batch.options is not None, client_session.call(batch)
         )

@@ -35,7 +35,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         return result
     except Interrupt as interrupt:
         raise interrupt.error from interrupt.error.__cause__
-    raise InvariantViolated("a blocking call was suspended")
+    raise InvariantViolated("a blocking call was suspended; this is a bug")
 
 
 class Channels:

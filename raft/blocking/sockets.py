@@ -36,7 +36,7 @@ class Sockets:
         require_private(address, self._allow_plaintext or self._tls is not None)
         if parse_dial(address).kind not in ("tcp", "tcp6", "unix", "tls", "ssl"):
             raise BadConfiguration(
-                f"{address!r} is no usable address; write host:port or unix:PATH"
+                f"{address!r} is not a usable address; write host:port or unix:PATH"
             )
 
     def connect(self, address: str, seconds: float) -> socket.socket:

@@ -138,7 +138,7 @@ def described(address: str) -> tuple[ssl.SSLContext, str, int]:
             context.load_cert_chain(certificate, named.get("privateKey"), password="")
     except (IndexError, ValueError, OSError) as error:
         raise BadConfiguration(
-            f"{address!r} is no usable address ({error}); write "
+            f"{address!r} is not a usable address ({error}); write "
             "tls:HOST:PORT:certificate=FILE:privateKey=FILE:trustRoots=DIRECTORY"
         ) from error
     return context, host, port

@@ -98,7 +98,7 @@ class RemoteLock:
 
         async def at_once(coordination: Coordination) -> Hold:
             if (hold := await self.make(coordination).try_acquire()) is None:
-                raise AlreadyHeld(f"{name}, and a writer waits for it")
+                raise AlreadyHeld(f"{name}, and a writer waits for it; release it first")
             return hold
 
         return self.coordination.call(at_once, Hold.release)

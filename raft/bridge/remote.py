@@ -89,7 +89,9 @@ class Bound(Remote[T]):
     def thread(self) -> ReactorThread:
         """See `Remote`; raise `BadConfiguration` in a forked child."""
         if self.is_inherited:
-            raise BadConfiguration("this object belongs to the parent process; make a new one")
+            raise BadConfiguration(
+                "this object belongs to the parent process; make a new one after the fork"
+            )
         return self._thread
 
     def get(self, thread: ReactorThread | None = None) -> T:

@@ -101,7 +101,11 @@ def listed(flag: str) -> Decorator:
 @click.command("bench", epilog=EPILOG)
 @click.argument("names", nargs=-1, metavar="[WORKLOAD]...")
 @click.option(
-    "-e", "--endpoint", "endpoints", multiple=True, help="Measure the running cluster of this node."
+    "-e",
+    "--endpoint",
+    "endpoints",
+    multiple=True,
+    help="Measure the running cluster that has a node at this client address.",
 )
 @click.option(
     "-c", "--config", type=NODE_FILE, help="Take the addresses from this node configuration file."
@@ -151,7 +155,7 @@ def listed(flag: str) -> Decorator:
     default=(3, 5, 7),
     show_default="3,5,7",
     callback=checked_sizes,
-    help="The cluster sizes for W9.",
+    help="The numbers of nodes that the workload W9 compares.",
 )
 @click.option(
     "--directory",

@@ -158,7 +158,9 @@ def show(file: Path, as_json: bool) -> None:
     facts = [{"names": e.names, "begins_at": e.begins_at, "ends_at": e.ends_at} for e in found]
     print_result(as_json, message, certificates=facts)
     if not all(each.begins_at <= now <= each.ends_at for each in found):
-        raise click.ClickException(f"{file} is not valid now")
+        raise click.ClickException(
+            f"{file} is not valid now: a certificate in it has expired or is not valid yet"
+        )
 
 
 @certs.command()
@@ -169,7 +171,9 @@ def token(name: str, file: Path, as_json: bool) -> None:
     """Create a token for NAME in FILE, and print the line to add to [tokens]."""
     principal = _named("any", name)
     if principal.role == "peer":
-        raise click.UsageError("a node needs a certificate; see `raft certs issue`")
+        raise click.UsageError(
+            "a node needs a certificate, and cannot use a token; see `raft certs issue`"
+        )
     secret = secrets.token_urlsafe(32).encode()
     write_private(unused(file), secret + b"\n")
     print_result(

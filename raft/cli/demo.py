@@ -262,7 +262,10 @@ class Demo:
         found = await read_everything(client)
         wrong = list(self.ledger.differences(found))
         if wrong:
-            raise click.ClickException(f"{len(wrong)} differences: {'; '.join(wrong[:3])}")
+            raise click.ClickException(
+                f"the stored data and the acknowledged writes have {len(wrong)} differences: "
+                f"{'; '.join(wrong[:3])}"
+            )
         self.story.line(
             f"all {len(self.ledger.acknowledged):,} acknowledged writes are there, and no refused "
             f"write is; all {len(statuses)} nodes have the same digest",

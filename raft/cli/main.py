@@ -83,7 +83,7 @@ class LazyGroup(click.Group):
         module, _, name = COMMANDS[cmd_name][0].partition(":")
         command = getattr(importlib.import_module(module), name)
         if not isinstance(command, click.Command):
-            raise InvariantViolated(f"{module}:{name} is no command")
+            raise InvariantViolated(f"{module}:{name} is not a command; this is a bug")
         add_examples(command, f"raft {cmd_name}")
         for each in getattr(command, "commands", {}).values():
             # click wraps an explicit summary, but truncates one that it derives from the docstring.

@@ -80,7 +80,10 @@ class Replayed:
         if report.answer is not None and report.answer[0]:
             raise BadInput(f"--query: {_shown(report.answer)}")
         if self.options.recording and not (report.compared or report.compared_states):
-            raise BadInput(f"nothing could be compared with {self.options.recording.path}")
+            raise BadInput(
+                f"nothing could be compared with {self.options.recording.path}: the replay has no "
+                "result or state in common with that recording"
+            )
 
     @property
     def _writer(self) -> RecordingWriter | None:

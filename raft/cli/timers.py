@@ -45,7 +45,7 @@ def _connect(cluster: Cluster) -> Iterator[BlockingClient]:
     type=click.IntRange(min=1),
     default=PAGE,
     show_default=True,
-    help="List at most this many.",
+    help="List at most this many timers.",
 )
 @click.option("--after", metavar="NAME", help="Begin after this timer.")
 @cluster_options

@@ -98,7 +98,10 @@ class SessionKeeper:
             await self._opened_within(remaining())
         saved = self.saved
         if saved is None:
-            raise Overloaded("cannot save the session while queued writes have no sequence number")
+            raise Overloaded(
+                "cannot save the session while queued writes have no sequence number; wait for "
+                "them, and try again"
+            )
         return saved
 
     def _opened_within(self, seconds: float) -> Deferred[None]:

@@ -39,5 +39,7 @@ class SharedCounter:
     def _number(self, found: Any) -> int:
         number = 0 if found is None else found[0]
         if type(number) is not int:
-            raise CommandError("not-a-number", f"{self.key} holds something else than an int")
+            raise CommandError(
+                "not-a-number", f"the counter's key {self.key} holds a value that is not an int"
+            )
         return number

@@ -240,7 +240,7 @@ class Lock:
         # A queued request vanishes only with its lease, and the next attempt then fails.
         while (hold := await self._ask(waits)) is None:
             if not waits:
-                raise AlreadyHeld(f"{self.name}, and a writer waits for it")
+                raise AlreadyHeld(f"{self.name}, and a writer waits for it; release it first")
         return hold
 
     async def _ask(self, waits: bool) -> Hold | None:

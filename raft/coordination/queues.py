@@ -99,7 +99,10 @@ class Item:
         if kind is not None:
             await self._place.access.clean_up(self.back, kind)
         elif not await shielded(self.done()):
-            raise LeaseLost(f"item {self.id} of {self.queue} was taken back before it was done")
+            raise LeaseLost(
+                f"item {self.id} of {self.queue} was taken back before it was done; another "
+                "worker may receive it"
+            )
 
 
 @define(eq=False)

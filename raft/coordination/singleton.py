@@ -190,7 +190,7 @@ class SingletonService(Service):
 
     def _is_late(self, seconds: float) -> None:
         _log.critical(
-            "{name} still runs here {seconds:.1f} s after its lease, and may run elsewhere "
+            "{name} still runs here {seconds:.1f} s after its lease ended, and may run elsewhere "
             "too: the process was suspended, or the child is slow to stop",
             name=self._name,
             seconds=seconds,

@@ -83,7 +83,10 @@ class Watch:
     async def __anext__(self) -> KeyChange:
         """Return the next change. Cancelling a step does not lose a change."""
         if self._asking is not None:
-            raise BadCommand(f"the watch of {self.key!r} is being read; make one for each reader")
+            raise BadCommand(
+                f"the watch of {self.key!r} is being read by another caller; make one for each "
+                "reader"
+            )
         while not (self._ready or self._is_closed):
             self._asking = self._access.track(self._ask())
             try:

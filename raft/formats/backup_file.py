@@ -99,7 +99,7 @@ def decode_meta(content: bytes) -> BackupMeta:
     try:
         return _decode_meta(content)
     except (msgspec.MsgspecError, ValueError, OverflowError, RecursionError) as error:
-        raise BadBackup(f"what it says of itself cannot be read: {error}") from error
+        raise BadBackup(f"its metadata cannot be read: {error}") from error
 
 
 @frozen

@@ -70,7 +70,7 @@ class FileCipher:
             BadConfiguration: the key is missing. This is not damage, and must not trigger a repair.
         """
         if len(note) != NOTE_BYTES or note != _with_checksum(note[:-4]):
-            raise NotAuthentic("the note of its key is damaged")
+            raise NotAuthentic("the header that names its encryption key is damaged")
         id, known = note[:KEY_ID_BYTES].hex(), {key_id(key): key for key in keys.keys}
         if id not in known:
             raise BadConfiguration(
@@ -91,7 +91,7 @@ class FileCipher:
             nonce, rest = chunk[:NONCE_BYTES], chunk[NONCE_BYTES:]
             return self._aes.decrypt(nonce, rest, number.to_bytes(8, "little"))
         except (InvalidTag, ValueError):
-            raise NotAuthentic("encrypted bytes were changed") from None
+            raise NotAuthentic("encrypted bytes were changed after they were written") from None
 
 
 @define(eq=False)

@@ -174,7 +174,7 @@ def _verified(records: bytes, offset: int, end: int) -> tuple[int, int, int, int
     checksum, length, index, term, time_us, kind = _unpack_header(records, offset)
     stop = offset + HEADER_BYTES + length
     if stop > end:
-        raise BadRecord(offset, f"length {length} goes past the end")
+        raise BadRecord(offset, f"the record's length {length} goes past the end")
     # For a small record, a copy is faster than a memory view.
     source = records if length < VIEWED_BYTES else memoryview(records)
     if crc32(source[offset + 4 : stop]) != checksum:
@@ -211,7 +211,9 @@ def summarise(
             note_skip(skips, index, records[offset + HEADER_BYTES : stop])
         if term != run_term or offset - run_at >= RUN_BYTES:
             if term < run_term:
-                raise BadRecord(offset, f"term {term} after {run_term}")
+                raise BadRecord(
+                    offset, f"an entry has term {term} after {run_term}, but terms never decrease"
+                )
             runs.append(Run(index, run_term, offset - run_at))
             run_term, run_at = term, offset
         if stop < end and kind in (1, 4):

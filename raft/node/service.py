@@ -911,7 +911,12 @@ class RaftService(Service):
                 )
         except RaftError as error:
             # The node stops anyway. After a restart its digest is compared again.
-            _log.critical("{id} cannot be marked as diverged: {error}", id=self.id, error=error)
+            _log.critical(
+                "{id} cannot be marked as diverged: {error}. It stops anyway, and its state is "
+                "compared again after a restart",
+                id=self.id,
+                error=error,
+            )
         self.turn.fail(Diverged(found.index, found.is_exact))
 
     def _end(self, error: BaseException | None) -> None:

@@ -124,9 +124,14 @@ def check_settings(settings: NodeSettings) -> None:
     if settings.first_members:
         ids = [member.id for member in settings.first_members]
         if settings.id not in ids:
-            raise BadConfiguration(f"{settings.id!r} is not among the first members {ids}")
+            raise BadConfiguration(
+                f"{settings.id!r} is not among the first members {ids}; add it to first_members, "
+                "or leave that empty for a node that joins a cluster"
+            )
         if not settings.cluster_id:
-            raise BadConfiguration("first members need a cluster id that all of them share")
+            raise BadConfiguration(
+                "first members need a cluster id that all of them share; set cluster_id"
+            )
 
 
 def _check_endpoint(settings: NodeSettings, endpoint: str) -> None:

@@ -55,7 +55,10 @@ class Authority:
         named = subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
         is_root = subject == facts.parsed.issuer
         if not (named and is_root and isinstance(key, ec.EllipticCurvePrivateKey)):
-            raise BadConfiguration(f"{path}: not an authority that `raft certs init` created")
+            raise BadConfiguration(
+                f"{path}: not an authority that `raft certs init` created; name the file with the "
+                "CA's key and certificate"
+            )
         return cls(str(named[0].value), key, facts.parsed)
 
     @property
@@ -117,7 +120,8 @@ def found_directory(directory: Path, cluster: str, nodes: Mapping[str, Sequence[
     for id, hosts in nodes.items():
         if f"{id}.pem" in files:
             raise BadConfiguration(
-                f"the node {id} cannot use the file {id}.pem: that name is taken"
+                f"the node {id} cannot use the file {id}.pem: that name is taken by another file "
+                "of the certificate directory; give the node another id"
             )
         files[f"{id}.pem"] = authority.issue(Principal(cluster, "peer", id), hosts)
     try:

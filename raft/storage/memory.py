@@ -157,7 +157,9 @@ class MemoryStorage:
     def recover(self) -> Recovered:
         """Return the stored state, as a node reads it at startup."""
         if self._recovered:
-            raise InvariantViolated("storage was recovered before")
+            raise InvariantViolated(
+                "storage was recovered before, and can be recovered only once; this is a bug"
+            )
         self._recovered = True
         durable = self._durable
         snapshots = durable.snapshots
@@ -185,7 +187,9 @@ class MemoryStorage:
     ) -> None:
         """Begin to complete saves; those queued before complete now if `automatic`."""
         if not self._recovered or self._call_from_thread is not None:
-            raise InvariantViolated("storage must be recovered once, then started once")
+            raise InvariantViolated(
+                "storage must be recovered once, then started once; this is a bug"
+            )
         self._call_from_thread, self._saved, self._failed = call_from_thread, saved, failed
         if self.automatic:
             self.complete()
@@ -214,7 +218,7 @@ class MemoryStorage:
     ) -> None:
         """Queue the mark of a snapshot; raise InvariantViolated if the snapshot is missing."""
         if not self._ended and index not in self._durable.snapshots:
-            raise InvariantViolated(f"no snapshot up to {index} was committed")
+            raise InvariantViolated(f"no snapshot up to {index} was committed; this is a bug")
         self._put(MarkSave(ticket, index, term, keep_log, keep_from))
 
     def complete(self, count: int | None = None) -> None:

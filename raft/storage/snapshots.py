@@ -92,7 +92,7 @@ def decode_meta(content: bytes) -> SnapshotMeta:
     try:
         form = _meta_decoder.decode(content)
     except UNREADABLE as error:
-        raise BadRecord(0, f"no snapshot meta: {error}") from error
+        raise BadRecord(0, f"the snapshot's metadata cannot be decoded: {error}") from error
     return SnapshotMeta(
         form.index,
         form.term,
@@ -279,7 +279,11 @@ class SnapshotFiles:
         for _ in chunks:
             pass
         if name(meta.index, meta.term) != self._names[index]:
-            raise StorageDamaged(self.path(index), 0, f"the name is not its content's; {REMEDY}")
+            raise StorageDamaged(
+                self.path(index),
+                0,
+                f"the file's name does not match the snapshot's index and term; {REMEDY}",
+            )
         return meta
 
     def retain(self, oldest: int, newest: int) -> None:

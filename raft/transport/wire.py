@@ -132,7 +132,7 @@ def encode(message: Message, records: bytes = b"", chunk: SnapshotChunk | None =
         return encode_keepalive(message)  # type: ignore[arg-type]
     if kind is InstallSnapshot:
         if chunk is None:
-            raise ValueError("an InstallSnapshot needs its chunk")
+            raise ValueError("an InstallSnapshot needs its chunk; this is a bug")
         return _encode_snapshot(message, chunk)  # type: ignore[arg-type]
     return encode_box([(b"_command", kind.__name__.encode()), *_PAIRS[kind](message)])
 

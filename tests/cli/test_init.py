@@ -308,7 +308,7 @@ def test_an_interrupted_subcommand_ends_as_shells_expect(
 
 def test_a_table_entry_that_is_no_command_is_our_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(cli.COMMANDS, "init", ("raft.config.node_files:HEAD", ""))  # type: ignore[arg-type]
-    with pytest.raises(InvariantViolated, match="is no command"):
+    with pytest.raises(InvariantViolated, match="is not a command; this is a bug"):
         cli.LazyGroup().get_command(click.Context(click.Command("raft")), "init")
 
 

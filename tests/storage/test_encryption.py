@@ -126,7 +126,7 @@ def test_a_missing_key_is_named_and_is_no_damage(use, keys):
 def test_a_damaged_note_is_damage_and_no_missing_key(use):
     disk = written().disk
     disk.flip(segments.name(1), segments.HEADER.size, 0)
-    with pytest.raises(StorageDamaged, match="note of its key"):
+    with pytest.raises(StorageDamaged, match="names its encryption key"):
         recovered(disk)
 
 

@@ -292,7 +292,7 @@ def test_the_entries_of_a_change_of_members_come_back():
 @pytest.mark.parametrize(
     ("number", "owner", "size_bytes", "reason"),
     [
-        (2, 9, 4096, "says segment 2, its header 1"),
+        (2, 9, 4096, "says segment 2, but its header says 1"),
         (1, 8, 4096, "another data directory"),
         (1, 9, 4095, "it had 4096 bytes"),
     ],

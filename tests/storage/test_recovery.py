@@ -186,7 +186,7 @@ FIRST = [opening(), record(1)]
         (encode(0, 3, 0, Kind.HARD_STATE, b"\x01\xff"), "not UTF-8"),
         (encode_truncate(3, 1), "the log ends at 2"),
         (encode_mark(Mark(2, 1, 1, 0), How.KEEP_LOG), "a log that ends at 2"),
-        (encode(2, 1, 0, Kind.SNAPSHOT, b""), "no snapshot mark"),
+        (encode(2, 1, 0, Kind.SNAPSHOT, b""), "snapshot mark cannot be decoded"),
         (encode(2, 1, 0, Kind.CONFIGURATION, b"\xc1"), "no configuration"),
     ],
 )

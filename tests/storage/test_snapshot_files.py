@@ -175,7 +175,7 @@ def test_a_snapshot_under_another_s_name_is_refused(disk):
     for name in (snapshots.name(4, 3), snapshots.name(5, 2)):
         files = files_on(ImaginedDisk.holding({name: content}))
         (index,) = files.indexes()
-        with pytest.raises(StorageDamaged, match="name is not its content's"):
+        with pytest.raises(StorageDamaged, match="name does not match the snapshot's index"):
             files.verify(index)
 
 
@@ -200,7 +200,7 @@ def header(magic=snapshots.MAGIC, version=1, incarnation=9, meta=None):
     [
         (header(magic=b"RAFTLOG\n")[0], "header is damaged"),
         (header(incarnation=8)[0], "another data directory"),
-        (header(meta=b"\xc1")[0], "no snapshot meta"),
+        (header(meta=b"\xc1")[0], "metadata cannot be decoded"),
         (header()[0][:27], "cut short"),
         (header()[0], "cut short"),
     ],

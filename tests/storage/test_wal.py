@@ -470,5 +470,5 @@ def test_a_snapshot_and_the_log_that_it_replaced_have_one_term():
     store = filled(disk)
     snapshot(store, evolve(META, term=2), marked=False)
     store._writer.write_mark(MarkSave(1, 4, 1, False, 5))
-    with pytest.raises(StorageDamaged, match="the snapshot says term 2, the log term 1"):
+    with pytest.raises(StorageDamaged, match="term 2 for its last entry, but the log says term 1"):
         Node(disk).open()

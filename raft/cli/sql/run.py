@@ -67,7 +67,7 @@ def run(
     if not found:
         raise click.UsageError("STATEMENT is empty")
     if values and len(found) > 1:
-        raise click.UsageError("VALUES need a single statement")
+        raise click.UsageError(f"VALUES need a single statement, but STATEMENT has {len(found)}")
     parameters = [context.value(each, "VALUES") for each in values]
     results: list[Any]
     with context.connect() as client, _plain_refusals():

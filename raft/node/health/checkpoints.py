@@ -119,7 +119,11 @@ class CheckpointWriter:
     def _written(self, result: object) -> None:
         self.due, context = self._paid_until, self.context
         if isinstance(result, Failure):
-            context.complaints.warn("The checkpoint was not written: {error}", error=result.value)
+            context.complaints.warn(
+                "The checkpoint was not written: {error}. The next start may not notice a change "
+                "in the state machine's results",
+                error=result.value,
+            )
         now = context.clock()
         is_behind = context.replica.last_applied != self.written_index
         if context.turns.is_open and is_behind and now >= self.due:
@@ -131,4 +135,8 @@ class CheckpointWriter:
             try:
                 self.directory.write_checkpoint(checkpoint, True)
             except OSError as error:
-                _log.warn("The checkpoint was not written: {error}", error=error)
+                _log.warn(
+                    "The checkpoint was not written: {error}. The next start may not notice a "
+                    "change in the state machine's results",
+                    error=error,
+                )

@@ -95,7 +95,11 @@ class Memory:
         machine, is_refused = self.context.replica.quota, isinstance(result, RaftError)
         self._not_before = self.context.clock() + (RETRY_SECONDS if is_refused else 0)
         if machine is not None and not is_refused:
-            _log.info("The quota of the state is {quota:,} bytes", quota=machine.quota_bytes)
+            _log.info(
+                "The quota of the state is {quota:,} bytes; writes that would make the state "
+                "larger are refused",
+                quota=machine.quota_bytes,
+            )
 
     def check(self) -> None:
         """Log a warning when the state nears its quota, or the process its memory limit."""

@@ -98,7 +98,11 @@ class RowChecks:
         if isinstance(result, int):
             self.own = RowsReport(index, result, self.is_copied)
         elif isinstance(result, Failure) and not result.check(ChecksumAbandoned):
-            _log.error("The rows cannot be read for their checksum: {error}", error=result.value)
+            _log.error(
+                "The rows cannot be read for their checksum, so this node's SQLite database is "
+                "not compared with the others this time: {error}",
+                error=result.value,
+            )
 
     def stop(self) -> None:
         """Abort the checksum that is being computed."""
@@ -147,7 +151,10 @@ class RowChecks:
         engines = {each.engine for each in found.values() if each.checksum == right}
         wrong = {id for id, it in found.items() if it.checksum != right and it.engine in engines}
         if right is not None and self.context.id in wrong:
-            _log.critical("The rows of this node differ from those of a majority")
+            _log.critical(
+                "The rows of this node differ from those of a majority, so its SQLite database "
+                "has diverged and the node stops serving"
+            )
             majority = tuple(sides[right])
             self.divergence.set_aside(
                 DivergenceFound(index, False, index, own.checksum, right, majority)
@@ -166,7 +173,7 @@ class RowChecks:
     def _disputed(self, dispute: Dispute, is_mixed: bool) -> None:
         if self.dispute is None or self.dispute.sides != dispute.sides:
             _log.critical(
-                "The rows of the nodes differ at entry {index}: {sides}. {advice}",
+                "The SQLite rows of the nodes differ at entry {index}: {sides}. {advice}",
                 index=dispute.index,
                 sides=" | ".join(", ".join(side) for side in dispute.sides),
                 advice=_MIXED if is_mixed else _NO_MAJORITY,

@@ -78,4 +78,8 @@ class UnfitLeader:
             self._tried = ""
         except RaftError as error:
             self._tried = target
-            _log.info("{id} remains the leader: {error}", id=id, error=error)
+            _log.info(
+                "{id} remains the leader, because the leadership transfer failed: {error}",
+                id=id,
+                error=error,
+            )

@@ -20,7 +20,10 @@ def check_founders(members: tuple[Member, ...], founder: str) -> None:
     check_members(members)
     ids = [member.id for member in members]
     if founder not in ids:
-        raise BadConfiguration(f"the members must include {founder!r}, got {ids}")
+        raise BadConfiguration(
+            f"the members must include {founder!r}, got {ids}; the node that bootstraps a cluster "
+            "must be a member"
+        )
     if founder not in [member.id for member in members if member.voter]:
         raise BadConfiguration(f"{founder!r} bootstraps the cluster, so it must be a voter")
 

@@ -112,7 +112,12 @@ def _dialable(addresses: dict[str, str]) -> dict[str, str]:
         try:
             parse_dial(address)
         except BadConfiguration as error:
-            _log.error("{server} cannot be dialled: {error}", server=server, error=error)
+            _log.error(
+                "{server} cannot be dialled: {error}. Correct its peer address with `raft member "
+                "move`",
+                server=server,
+                error=error,
+            )
         else:
             found[server] = address
     return found

@@ -169,7 +169,8 @@ class KnownStarts:
         except StorageFull as error:
             # Votes and reads still need this node, so it keeps the starts in memory [RULES D4].
             _log.warn(
-                "{id} could not record the starts of its peers: {error}",
+                "{id} could not record the starts of its peers: {error}. It keeps this start "
+                "history in memory, and continues",
                 id=self.context.id,
                 error=error,
             )

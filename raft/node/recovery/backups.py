@@ -88,7 +88,9 @@ class Backups:
         deadline = self.context.clock() + self.serving.seconds_of(timeout_seconds)
         most = self.context.settings.bounds.backups
         if len(self._open) + self._beginning >= most:
-            raise Overloaded(f"{most} backups are being taken already")
+            raise Overloaded(
+                f"{most} backups are being taken already, which is the limit; try again later"
+            )
         if self.context.storage.full and self.context.server.leader_id != self.context.id:
             # A follower with a full disk stores no entries, so it would never reach the index that
             # the backup needs.
@@ -140,7 +142,9 @@ class Backups:
             if index >= wanted:
                 with suppress(KeyError):
                     return self.context.storage.open_snapshot(index)
-        raise NotFound(f"no snapshot up to entry {wanted} or later could be kept; try again")
+        raise NotFound(
+            f"no snapshot up to entry {wanted} or later could be kept for the backup; try again"
+        )
 
     async def chunk(self, name: str, number: int) -> bytes:
         """Return chunk `number` of a backup, counting from 0, or b"" after the last one.

@@ -297,7 +297,9 @@ def holds_state(context: NodeContext, node_log: NodeLog) -> bool:
         try:
             index, records = node_log.cache.slice(index, end, SCAN_BYTES)
         except KeyError as error:
-            raise NotAppended(f"entry {index} cannot be read at the moment") from error
+            raise NotAppended(
+                f"entry {index} cannot be read at the moment; try the restore again"
+            ) from error
         if any(record.kind in _CHANGING for record in decode(records)):
             return True
     return False

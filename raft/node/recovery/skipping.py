@@ -82,7 +82,9 @@ class Skipping:
         self._check_entry(index)
         if at := skips.at(index):
             if at >= server.apply_end:
-                raise NotAppended(f"entry {at} skips it, and is not committed yet")
+                raise NotAppended(
+                    f"entry {at} already skips entry {index}, and is not committed yet; try again"
+                )
             return at
         done = self.context.replica.skips.done
         if len(done | set(skips.named.values())) >= SKIPS_LIMIT:

@@ -92,7 +92,9 @@ class Writes:
             # The commands are now encoded as records, which the cache and the disk hold.
             batch.payloads = []
         if start != end:
-            raise InvariantViolated(f"a proposal's commands end at {start}, its entries at {end}")
+            raise InvariantViolated(
+                f"a proposal's commands end at {start}, but its entries end at {end}; this is a bug"
+            )
         self.appended.extend(batches)
 
     @property

@@ -70,7 +70,7 @@ class Arrival:
             raise StateMachineFailed(text)
         if last.digest and last.digest != self.hash.digest():
             raise StateMachineFailed(
-                "its digest does not match, so its chunks are not of one snapshot"
+                "its digest does not match, so its chunks are not of one snapshot, or were damaged"
             )
 
 

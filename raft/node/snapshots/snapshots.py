@@ -170,10 +170,15 @@ class Snapshots:
         context = self.context
         self._check_running()
         if self.installing.is_active:
-            raise Overloaded("the leader's snapshot is being restored")
+            raise Overloaded(
+                "the leader's snapshot is being restored on this node; take a snapshot when that "
+                "is done"
+            )
         if context.replica.last_applied <= context.server.snapshot_index:
             if not context.server.snapshot_index:
-                raise NotFound("no entry has been applied yet")
+                raise NotFound(
+                    "no entry has been applied yet, so there is nothing to take a snapshot of"
+                )
             return context.server.snapshot_index
         meta, chunks = context.calls.run("snapshot", context.replica.snapshot)
         writer, size_bytes = None, 0

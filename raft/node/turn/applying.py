@@ -210,4 +210,6 @@ class Applying:
         try:
             return self.context.server.log.term_at(index)
         except KeyError as error:
-            raise InvariantViolated(f"entry {index} was compacted before it was applied") from error
+            raise InvariantViolated(
+                f"entry {index} was compacted before it was applied; this is a bug"
+            ) from error

@@ -140,7 +140,9 @@ class Ticks:
             return context.replica.codec.encode(context.calls.run("tick", machine.tick, date))
         except Exception as error:
             context.complaints.warn(
-                "The state machine failed to create a tick: {error!r}", error=error
+                "The state machine failed to create a tick: {error!r}. Work that depends on "
+                "time, such as timers, waits until a retry succeeds",
+                error=error,
             )
             self._not_before = context.clock() + GRACE_SECONDS
             return None

@@ -156,7 +156,7 @@ def require_finite(value: object) -> None:
     values = [value]
     for each in values:
         if isinstance(each, float) and not math.isfinite(each):
-            raise ValueError(f"JSON has no number {each}")
+            raise ValueError(f"JSON has no number {each}: it cannot represent infinity or NaN")
         if isinstance(each, list | tuple):
             values += each
         elif isinstance(each, dict):

@@ -203,7 +203,10 @@ class DataDirectory:
         try:
             identity = _load(files, path)
             if identity is None:
-                raise BadConfiguration(f"{path} has no identity: the file was just removed")
+                raise BadConfiguration(
+                    f"{path} has no identity file: it was removed while the directory was being "
+                    "opened"
+                )
             return cls(path, identity, files, lock)
         except OSError as error:
             _close(lock)

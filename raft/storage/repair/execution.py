@@ -232,7 +232,9 @@ def finish(
 
 
 def _advance(files: Files, directory: str, repair: Repair, state: str) -> Repair:
-    _log.info("{path}: the repair is {state}", path=directory, state=state)
+    _log.info(
+        "{path}: the repair of the log has reached the phase '{state}'", path=directory, state=state
+    )
     repair = evolve(repair, state=state)
     begin(files, directory, repair)
     return repair

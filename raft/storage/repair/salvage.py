@@ -186,7 +186,7 @@ class _Salvage:
             # Earlier segments were deleted because they were no longer needed.
             return True
         if frame.sequence <= self._sequence:
-            self._damage(path, offset, f"frame {frame.sequence} stands here a second time")
+            self._damage(path, offset, f"frame {frame.sequence} appears here a second time")
             return False
         chained = frame.sequence == self._sequence + 1 and frame.previous == self._checksum
         if not chained and not self._broken:
@@ -207,7 +207,7 @@ class _Salvage:
             for record in records:
                 self._take_record(record)
         except (BadRecord, NotAuthentic, UnicodeDecodeError) as error:
-            self._damage(path, offset, f"the frame's content cannot be: {error}")
+            self._damage(path, offset, f"the frame's content is invalid: {error}")
             return
         self._broken = False
 

@@ -130,7 +130,9 @@ class WriteAheadLog:
             BadConfiguration: a newer version of this library wrote the log.
         """
         if self._writer is not None:
-            raise InvariantViolated("storage was recovered before")
+            raise InvariantViolated(
+                "storage was recovered before, and can be recovered only once; this is a bug"
+            )
         recovery = Recovery(self.files, self.directory, self.segment_size_bytes, self._owner)
         try:
             writer = recovery.run()
@@ -174,7 +176,9 @@ class WriteAheadLog:
     ) -> None:
         """Start the writer thread."""
         if self._writer is None or self._thread is not None:
-            raise InvariantViolated("storage must be recovered once, then started once")
+            raise InvariantViolated(
+                "storage must be recovered once, then started once; this is a bug"
+            )
         self._call_from_thread, self._saved, self._failed = call_from_thread, saved, failed
         self._thread = self._make_writer(
             self._writer,
@@ -223,7 +227,7 @@ class WriteAheadLog:
         if self._ended:
             return
         if index not in self._snapshots.indexes():
-            raise InvariantViolated(f"no snapshot up to {index} was committed")
+            raise InvariantViolated(f"no snapshot up to {index} was committed; this is a bug")
         if not keep_log:
             self._truncations.append((ticket, 0))
         self._queued_ticket = ticket
@@ -313,7 +317,10 @@ class WriteAheadLog:
             raise StorageDamaged(
                 path,
                 0,
-                (f"the snapshot says term {meta.term}, the log term {term}; {REMEDY}"),
+                (
+                    f"the snapshot says term {meta.term} for its last entry, but the log says "
+                    f"term {term}; {REMEDY}"
+                ),
             )
 
     def _report_saved(self, ticket: int) -> None:

@@ -65,11 +65,11 @@ def decode_hard_state(record: Record) -> HardState:
     if not record.payload:
         return HardState(record.term)
     if record.payload[:1] != b"\x01":
-        raise BadRecord(0, f"vote of the unknown form {record.payload[0]}")
+        raise BadRecord(0, f"a vote record has the unknown form {record.payload[0]}")
     try:
         return HardState(record.term, record.payload[1:].decode())
     except UnicodeDecodeError as error:
-        raise BadRecord(0, "vote for an id that is not UTF-8") from error
+        raise BadRecord(0, "a record holds a vote for an id that is not UTF-8") from error
 
 
 def encode_truncate(start: int, term: int) -> bytes:
@@ -94,4 +94,4 @@ def decode_mark(record: Record) -> tuple[Mark, How]:
         how, keep_from, previous = _SNAPSHOT.unpack(record.payload)
         return Mark(record.index, record.term, keep_from, previous), How(how)
     except (struct.error, ValueError) as error:
-        raise BadRecord(0, f"no snapshot mark: {error}") from error
+        raise BadRecord(0, f"the snapshot mark cannot be decoded: {error}") from error

@@ -204,7 +204,9 @@ class EntryReader:
 
     def _enter_frame(self, window: _Window, segment: Segment, offset: int) -> tuple[int, int]:
         if offset >= window.stop:
-            raise InvariantViolated(f"{segment.path}: a span ends at {offset}, before its entries")
+            raise InvariantViolated(
+                f"{segment.path}: a span ends at {offset}, before its entries do; this is a bug"
+            )
         at = window.need(offset, frames.HEADER_BYTES)
         magic, _, _, length, owner, _ = frames.HEADER.unpack_from(window.content, at)
         if magic != frames.MAGIC or owner != segment.id:

@@ -124,7 +124,10 @@ def decode_header(content: bytes, path: str, number: int, incarnation: int, size
         raise StorageDamaged(
             path,
             0,
-            (f"the file's name says segment {number}, its header {found_number}; {remedy}"),
+            (
+                f"the file's name says segment {number}, but its header says {found_number}; "
+                f"{remedy}"
+            ),
         )
     if incarnation and owner and owner != incarnation:
         raise StorageDamaged(

@@ -57,7 +57,7 @@ class World(Clock):
                 return
             self.advance(self.next_step(end))
         if until is not None and not until():
-            raise NeverHappened(f"did not happen within {seconds} s")
+            raise NeverHappened(f"the awaited condition did not happen within {seconds} s")
 
     def next_step(self, end: float) -> float:
         """Return the size of the next step towards the time `end`, in seconds."""

@@ -74,7 +74,9 @@ class ExistingCluster(Loaded):
     def _running(self) -> Running:
         running = self.task.plan.running
         if running is None:
-            raise BadConfiguration("the plan names no running cluster")
+            raise BadConfiguration(
+                "the benchmark was not given a running cluster to measure; this is a bug"
+            )
         return running
 
     async def prepare(self) -> None:

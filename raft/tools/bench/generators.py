@@ -82,7 +82,7 @@ def operations(kind: str, value_bytes: int, seed: int, prefix: str = "") -> Oper
         drawn = rng.choices(names, cum_weights=weights, k=PREPARED)
         return Operations(drawn, bytes(rng.random() < READ_SHARE for _ in drawn), value)
     if kind not in ("read", "write"):
-        raise InvariantViolated(f"unknown kind of operations: {kind!r}")
+        raise InvariantViolated(f"unknown kind of operations: {kind!r}; this is a bug")
     drawn = rng.choices(names, k=PREPARED)
     return Operations(drawn, bytes([kind == "read"]), value)
 

@@ -78,7 +78,9 @@ class Loader:
                 return
             except ConnectError as error:
                 if time.monotonic() > deadline:
-                    raise Timeout(False, f"no load generator on {self.path}") from error
+                    raise Timeout(
+                        False, f"no load generator answers on the socket {self.path}"
+                    ) from error
             await deferLater(self.reactor, POLL_SECONDS)
 
     async def order(self, order: Row, seconds: float = 0.0) -> Row:

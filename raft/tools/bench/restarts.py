@@ -122,5 +122,5 @@ async def until(target: LocalCluster, id: str, key: str, least: int) -> None:
     deadline = time.monotonic() + LONG_SECONDS
     while await target.number(id, key) < least:
         if time.monotonic() > deadline or not target.cluster.node(id).running:
-            raise Timeout(False, f"{key} of {id} did not reach {least}")
+            raise Timeout(False, f"the status field {key} of {id} did not reach {least}")
         await deferLater(target.task.reactor, POLL_SECONDS)

@@ -259,4 +259,7 @@ def require_durable(runs: Sequence[Row], nodes: int) -> None:
         # Nodes that reported no counters may have fsynced.
         silent = max(0, nodes - len(run["nodes"]))
         if run["ops_per_second"] and len(durable) + silent <= nodes // 2:
-            raise InvariantViolated("writes were acknowledged, but no majority has fsynced its log")
+            raise InvariantViolated(
+                "writes were acknowledged, but no majority has fsynced its log, so the "
+                "measurement is invalid"
+            )

@@ -68,7 +68,7 @@ class Worker:
 
     async def _measure(self, order: Job) -> Job:
         if self._load is None:
-            raise InvariantViolated("cannot measure, because no load was started")
+            raise InvariantViolated("cannot measure, because no load was started; this is a bug")
         seconds = await self._load.measure(order["seconds"], order["count"])
         with open(order["latencies"], "wb") as file:
             self._load.latencies.tofile(file)

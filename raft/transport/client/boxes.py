@@ -157,7 +157,7 @@ def results_in(box: Box, count: int) -> Results:
     """Return the results of a batch of `count` items."""
     results = Results(unpack_results(gather(box, b"results")))
     if len(results) != count:
-        raise BadValue(f"{len(results)} results for {count} items")
+        raise BadValue(f"the response has {len(results)} results for {count} items")
     if index := box.get(b"index"):
         results.last_index = _parse_integer(index)
         age_ms = box.get(b"age_ms")

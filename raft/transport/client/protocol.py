@@ -354,7 +354,7 @@ class ClientConnection(BoxConnection):
             return
         tag = box.get(b"_error")
         if tag is None:
-            raise BadMessage("received a box that is not a response")
+            raise BadMessage("received an AMP box that is not a response")
         asked = self._asked.pop(tag, None)
         if asked is not None:
             error = error_in(box)

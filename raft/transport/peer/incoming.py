@@ -58,7 +58,8 @@ class Assembly:
             fragment.offset_bytes != self.size_bytes
         ):
             raise wire.BadMessage(
-                f"a fragment at {fragment.offset_bytes} of message {fragment.sequence} after "
+                f"out of order: a fragment at {fragment.offset_bytes} of message "
+                f"{fragment.sequence} after "
                 f"{self.size_bytes} bytes of message {self.sequence}"
             )
         if self.size_bytes + len(fragment.chunk) > limit_bytes:

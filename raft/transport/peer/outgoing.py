@@ -119,7 +119,7 @@ class Outgoing(BoxConnection):
     def box_received(self, box: Box) -> None:
         """Handle the handshake response, which is the only box that this connection receives."""
         if self.has_handshake:
-            raise wire.BadMessage("received a box on a send-only connection")
+            raise wire.BadMessage("received an AMP box on a send-only connection")
         if b"_error" in box:
             if reports_outlived(box):
                 self._outlived()

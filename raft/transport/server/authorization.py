@@ -82,7 +82,7 @@ class AuthorizingServer(ClientServer):
     def _authorize(self, command: bytes, box: Box) -> bool:
         ask = box.get(b"_ask")
         if not ask or len(ask) > TAG_BYTES:
-            raise BadMessage("received a box that is not a request")
+            raise BadMessage("received an AMP box that is not a request")
         if not self.has_handshake and not self._authenticate(ask, box):
             return False
         if command == b"Hello":

@@ -133,7 +133,7 @@ class ClientServer(ThrottledConnection):
         command = box.get(b"_command")
         ask = box.get(b"_ask")
         if command is None or not ask or len(ask) > TAG_BYTES:
-            raise BadMessage("received a box that is not a request")
+            raise BadMessage("received an AMP box that is not a request")
         self.counters.connected += not self.has_handshake
         self.has_handshake = True
         if command == b"Write":
