@@ -254,7 +254,7 @@ def cancellation(unsent: bool) -> RaftError:
 
 
 def with_indexes(results: list[Any]) -> list[Any]:
-    """Return the results of indexed writes, with `OutcomeUnknown` where the index is missing."""
+    """Return `results`, with `OutcomeUnknown` in place of each `Indexed` that has no log index."""
     lost = OutcomeUnknown("the command was written, but the node did not report its index")
     return [lost if isinstance(each, Indexed) and not each.index else each for each in results]
 

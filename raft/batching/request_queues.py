@@ -169,7 +169,7 @@ class RequestQueue:
 
     @property
     def wanted(self) -> bool:
-        """Whether a request is waiting for a connection."""
+        """Whether a connection is needed, because a request is waiting to be sent or resent."""
         return bool(self.returned) or any(batch.requests for batch in self.waiting)
 
     @property
@@ -204,11 +204,15 @@ class RequestQueue:
         return sent
 
     def _may_pass(self, batch: RequestBatch, link: BatchLink) -> bool:
-        """Return whether a waiting batch may be sent unchanged."""
+        """Return whether a waiting batch may be sent as it is, without being split or held back."""
         return bool(batch.requests)
 
     def send_next(self, link: BatchLink) -> bool:
-        """Send the first waiting batch unless it is done or too late. Return whether it was."""
+        """Dequeue the first waiting batch, and return whether it was sent.
+
+        A batch that is already done is dropped, and one with too little time left fails with a
+        timeout.
+        """
         batch = self.waiting.popleft()
         now = self._seconds()
         if batch.done or not batch.requests:
@@ -320,7 +324,10 @@ class RequestQueue:
     def _taken(
         self, batch: RequestBatch, answer: Results, again: list[int]
     ) -> tuple[list[Request], list[Any]]:
-        """Remove and return (requests, results), except for those at the positions `again`."""
+        """Remove the finally answered requests from `batch`, and return them and their results.
+
+        The requests at the positions `again` stay in the batch, to be retried.
+        """
         self._finished(batch)
         self._learn(batch)
         self._hooks.delivered()
@@ -344,7 +351,10 @@ class RequestQueue:
             admission.learn(batch.ahead_bytes + batch.size_bytes, begun, now)
 
     def _stated(self, options: AnswerOptions, answer: Results) -> list[Any]:
-        """Return the results in the form that the options ask for."""
+        """Record the log index that came with `answer`, and return its results.
+
+        If `options.indexed` is set, each result that is not an error is wrapped in an `Indexed`.
+        """
         index = answer.last_index
         self._hooks.seen(index)
         if not options.indexed:
@@ -416,12 +426,15 @@ class RequestQueue:
             error.after(batch.timeout_seconds, self.operation)
 
     def _released(self) -> None:
-        """Schedule a `send` for waiting batches; for a retry, only once nothing is in flight."""
+        """Schedule a `send` if batches are waiting, now that one has left the window.
+
+        If any batch must be retried, this waits until nothing is in flight.
+        """
         if not self.sent if self.returned else self.waiting:
             self._hooks.wake()
 
     def _settle(self) -> None:
-        """Put returned batches in front of the waiting ones."""
+        """Move the batches that must be retried to the front of the queue, in their order."""
         for number in sorted(self.returned, reverse=True):
             self.waiting.appendleft(self.returned.pop(number))
 
@@ -438,10 +451,10 @@ class RequestQueue:
         raise NotImplementedError
 
     def _finished(self, batch: RequestBatch) -> None:
-        """Record that a batch may have had its effect."""
+        """Do nothing. Subclasses record here that `batch` was answered or may have taken effect."""
 
     def _cut_off(self, error: RaftError) -> RaftError:
-        """Return the outcome of a sent request when the client is closed."""
+        """Return the error for a request that is in flight when the client is closed."""
         raise NotImplementedError
 
 

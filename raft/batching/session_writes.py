@@ -85,14 +85,20 @@ class ClientSession:
             insort(self._holes, batch.sequence)
 
     def may_send(self, sequence: int) -> bool:
-        """Return whether there is no hole below `sequence`."""
+        """Return whether `sequence` may be sent, because no lower number was abandoned unanswered.
+
+        An abandoned number stops blocking once the session's low mark has passed it.
+        """
         holes = self._holes
         while holes and holes[0] < self.numbering.low_mark:
             holes.pop(0)
         return not holes or sequence < holes[0]
 
     def fitting(self, count: int) -> int:
-        """Return how many of `count` new commands may be sent now."""
+        """Return how many of `count` new commands fit into the session's limit on cached results.
+
+        If not all fit and little capacity is left, the result is 0, which avoids tiny batches.
+        """
         room = self.numbering.room
         if count <= room:
             return count
@@ -139,7 +145,7 @@ class SessionWriteQueue(WriteQueue):
         return any(batch.requests for batch in self.waiting)
 
     def send(self, link: BatchLink) -> None:
-        """Send returned batches and then waiting ones, if order and the session allow."""
+        """Resend the batches that await a retry, then send new ones, as the session allows."""
         self._is_refusal_reported = False
         self._settle()
         client_session = self.client_session
@@ -160,7 +166,7 @@ class SessionWriteQueue(WriteQueue):
                 batch.request.cancel()
 
     def _send_again(self, link: BatchLink, client_session: ClientSession) -> bool:
-        """Resend the returned batches in sequence order, and return whether all were sent."""
+        """Resend the batches that await a retry, in order; return whether all were sent."""
         for batch in self._in_order():
             if self.returned.get(batch.number) is not batch:
                 # A callback has already finished this batch.
@@ -243,7 +249,11 @@ class SessionWriteQueue(WriteQueue):
         return sorted(self.returned.values(), key=lambda batch: batch.sequence)
 
     def _settle(self) -> None:
-        """Once an ended session has nothing in flight, requeue or fail its returned batches."""
+        """Once an ended session has nothing in flight, deal with its batches that await a retry.
+
+        Those that may have been applied fail with `OutcomeUnknown`. The others are queued again,
+        for the next session.
+        """
         client_session = self.client_session
         if client_session is None or not client_session.ended or self.sent:
             return

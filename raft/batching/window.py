@@ -59,7 +59,7 @@ class Window:
         return size_bytes, self.sent_bytes, now
 
     def left(self, passage: Passage) -> None:
-        """Remove a box whose latency says nothing about the load."""
+        """Stop counting a box as in flight, without adapting the window to its latency."""
         self.sent_bytes -= passage[0]
 
     def refused(self, passage: Passage) -> None:

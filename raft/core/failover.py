@@ -43,7 +43,11 @@ def peer_down(server: Server, peer: str) -> None:
 
 
 def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bool) -> None:
-    """Yield to a candidate that got this server's pre-vote, or campaign next if its log lags."""
+    """Adjust this server's election plans after it has answered the pre-vote of `sender`.
+
+    After a grant, it becomes a follower and lets `sender` campaign. After a refusal because the log
+    of `sender` is behind, it schedules its own campaign early.
+    """
     log = server.log
     is_equal = (request.last_log_index, request.last_log_term) == (log.last_index, log.last_term)
     if not granted:
@@ -56,7 +60,10 @@ def pre_vote_answered(server: Server, sender: str, request: PreVote, granted: bo
 
 
 def _plan_turn(server: Server, after: str) -> None:
-    """Schedule this server's campaign by its rank among the ids, in cyclic order from `after`."""
+    """Schedule an early campaign, delayed by this server's rank among the voters.
+
+    The voters are ranked in cyclic order of their ids, starting after the id `after`.
+    """
     if not server.may_campaign:
         return
     voters = server.configuration.ids - {server.crashed_leader, after}

@@ -38,7 +38,10 @@ def is_barred(server: Server) -> bool:
 
 
 def waits_until(server: Server) -> float:
-    """Return the time until which other initial members may object, or -infinity if none can."""
+    """Return the time until which other initial members may object to the bootstrap.
+
+    It is minus infinity once the log has held a leader's entry.
+    """
     return -math.inf if has_history(server) else server.founding_until
 
 

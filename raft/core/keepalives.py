@@ -85,7 +85,11 @@ def resume(server: Server, began_at: float, progress_seconds: float = 0.0) -> No
 
 
 def postpones_step_down(server: Server, leader: Leader) -> bool:
-    """Return whether slow calls on the leader or its followers explain a quorum's silence."""
+    """Return whether a leader that lacks answers from a quorum should keep leading for now.
+
+    It should if a quorum has sent an answer or a keepalive within the election timeout, or if the
+    grace period after the leader's own slow state machine call has not ended.
+    """
     silent_seconds = server.now - _quorum_alive_at(server, leader)
     return (
         silent_seconds < server.options.election_timeout_seconds or server.now < leader.grace_until
@@ -93,7 +97,11 @@ def postpones_step_down(server: Server, leader: Leader) -> bool:
 
 
 def _quorum_alive_at(server: Server, leader: Leader) -> float:
-    """Return the latest time since which a quorum has sent an answer or a keepalive."""
+    """Return the latest time at or after which each server of some quorum was known alive.
+
+    A follower is known alive when its answer or keepalive arrives. The leader itself counts as
+    alive now, and a quarantined follower never counts.
+    """
     alive_at = {server.id: server.now}
     for peer, progress in leader.progress.items():
         alive_at[peer] = -math.inf if progress.pace is Pace.QUARANTINED else progress.alive_at

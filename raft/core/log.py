@@ -125,7 +125,7 @@ class Log:
 
     @property
     def held_bytes(self) -> int:
-        """The bytes of all entries: a quick upper bound of `size_bytes`."""
+        """The total size of all entries in the log, which is a cheap upper bound for any range."""
         return self._totals[-1] - self._base_bytes if self._totals else 0
 
     def _bytes_below(self, index: int) -> int:

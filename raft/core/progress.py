@@ -65,7 +65,7 @@ class Progress:
 
     @property
     def alive_at(self) -> float:
-        """When its last answer or keepalive arrived."""
+        """The time at which the follower's last answer or keepalive arrived."""
         return max(self.heard_at, self.keepalive_at)
 
     def heard(self, now: float, sequence: int) -> None:
@@ -92,17 +92,20 @@ class Progress:
             self.next_index = max(self.next_index, index + 1)
 
     def probe(self, next_index: int) -> None:
-        """Switch to PROBE, starting at `next_index` but never at or below the match index."""
+        """Start probing for the follower's position at `next_index`, but above the match index."""
         self._change(Pace.PROBE)
         self.next_index = max(next_index, self.match_index + 1)
 
     def replicate(self, received_index: int) -> None:
-        """Switch to REPLICATE after `received_index`, up to which the logs match, saved or not."""
+        """Start streaming entries after `received_index`, up to which the logs match.
+
+        The follower need not have saved those entries yet.
+        """
         self._change(Pace.REPLICATE)
         self.next_index = max(self.match_index, received_index) + 1
 
     def send_snapshot(self) -> None:
-        """Switch to SNAPSHOT, because the log no longer holds what the follower needs."""
+        """Record that the follower is sent a snapshot, because the log lacks what it needs."""
         self._change(Pace.SNAPSHOT)
 
     def quarantine(self) -> None:

@@ -89,7 +89,7 @@ def note_beat(server: Server, leader: Leader) -> None:
 
 
 def note_answer(leader: Leader, progress: Progress) -> None:
-    """Set `answered_since` to the send time of the newest heartbeat that the answer covers."""
+    """Record in `progress` when the newest heartbeat that this follower has answered was sent."""
     for sequence, sent_at in reversed(leader.beats):
         if sequence <= progress.acked_sequence:
             progress.answered_since = sent_at

@@ -352,7 +352,10 @@ def unreachable(server: Server, peer: str) -> None:
 
 
 def quorum_contact(server: Server, leader: Leader) -> float:
-    """Return the latest time since which a quorum has answered."""
+    """Return the latest time at or after which each server of some quorum has answered.
+
+    The leader itself counts as answering now, and a quarantined follower never counts.
+    """
     heard_at = {server.id: server.now}
     for peer, progress in leader.progress.items():
         heard_at[peer] = -math.inf if progress.pace is Pace.QUARANTINED else progress.heard_at

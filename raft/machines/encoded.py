@@ -74,7 +74,10 @@ def appended(stored: Stored, item: bytes) -> tuple[Stored, int] | None:
 
 
 def normalizing(payload: bytes | memoryview) -> Steps[bytes]:
-    """Return the normal encoding of a value, in steps. Raise the errors that decoding it would."""
+    """Return a value's MessagePack as if it had been decoded and encoded again, in steps.
+
+    It raises the errors that decoding the value would.
+    """
     cursor = Cursor(payload)
     normal = yield from _normalizing(cursor)
     cursor.check_end()
@@ -123,7 +126,7 @@ def _passing(cursor: Cursor) -> Steps[memoryview]:
 
 
 def comparing(stored: Stored, other: bytes) -> Steps[bool]:
-    """Return whether two normal values would compare equal in Python, in steps."""
+    """Return whether two normalized MessagePack values would be equal in Python, in steps."""
     # Equal values differ in encoded size by at most a factor of 9, as 1 and 1.0 do.
     if len(stored) > 9 * len(other) or len(other) > 9 * len(stored):
         return False

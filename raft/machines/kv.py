@@ -122,7 +122,7 @@ class KeyValueStore:
         self.inherited_bytes = self.used_bytes
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Carry out a command; see the module."""
+        """Apply a command that changes keys; the module docstring lists the commands."""
         # Handle `set` first, because its speed matters most.
         if type(command) is list and len(command) == 3 and command[0] == "set":
             key = command[1]
@@ -205,7 +205,7 @@ class KeyValueStore:
         return command
 
     def query(self, query: Value) -> Value:
-        """Answer a query; see the module."""
+        """Answer a query about keys; the module docstring lists the queries."""
         return PLAIN.decode_long(self.encoded_answer(query))
 
     def encoded_answer(self, query: Value) -> bytes:
@@ -341,7 +341,7 @@ def _head(words: list[bytes]) -> tuple[int, int, int | None]:
 
 
 def _name(key: Value) -> bytes:
-    """Return the form that a key has in the pages."""
+    """Return the bytes under which a str or bytes key is stored; refuse any other key."""
     if type(key) is str:
         return key.encode()
     if type(key) is bytes:

@@ -149,16 +149,22 @@ class Overlaid:
         return bool(base) or self._keys.drain(count)
 
     def drain_dropped(self, count: int) -> bool:
-        """Continue a `drain` that was left to a view, and return whether any keys are left."""
+        """Free up to `count` more keys if this dict was discarded while a view was open.
+
+        Returns whether any keys are left to free.
+        """
         return self._is_dropped and self.drain(count)
 
     def release(self, reader: int) -> None:
-        """Allow the base to change again, because view number `reader` is closed."""
+        """Allow the base dict to change again, because view number `reader` is closed."""
         if reader == self._reader:
             self._reader = 0
 
     def pour(self, count: int) -> int:
-        """Merge up to `count` keys back if no view is open, and return how many are left."""
+        """Merge up to `count` keys from the overlay into the base; return how many remain.
+
+        While a view is open, nothing is merged and the result is 0.
+        """
         if self._reader or self._overlay is None:
             return 0
         self._pour(count)

@@ -65,7 +65,7 @@ class Blocks(Generic[T]):
 
     @property
     def is_sorted(self) -> bool:
-        """Whether `sort` has nothing to do."""
+        """Whether every block is sorted, so that no appended key is out of order."""
         return not self._unsorted
 
     def add(self, key: Any) -> None:
@@ -99,7 +99,7 @@ class Blocks(Generic[T]):
             self._unsorted += (block[0], block[-1])
 
     def sort(self, count: int) -> None:
-        """Sort blocks until `count` keys are done."""
+        """Sort the blocks that have unsorted keys, stopping after about `count` keys."""
         while self._unsorted and count > 0:
             at = bisect_right(self._firsts, self._unsorted.pop())
             block = self._blocks[at]

@@ -148,7 +148,10 @@ class Components:
         self.observers.notify(change)
 
     def turned(self) -> None:
-        """Finish a turn: flush the answers, and run the components that the turn may concern."""
+        """End a turn: flush the answers to clients, and run the follow-up work that is due.
+
+        That work includes membership updates, version switches, health checks and ticks.
+        """
         if self.listener.unflushed or self.listener.reading.end is not None:
             self.listener.flush()
         if self.turns.is_open:
@@ -180,9 +183,10 @@ class Components:
     def transfer_leadership(
         self, target: str | None, seconds: float, transfer_targets: Sequence[str] = ()
     ) -> Deferred[str]:
-        """Transfer leadership to `target`, or else to the best of `transfer_targets`.
+        """Transfer leadership, and fire with the new leader's id.
 
-        If those are empty too, all voters are candidates.
+        The new leader is `target`. If that is None, it is the best of `transfer_targets`, or of all
+        voters if none are given.
         """
         core = self.pending.core
         return transfer_leadership(
@@ -222,7 +226,11 @@ class Components:
             batch.finish(refusal(context.server, out.Refusal.NOT_LEADER))
 
     def has_answered(self) -> bool:
-        """Return whether no write is in flight that a leader could still complete."""
+        """Return whether no write is in flight that could still get its result.
+
+        A node that follows no leader and is not the only voter always returns True, because waiting
+        would not help its writes.
+        """
         server = self.context.server
         if not self.forwarder.follows and server.configuration.voters != {self.settings.id}:
             return True

@@ -115,7 +115,7 @@ class TurnQueue:
         self.review_at = min(self.review_at, deadline)
 
     def release(self, at_once: bool = True) -> None:
-        """Clear `is_held`. If a turn has become due, run it immediately or schedule it."""
+        """Allow turns again by clearing `is_held`, and run or schedule a turn that became due."""
         self.is_held = False
         if self.is_due and self._call is None:
             self.is_due = False
@@ -192,7 +192,11 @@ class Serving:
     def run(
         self, timeout: float | None, work: Callable[[float], Coroutine[Any, Any, T]]
     ) -> Deferred[T]:
-        """Like `call`, but `work` is a coroutine function."""
+        """Run the coroutine function `work` with the timeout in seconds, and return its Deferred.
+
+        The Deferred fails if the node is not serving, the thread is wrong or the timeout is
+        invalid.
+        """
         return self.call(timeout, lambda seconds: Deferred.fromCoroutine(work(seconds)))
 
 

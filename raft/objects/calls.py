@@ -45,7 +45,10 @@ class Call:
         self.request, self._others, self.tries = request, others, 0
 
     def try_another_form(self, error: CommandError) -> bool:
-        """Change `request` after a node has refused an argument; return False if nothing helps."""
+        """Rewrite `request` with another encoding of the argument that a node has refused.
+
+        Returns False if `error` is not such a refusal, or if no other encoding is left to try.
+        """
         match = _REFUSED_NAME.match(error.detail) if error.reason == BAD_ARGUMENT else None
         if match is None or not self._others.get(name := match[1]):
             return False
@@ -102,7 +105,10 @@ class CallEncoder:
         return self._checked(dict(zip(self._full, args, strict=False), **named), args, named)
 
     def shortest_request(self, named: Mapping[str, object]) -> list[Any]:
-        """Return the request for arguments of which it is unknown whether the caller gave them."""
+        """Return the request for the arguments `named`, leaving out a command's defaults.
+
+        This is for callers that cannot tell which arguments were given explicitly.
+        """
         plain = self._checked(named, (), named)
         for name, value in named.items() if self._is_command else ():
             if content_of(plain[name]) == self._defaults.get(name):

@@ -69,7 +69,7 @@ class ChangeLog:
         self.add(revision, [])
 
     def since(self, revision: int, history: int) -> Change:
-        """Return all that has changed after a revision."""
+        """Return a `Change` with the keys changed after `revision`; None as keys if unknown."""
         kept = self._keys
         known_from = kept[0][0] if len(kept) == KEPT_KEYS else self._known_from
         if history != self.history or revision < known_from:

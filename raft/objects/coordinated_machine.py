@@ -53,7 +53,7 @@ _canonical: Final = canonical_encoder(None)
 
 
 class _Coordination(CoordinationMachine):
-    """The coordination machine, with what a class needs beyond its commands."""
+    """The coordination state machine, with the extra checks that a `Coordinated` class needs."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -116,7 +116,7 @@ class CoordinatedMachine(ObjectMachine):
     # What commands call.
 
     def check_in_force(self) -> None:
-        """Raise unless all nodes run the `Coordinated` class."""
+        """Raise `BadValue` unless the schema in force is that of a `Coordinated` class."""
         if not self.is_coordinated:
             raise BadValue("timers and jobs are not in force yet; check self.active_version first")
 

@@ -58,14 +58,14 @@ def _sorted(plain: Any) -> Any:
 
 
 def shape_of(shape: Shape) -> Shape:
-    """Return a shape as format 1 has it."""
+    """Convert a shape to schema format 1, which has no `names` and no `aliases`."""
     fields = {name: field_of(each) for name, each in shape.fields.items()}
     items = tuple(map(shape_of, shape.items))
     return replace(shape, items=items, fields=fields, names={}, aliases={})
 
 
 def field_of(field: Field) -> Field:
-    """Return a field as format 1 has it."""
+    """Convert a field, with its shape and its default, to schema format 1."""
     return Field(shape_of(field.shape), _with_nulls(field.default))
 
 

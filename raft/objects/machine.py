@@ -46,7 +46,11 @@ _REMEDY: Final = "correct the call, or upgrade all nodes first"
 
 @frozen
 class _Callable:
-    """An operation under the active schema. `strict` is None if its own struct suffices."""
+    """A command or query, with the converters for its arguments and result under a schema.
+
+    `strict` is a type that checks the arguments against the schema, or None if the method's own
+    argument struct suffices.
+    """
 
     operation: Operation
     arguments: Shape
@@ -55,7 +59,7 @@ class _Callable:
 
     @classmethod
     def of(cls, operation: Operation, schema: Schema | None = None) -> _Callable:
-        """Return a command under the schema in force, or a query."""
+        """Prepare a command for calls under `schema`, or a query if `schema` is None."""
         own = operation.arguments.shape
         active, kind, use = Signature(own, operation.result), Converter, Use.ANSWER
         if schema is not None:
@@ -259,7 +263,7 @@ class ObjectMachine:
     # Commands and queries.
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Run a command as a whole or not at all."""
+        """Run a command atomically: if it raises, all its changes are undone."""
         method, given = named_call(command, self._commands, "command")
         return self._atomically(context, self._run_command, method, given)
 
@@ -482,7 +486,10 @@ class _Head(NamedTuple):
     tolerated: tuple[str, ...] = ()
 
     def new_problem(self, content: Content) -> str:
-        """Return a problem of the content that the code which stored it did not have."""
+        """Return why this code rejects a value in `content`, or "" if it rejects none.
+
+        Fields that were already invalid for the code which wrote the snapshot are ignored.
+        """
         found = (text for name, text in content.problems.items() if name not in self.tolerated)
         return next(found, "")
 

@@ -61,7 +61,7 @@ def migrations_of(kind: Any) -> dict[int, Any]:
 
 
 def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> list[Any]:
-    """Return the migrations of a switch."""
+    """Return the migrations to run at the switch from the schema `before` to `after`."""
     return [migrations[version] for version in after.migrations if version > before.version]
 
 

@@ -70,7 +70,7 @@ class StateField:
 
     @property
     def is_hidden(self) -> bool:
-        """Whether it belongs to txraft, so that no `Change` names it."""
+        """Whether this is one of txraft's internal fields, which no `Change` reports."""
         return self.name.startswith("_raft_")
 
     @property
@@ -102,7 +102,7 @@ class Plan:
     migrations: Mapping[int, Any]
 
     def refusal_type(self, kind: type[Refusal]) -> RefusalType:
-        """Return the description of a refusal, also of one that the schema does not have."""
+        """Return the `RefusalType` for the class `kind`, even if the schema does not list it."""
         known = (each for each in self.refusals.values() if each.kind is kind)
         return next(known, None) or RefusalType.of(kind, kind.__name__)
 
@@ -119,7 +119,10 @@ class Plan:
 
 
 def plan_of(kind: Any) -> Plan:
-    """Return the plan of a subclass of `Replicated`; raise `BadConfiguration` with the remedy."""
+    """Analyse a `Replicated` subclass, and return its fields, methods and refusals as a `Plan`.
+
+    Raises `BadConfiguration`, with the remedy, if the class cannot be replicated.
+    """
     if "_class_plan" not in vars(kind):
         kind._class_plan = _plan(kind)
     plan: Plan = kind._class_plan

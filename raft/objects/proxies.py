@@ -295,7 +295,7 @@ class DeferredProxy(_Proxy, ReturnsDeferreds):
         return Deferred.fromCoroutine(self._next_change(after, sleep))
 
     def changes(self) -> AsyncIterator[Change]:
-        """Yield a change without keys, and then all later ones; see `next_change`."""
+        """Yield a first change without keys for the current revision, then every later change."""
         return _following(self.next_change)
 
 
@@ -326,7 +326,7 @@ class AsyncProxy(_Proxy, ReturnsCoroutines):
         return await self._next_change(after, self._sleep)
 
     def changes(self) -> AsyncIterator[Change]:
-        """Yield a change without keys, and then all later ones; see `next_change`."""
+        """Yield a first change without keys for the current revision, then every later change."""
         return _following(self.next_change)
 
 
@@ -363,7 +363,7 @@ class BlockingProxy(_Proxy):
                 self._sleep(PAUSE_SECONDS)
 
     def changes(self) -> Iterator[Change]:
-        """Yield a change without keys, and then all later ones; see `next_change`."""
+        """Yield a first change without keys for the current revision, then every later change."""
         change = None
         while True:
             yield (change := self.next_change(change))

@@ -56,7 +56,7 @@ class RefusalType:
         return cls(kind, stored_name, record_of(kind.__name__, named, kind.__name__, False))
 
     def detail(self, refusal: Refusal, shape: Shape, format: int) -> str:
-        """Return the values of a refusal as JSON, as far as the schema in force has them."""
+        """Encode a refusal's fields as JSON, leaving out those that the active schema lacks."""
         struct = self.fields.struct
         if not _has_fields(self.kind):
             plain: Any = {"args": [str(each) for each in refusal.args]} if refusal.args else {}

@@ -57,7 +57,7 @@ class Schema(Struct, frozen=True, omit_defaults=True):
         return found
 
     def in_format(self, format: int) -> Schema:
-        """Return the schema as an earlier format has it."""
+        """Return this schema converted to the earlier `format`; itself if that is not earlier."""
         if format >= self.format:
             return self
         shape_of = format_1.shape_of

@@ -290,7 +290,10 @@ def differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
 
 
 def _union_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
-    """Yield the `differences` for a union, which may have gained members."""
+    """Yield the reasons why code with the union type `own` cannot replay values of `stored`.
+
+    A union may gain members, unless one of them would read stored numbers differently.
+    """
     before = stored.items if stored.kind == "union" else (stored,)
     kinds = {each.kind for each in before}
     # A number that was converted to the former type would now keep its own.
@@ -340,7 +343,7 @@ def _member_differences(stored: Shape, own: Shape, path: str) -> Iterator[str]:
 
 
 def field_differences(stored: Field, own: Field, path: str) -> Iterator[str]:
-    """Yield the `differences` of two fields' shapes, or else of their defaults."""
+    """Yield the incompatibilities between two fields' types, or else between their defaults."""
     found = list(differences(stored.shape, own.shape, path))
     yield from found
     if not found and stored.default is not UNSET:

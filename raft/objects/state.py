@@ -104,7 +104,7 @@ class TableStorage(Storage):
         return key if is_ordered else self._comparable(key)
 
     def put(self, key: Any, value: Any) -> None:
-        """See `Storage`; it records what was there."""
+        """Store or remove a row, and record the previous row in the command's undo log."""
         undo = self._state.undo
         if undo is None:
             raise TypeError(f"{self.field.name} can be changed only by a command")
@@ -319,7 +319,11 @@ class State:
         return keys, content
 
     def _checked_field(self, at: int, found: object) -> tuple[Any, bytes | None]:
-        """Return what a field holds after an assignment, and its bytes if that is a change."""
+        """Validate the value `found` that was assigned to field number `at`.
+
+        Returns the value to store, and its encoding if it differs from the previous one, or else
+        None.
+        """
         if at >= len(self._scalars):
             raise TypeError(f"{self._names[at]} cannot be replaced; use its clear() and update()")
         before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)

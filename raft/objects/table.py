@@ -141,7 +141,7 @@ class SortedRows:
 
     @classmethod
     def of(cls, all_keys: list[Any], all_rows: list[Any]) -> SortedRows:
-        """Return the rows of what `frozen` has returned."""
+        """Build a `SortedRows` from the lists of keys and rows that `frozen` has returned."""
         made = cls()
         for keys, rows in zip(reversed(all_keys), reversed(all_rows), strict=True):
             if keys:
@@ -180,7 +180,7 @@ class Storage:
         return self.rows.get(key)
 
     def bound(self, key: Any) -> Any:
-        """Return a key at which a range begins or ends, in the form that the rows have."""
+        """Convert a key that bounds a range to the form in which keys are stored."""
         return key
 
     def decode(self, row: Any) -> Any:

@@ -75,7 +75,10 @@ class Timers:
         return True
 
     def failed(self, name: str, error: str, time: float) -> None:
-        """Count a failure of a timer's command, and let it be tried again unless it was skipped."""
+        """Count a failure of a timer's command, and schedule a retry.
+
+        If the command was skipped, the timer is paused instead.
+        """
         count, due = self._failing.get(name, (0, ""))[0] + 1, time + RETRY_SECONDS
         self.start(name, due, self._timers[name][1])
         self._failing[name] = count, error

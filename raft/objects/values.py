@@ -78,12 +78,15 @@ class Use(enum.Enum):
 
 
 def flattener(annotation: Any, path: str, use: Use, drops_defaults: bool = False) -> Flatten:
-    """Return the `Flatten` of an annotation; it raises `BadValue` with `path` in its text."""
+    """Return a function that converts values of the type `annotation` to their plain form.
+
+    That function raises `BadValue`, with `path` in its text, for a value that does not fit.
+    """
     return _Builder(use, drops_defaults).of(types.type_info(annotation), path)[1]
 
 
 class _Builder:
-    """Makes a `Flatten` for each part of an annotation, together with the types that it takes."""
+    """Builds the function that converts values to plain form, for each part of an annotation."""
 
     def __init__(self, use: Use, drops_defaults: bool) -> None:
         self._use, self._drops_defaults = use, drops_defaults
@@ -224,7 +227,7 @@ class _Builder:
 
 
 def final_type(annotation: Any) -> type | None:
-    """Return the annotated type if its instances need no `Flatten`, which saves a call."""
+    """Return the annotated type if its instances need no conversion to plain form, or None."""
     return _final_type(types.type_info(annotation))
 
 
@@ -395,7 +398,7 @@ class Converter:
         return plain, content, decoded
 
     def checked_row(self, value: object) -> tuple[Any, bytes]:
-        """Return the plain form and the bytes that `checked` would."""
+        """Validate a row, and return its plain form and bytes, without decoding if possible."""
         if self._needs_decoding:
             return self.checked(value)[:2]
         plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
@@ -406,7 +409,7 @@ class Converter:
         return content
 
     def sorted_again(self, content: bytes) -> bytes:
-        """Return the canonical form of stored bytes, which a schema of format 1 may have made."""
+        """Re-encode stored bytes canonically; schema format 1 may have used another form."""
         if not self._has_records:
             return content
         return encode_sorted(projected(msgspec.msgpack.decode(content), self._active))

@@ -85,7 +85,7 @@ Told = list[Any]
 
 
 def stream_of(told: Told) -> bytes:
-    """Encode `told` as consecutive MessagePack values, without an array header."""
+    """Encode a list of digest inputs as consecutive MessagePack values, without an array header."""
     try:
         array = _encode(told)
     except ENCODE_ERRORS:
@@ -175,25 +175,32 @@ class Digest:
     _blocks: deque[_Block] = field(factory=lambda: deque([_Block(0, 0)], maxlen=KEPT_BLOCKS))
 
     def answered(self, index: int, content: bytes) -> None:
-        """Add an encoded result. Booleans and integers may instead be added to `told` directly."""
+        """Add the encoded result of entry `index` to the digest.
+
+        The caller may instead append a boolean or integer result directly to the list `told`.
+        """
         self.told += (index, folded(content))
 
     def changed(self, index: int, effects: bytes, is_shared: bool) -> None:
-        """Add what a command has written; see `IClassMachine.record_effects`."""
+        """Add a checksum of `effects`, the bytes that describe a command's writes.
+
+        It enters the digest that nodes compare only if `is_shared`, and otherwise a checksum that
+        is local to this node. See `IClassMachine.record_effects`.
+        """
         if is_shared:
             self.told += (index, crc32(effects))
         else:
             self.local_effects = crc32(effects, self.local_effects)
 
     def refused(self, index: int, error: RaftError) -> None:
-        """Add the error of a command."""
+        """Add the error with which a command ended to the digest."""
         self.told += (index, folded(digest_text(error)))
 
     def reach(self, index: int, records: bytes, start: int, end: int) -> None:
-        """Advance to `index`, all outcomes being added; the new records are `records[start:end]`.
+        """Advance the digest to entry `index`, once the outcomes up to there have been added.
 
-        It must be called at every multiple of `BLOCK_ENTRIES`, and may be called at any other
-        index.
+        The records of the new entries are `records[start:end]`. This must be called at every
+        multiple of `BLOCK_ENTRIES`, and may be called at any other index.
         """
         if index == self.index:
             return
@@ -213,9 +220,10 @@ class Digest:
             told.clear()
 
     def begin_term(self, index: int) -> None:
-        """Handle the no-op at `index`, at which a digest with a nonzero origin restarts.
+        """Restart the digest at a new leader's no-op, entry `index`, if its `origin` is not 0.
 
-        The entry's own record is added later, by `reach`.
+        Such a digest does not cover the log from its beginning. The no-op's own record is added
+        later, by `reach`.
         """
         if self.origin:
             self.told.clear()

@@ -32,7 +32,7 @@ def class_name(instance: object) -> str:
 
 
 def encoded_error(error: RaftError) -> tuple[str, bytes]:
-    """Return the outcome of a command or query that ended with `error`: its code and facts."""
+    """Return the error code and the encoded details of a command or query that raised `error`."""
     if not issubclass(type(error), CommandError):
         return error.code, _declared_facts(error)
     facts = _read(lambda: _declared_facts(error)) or _readable_facts(error)

@@ -142,7 +142,10 @@ def verified_machine(machine: object) -> IStateMachine:
 
 
 def restores_gradually(machine: object) -> bool:
-    """Return whether to call `restoring`, which is wrong if a subclass overrides only `restore`."""
+    """Return whether `machine` should be restored in steps, through its method `restoring`.
+
+    It should not if a subclass overrides only `restore`, because that override would be bypassed.
+    """
     if not IGradualStateMachine.providedBy(machine):
         return False
     members = (vars(kind).keys() & {"restore", "restoring"} for kind in type(machine).__mro__)

@@ -215,7 +215,11 @@ def is_refusal(outcome: Result) -> bool:
 
 
 def repeated(kept: Result) -> Result:
-    """Return a cached outcome for a retry, converting one that an earlier release stored."""
+    """Return a session's cached outcome as the answer to a retry.
+
+    An earlier release cached an unencodable result as `CommandFailed`, which becomes
+    `ResultDropped`.
+    """
     code, facts = kept
     if code == CommandFailed.code and facts.endswith(_AS_A_RESULT.encode()):
         return ResultDropped.code, facts

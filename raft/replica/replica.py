@@ -764,7 +764,11 @@ class Replica:
         return memoryview(records)[start : start + length]
 
     def _apply_long(self, records: Records, offset: int, results: list[Result] | None) -> int:
-        """Apply one long command. If it is wide, this may pause before the command is applied."""
+        """Apply one large command, and return the offset of the next record to apply.
+
+        A command with very many values is decoded in steps. The call may then return before the
+        command is applied, and must be repeated in a later turn.
+        """
         payload, apply = self._payload(records, offset), self._apply_commands
         if records[offset + _KIND_AT] == Kind.SESSION_COMMAND:
             payload, apply = payload[SESSION_HEADER_BYTES:], self._apply_session_commands
@@ -930,7 +934,7 @@ class Replica:
         return self.machine.apply(command, context)
 
     def _execute_leading(self, index: int, commands: list[Records]) -> int:
-        """Return how many of `commands` an `IBatchStateMachine` has applied in one call."""
+        """Let an `IBatchStateMachine` apply the leading `commands` at once; return how many."""
         if self.batching is None:
             return 0
         self._context.index = index
@@ -991,7 +995,10 @@ class Replica:
         return offset + HEADER_BYTES + int(length)
 
     def _pauses_timer(self, payload: bytes) -> bool:
-        """Report a skipped command to a machine with timers; return whether it was a timer's."""
+        """Report a skipped command to a machine with timers; return whether it was a timer's.
+
+        If it was, the state machine pauses that timer.
+        """
         machine = ITimerMachine(self.machine, None)
         try:
             return machine is not None and machine.skipped(self._decode(payload), self._context)
@@ -1101,7 +1108,7 @@ class Replica:
         return ILongQueryStateMachine(self.machine).quick_query if has_views else None
 
     def read_view(self) -> IReadView | None:
-        """Return a view of the current state, for queries that `answers` returned as `LONG`."""
+        """Return a view of the current state, on which slow queries can run in another thread."""
         return ILongQueryStateMachine(self.machine).read_view()
 
     def query(self, payload: bytes) -> Result:

@@ -44,7 +44,11 @@ def run_at(records: Records, offset: int, stop: int) -> list[Records]:
 
 
 def session_run_at(records: Records, offset: int, stop: int) -> list[Records]:
-    """Like `run_at`, for the commands of a session."""
+    """Return the commands of consecutive session records from `offset` on, below index `stop`.
+
+    The run ends at the first record with another session, term, time or low mark, at a gap in the
+    sequence numbers, or at a very large command.
+    """
     length, first, shared, first_sequence, shared_mark = _unpack_in_session(records, offset)
     start, offset = offset + SESSION_COMMAND_AT, offset + HEADER_BYTES + length
     commands, ahead = [records[start:offset]], first - first_sequence

@@ -152,7 +152,10 @@ class Session:
         self.kept_from = kept_from
 
     def refusal(self, sequence: int) -> StaleSequence | ResultDropped:
-        """Return the error for `sequence`, which is below `kept_from` and so is not executed."""
+        """Return the error for a sequence number that is too old to be executed or answered.
+
+        It is `StaleSequence` below the client's low mark, and otherwise `ResultDropped`.
+        """
         return StaleSequence() if sequence < self.low_mark else ResultDropped()
 
 
@@ -325,7 +328,10 @@ class Sessions:
 
     @property
     def is_untouched(self) -> bool:
-        """Whether the state is still the initial one, so that a snapshot can omit it."""
+        """Whether there are no sessions and the limits are the defaults, as at the start.
+
+        A snapshot can then omit the sessions.
+        """
         return not self._by_id and self.limits == SessionLimits()
 
     def view(self) -> SessionsView:
@@ -368,7 +374,7 @@ class Sessions:
 
     @property
     def newest_order(self) -> int:
-        """The `order` of the most recent use."""
+        """The value of the use counter (`order`) that the most recently used session was given."""
         return self._order
 
     def used_since(self, order: int) -> Iterator[Session]:

@@ -100,7 +100,7 @@ class Skips:
         self._forget_to(index)
 
     def migration_failed(self, index: int, error: str) -> None:
-        """Count the switch of entry `index` as skipped."""
+        """Count the schema switch at entry `index` as skipped, because its migration failed."""
         self.done.add(index)
         self.unconfirmed.add(index)
         self.withheld.add(SWITCH)
@@ -143,7 +143,7 @@ class Skips:
         return msgspec.msgpack.encode(sorted(self.done))
 
     def section(self) -> Iterator[bytes]:
-        """Return the slices of a snapshot's section."""
+        """Return the snapshot section that lists the skipped entries, as an iterator of slices."""
         return iter([self.encode()])
 
     def restore(self, slices: Iterable[bytes], what: str) -> None:

@@ -110,7 +110,10 @@ class Versions:
         self._set(version)
 
     def refuse_command(self, index: int) -> None:
-        """Raise `StateMachineFailed` for the command at `index`, whose version is too old."""
+        """Raise `StateMachineFailed` for the command at `index`: its version is too old.
+
+        This node's state machine no longer supports the version that is active at that entry.
+        """
         raise StateMachineFailed(f"entry {index} is a command for {self._mismatch(self.active)}")
 
     def _mismatch(self, version: int) -> str:

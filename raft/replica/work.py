@@ -26,7 +26,10 @@ class Work:
     _error: BaseException | None = None
 
     def advance(self, index: int, begin: Callable[[], Steps[Any]]) -> bool:
-        """Run at least one step of `begin()` for entry `index`; return whether all are done."""
+        """Run the steps for entry `index` until the deadline; return whether all are done.
+
+        `begin` creates the steps if they have not been started. At least one step is run.
+        """
         if self._steps is None or index != self._index:
             # An entry can be skipped while the work for it is paused.
             self._index, self._steps = index, begin()

@@ -40,11 +40,11 @@ class ReservedFiles(RealFiles):
             os.close(self._held.pop())
 
     def open(self, path: str, create: bool = False) -> int:
-        """Open, with a descriptor of the reserve if there is no other."""
+        """Open a file. If the process is out of descriptors, free a reserved one for it."""
         return self._retry_with_reserve(lambda: RealFiles.open(self, path, create))
 
     def close(self, fd: int) -> None:
-        """Close, and fill the reserve."""
+        """Close a file, and reserve descriptors again if some of the reserve was used."""
         super().close(fd)
         self._refill()
 

@@ -45,7 +45,7 @@ _words: Final = lru_cache(maxsize=2)(msgspec.msgpack.Decoder().decode)
 
 
 def row_of_set(revision: int, key: str, value: bytes) -> ChangeRow:
-    """Return the row of a command that set one key."""
+    """Return the history row for a command that set one key."""
     return ChangeRow(revision, msgspec.Raw(_encode([(key, value)])), len(key) + len(value))
 
 
@@ -95,7 +95,7 @@ class ChangeLog:
         return row_in(self.rows[number - self.offset], number)
 
     def expect(self, head: Head) -> None:
-        """Make space in an empty log for the rows of a snapshot, which come in any order."""
+        """Allocate the slots of an empty history for a snapshot's rows, which come in any order."""
         count, self.offset = head.end_change - head.first_change, head.first_change
         self.rows = [None] * count
         self.revisions, self.sizes = array("q", [0]) * count, array("q", [0]) * count

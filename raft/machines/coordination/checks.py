@@ -97,7 +97,10 @@ def value(state: Tables, word: object) -> bytes:
 
 
 def owner(state: Tables, lease: object, thing: Owned) -> int:
-    """Return the id of `lease`, after checking that it is valid and may own `thing`."""
+    """Validate and return the id of the lease that is to own `thing`, a key or a request.
+
+    The command is refused if the lease is unknown or revoked, or would own too many things.
+    """
     id = whole("lease", lease)
     row = state.leases.get(id)
     if row is None or row.is_revoked:

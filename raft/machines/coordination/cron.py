@@ -54,17 +54,17 @@ class CronDates:
         return dates
 
     def after(self, date: float) -> float | None:
-        """Return the first date after `date`, or None if there is none."""
+        """Return the first date after `date` that matches the cron expression, or None."""
         found = self._nearest(math.floor(date) + 1, 1)
         return None if found is None or found > checks.LAST_DATE else float(found)
 
     def until(self, date: float) -> float:
-        """Return the last date up to `date`, or minus infinity if there is none."""
+        """Return the last matching date at or before `date`, or minus infinity if there is none."""
         found = self._nearest(math.floor(date), -1)
         return -math.inf if found is None else float(found)
 
     def _nearest(self, start: int, direction: int) -> int | None:
-        """Return the first date from `start` on, forwards (1) or backwards (-1)."""
+        """Return the matching date nearest to `start`, searching forwards (1) or backwards (-1)."""
         minute, hour, *others = self.expression.split()
         if len(others) == 3 and not minute.startswith("*") and not hour.startswith("*"):
             return self._nearest_fixed(start, direction)
@@ -114,7 +114,7 @@ class CronDates:
         return first if first <= second else self._change(second, first)
 
     def _change(self, start: int, end: int) -> int:
-        """Return the date nearest to `start` that has the offset of `end`."""
+        """Return the first date from `start` towards `end` that has the UTC offset of `end`."""
         dates, offset = range(start, end, 1 if start < end else -1), self._offset(end)
         steps = bisect_left(dates, True, key=lambda date: self._offset(date) == offset)
         return start + steps * dates.step
@@ -125,7 +125,11 @@ class CronDates:
 
 
 def plans(state: Tables, date: float) -> list[Value]:
-    """Return the plans for a tick at `date`, as `timers.Plan` reads them."""
+    """Compute the run dates of the cron timers that are pending at `date`, for the leader's tick.
+
+    Each item is a `timers.Plan` as a list. Timers that exceed the time budget are left to a later
+    tick.
+    """
     found: list[Value] = []
     deadline = time.thread_time() + PLAN_SECONDS
     for name in timers.pending(state, date):

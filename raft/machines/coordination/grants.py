@@ -25,7 +25,7 @@ def _kinds(state: Tables) -> tuple[tuple[set[str], Blocks[str], Step, Step], ...
 
 
 def settle(state: Tables) -> None:
-    """Make the grants and deliveries that the current command has enabled."""
+    """Grant the locks and deliver the queue items that the current command has made available."""
     for stirred, pending, _, serve in _kinds(state):
         for name in sorted(stirred):
             if not serve(state, name):
@@ -34,14 +34,14 @@ def settle(state: Tables) -> None:
 
 
 def catch_up(state: Tables) -> None:
-    """Make the grants and deliveries that earlier entries had to postpone."""
+    """Grant the locks and deliver the queue items that earlier entries had to postpone."""
     for _, pending, _, serve in _kinds(state):
         while pending and serve(state, pending.first):
             pending.discard(pending.first)
 
 
 def finding_pending(state: Tables) -> Iterator[None]:
-    """Find the postponed grants and deliveries in a freshly restored state, in steps."""
+    """Find the postponed lock grants and item deliveries in a freshly restored state, in steps."""
     for stirred, pending, is_possible, _ in _kinds(state):
         for number, name in enumerate(stirred, 1):
             if is_possible(state, name):

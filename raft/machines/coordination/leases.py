@@ -57,7 +57,10 @@ def revoke(state: Tables, lease: int, now: bool = False) -> bool:
 
 
 def remove(state: Tables, lease: int, counts: bool) -> None:
-    """Remove a lease and all that it owns. With `counts`, its items may use up an attempt."""
+    """Remove a lease with its keys, lock requests and requests for queue items.
+
+    If `counts` is true, the items that it was working on may each use up an attempt.
+    """
     for thing in sorted(state.owned.get(lease, ()), key=attrgetter("kind", "key")):
         if thing.kind == "key":
             keys.delete(state, thing.key)

@@ -128,7 +128,10 @@ def token_of(state: Tables, name: str, place: bytes) -> int | None:
 
 
 def awaited_place(state: Tables, name: str, place: bytes) -> list[str]:
-    """Return a waiting request's own topic, so that a release wakes only the new holders."""
+    """Return the topics that the query for a lock request's token must wait for, or [] for none.
+
+    Each waiting request has its own topic, so that a release wakes only the new holders.
+    """
     return ["place " + checks.place_key(name, place)] if token_of(state, name, place) == 0 else []
 
 
@@ -160,7 +163,10 @@ def holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) ->
 
 
 def awaited_holders(state: Tables, name: str, mark: int | None = None, seen: int = 0) -> list[str]:
-    """Return the topics to wait for if the caller already knows these holders, or later ones."""
+    """Return the topics that the query `holders` must wait for, or [] if it can be answered now.
+
+    It waits while this node is behind the revision `seen`, or the lock's mark still equals `mark`.
+    """
     if state.head.revision < seen:
         return [ANY_REVISION]
     return ["holders " + name] if _mark(state, name) == mark else []

@@ -41,7 +41,10 @@ def _offer(state: Tables, id: int, row: ItemRow, delay: float) -> None:
 
 
 def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True) -> None:
-    """End an item's delivery or delay. With `counts`, the delivery uses up an attempt."""
+    """End an item's delivery or delay, and offer the item again after `delay` seconds.
+
+    If `counts` is false, the delivery does not use up one of the item's attempts.
+    """
     row = state.items[id]
     if row.taker:
         state.takers.put(row.taker, None)
@@ -75,10 +78,11 @@ def _may_have_begun(state: Tables, row: ItemRow) -> bool:
 def take(
     state: Tables, lease: int, queue: str, place: bytes, seconds: float, confirms: bool = False
 ) -> Any:
-    """Request an item for `seconds`. The result is that of the query `given`.
+    """Request an item for `seconds`; return its delivery, or 0 while the request waits.
 
-    If a request with `confirms` has to wait, its item is only reserved, and uses up no attempt
-    until this command is repeated.
+    A delivery is `[item, value, token, attempt, due]`, as in the query `given`. If a request with
+    `confirms` has to wait, its item is only reserved, and uses up no attempt until this command is
+    repeated.
     """
     key = checks.place_key(queue, place)
     checks.owner(state, lease, Owned("taker", key))
@@ -148,7 +152,7 @@ def is_given(state: Tables, queue: str, item: int, token: int) -> bool:
 
 
 def done(state: Tables, queue: str, item: int, token: int) -> bool:
-    """Remove an item; return False if this delivery has ended."""
+    """Remove a finished item from its queue; return False if the delivery `token` has ended."""
     if not is_given(state, queue, item, token):
         return False
     state.takers.put(state.items[item].taker, None)
@@ -157,7 +161,10 @@ def done(state: Tables, queue: str, item: int, token: int) -> bool:
 
 
 def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> bool:
-    """Count a failed attempt and offer the item again after `delay`. Returns as `done` does."""
+    """Count a failed attempt, and offer the item again after `delay` seconds.
+
+    Returns False, and changes nothing, if the delivery `token` has already ended.
+    """
     if not is_given(state, queue, item, token):
         return False
     offer_again(state, item, checks.seconds("delay", delay))
@@ -165,7 +172,7 @@ def back(state: Tables, queue: str, item: int, token: int, delay: float = 0) -> 
 
 
 def extend(state: Tables, queue: str, item: int, token: int, seconds: float) -> bool:
-    """Extend a delivery to `seconds` from now. The result is as for `done`."""
+    """Extend the delivery `token` to `seconds` from now; return False if it has already ended."""
     if not is_given(state, queue, item, token):
         return False
     due = state.time + checks.seconds("seconds", seconds, 1)
@@ -209,7 +216,7 @@ def _delivery(state: Tables, key: str, decode: Callable[[bytes], Any]) -> Any:
 
 
 def awaited(state: Tables, queue: str, place: bytes) -> list[str]:
-    """Return the topic of a taker that waits."""
+    """Return the topic that a request for an item waits for, or [] if it is not waiting."""
     key = checks.place_key(queue, place)
     taker = state.takers.get(key)
     return [] if taker is None or taker.item else ["taker " + key]

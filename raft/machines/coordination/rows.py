@@ -113,12 +113,12 @@ class TimerRow(TableRow, frozen=True):
 
     @property
     def repeats(self) -> bool:
-        """Whether it has more than one date."""
+        """Whether the timer runs repeatedly, by an interval or a cron expression."""
         return bool(self.every or self.cron)
 
     @property
     def dates(self) -> tuple[float, int | None, str, str]:
-        """The fields that define its schedule."""
+        """The fields that define the timer's schedule."""
         return self.at, self.every, self.cron, self.zone
 
 

@@ -238,7 +238,7 @@ class Tables:
         return result
 
     def bound(self, limit: str, count: int) -> None:
-        """Refuse the command if `count` is beyond a limit."""
+        """Refuse the command with the code `full` if `count` exceeds the limit named `limit`."""
         if count > self.head.limits[limit]:
             raise CommandError("full", limit)
 

@@ -105,7 +105,7 @@ def _define(state: Tables, name: str, row: TimerRow) -> int:
 
 
 def checked_dates(at: object, every: object) -> float:
-    """Return the first date of a timer; refuse it, or the interval, if it is out of range."""
+    """Validate a timer's first date `at` and its interval `every`, and return the first date."""
     first = checks.seconds("at", at, 0, checks.LAST_DATE)
     if every is not None:
         checks.whole("every", every, 1, checks.LONGEST_SECONDS)
@@ -137,7 +137,10 @@ def unschedule(state: Tables, name: str) -> bool:
 
 
 def are_due(state: Tables, date: float) -> bool:
-    """Return whether `pending` would yield a timer. The leader calls this after each command."""
+    """Return whether any timer is due at `date`, or must be replanned as the clock was set back.
+
+    The leader calls this after each command.
+    """
     if state.calendar and state.calendar.first[0] <= date:
         return True
     return bool(state.plannings) and state.plannings.last[0] >= date + JUMP_SECONDS
@@ -151,7 +154,7 @@ def pending(state: Tables, date: float) -> Iterator[str]:
 
 
 def checked_plans(plans: object) -> dict[str, Plan]:
-    """Return the plans of a tick by name."""
+    """Validate the cron dates that a tick carries, and return them by the name of their timer."""
     try:
         if type(plans) is list and len(plans) <= MOST_RUNS:
             return {plan.name: plan for plan in msgspec.convert(plans, list[Plan])}
@@ -162,7 +165,7 @@ def checked_plans(plans: object) -> dict[str, Plan]:
 
 
 def run_due(state: Tables, date: float, plans: dict[str, Plan]) -> int:
-    """Run and plan the timers that are pending at `date`; return how many."""
+    """Run the timers that are pending at `date`, and set their next dates; return their number."""
     if not state.calendar:
         return 0
     head = state.head
@@ -249,9 +252,10 @@ def _spans(row: TimerRow) -> tuple[tuple[float, float], ...]:
 
 
 def _spans_with(row: TimerRow, date: float) -> tuple[tuple[float, float], ...]:
-    """Return the spans with `date` added. Dates that a clock jump skipped are left out.
+    """Return the date ranges for which a timer has already run, with `date` added.
 
-    The timer can then still run for them if the clock is set back.
+    Dates that a clock jump skipped are left out, so the timer can still run for them if the clock
+    is set back.
     """
     before = [span for span in _spans(row) if span[0] < date]
     after = _spans(row)[len(before) :]

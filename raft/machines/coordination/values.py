@@ -37,7 +37,7 @@ class PageValues:
         self._left = MOST_DECODED_BYTES
 
     def of(self, encoded: bytes) -> Any:
-        """Return a value, or a `Raw` of it once the answer has many lists and dicts."""
+        """Decode a value, or wrap it in a `Raw` once this answer has too many lists and dicts."""
         if encoded[0] in CONTAINERS:
             self._left -= len(encoded)
             if self._left < 0:
@@ -46,7 +46,7 @@ class PageValues:
 
 
 def page(limit: object, rows: Iterable[list[Any]], value_at: int) -> list[list[Any]]:
-    """Return a page like `checks.page`, for rows with an encoded value in column `value_at`."""
+    """Return one page of at most `limit` rows, with the value in column `value_at` decoded."""
     values = PageValues()
 
     def decoded(row: list[Any]) -> list[Any]:

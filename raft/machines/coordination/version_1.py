@@ -47,7 +47,7 @@ def tick(state: Tables, date: float) -> int:
 
 
 def timers_want_tick(state: Tables, time: float, date: float) -> bool:
-    """Return whether a timer is due, or `Head.date` must advance."""
+    """Return whether a timer is due, or the date that timers run by (`Head.date`) must advance."""
     head = state.head
     if not state.calendar or head.dated_at is None:
         return bool(state.calendar)

@@ -29,7 +29,7 @@ LOOK_SECONDS: Final = 5.0
 
 @define(eq=False)
 class WallClockCheck:
-    """Tracks how long this node has been the leader with a clock that is far ahead."""
+    """Detects a wall clock that is far ahead, and tracks how long this node has led with it."""
 
     _waited_seconds: float = 0.0
     _ahead_at: float | None = None

@@ -23,7 +23,11 @@ _DECODED: Final = frozenset(
 
 
 def opening(encoded: bytes | Raw | memoryview) -> Steps[Any]:
-    """Decode a command, an operation or a condition from its normalized encoding, in steps."""
+    """Decode a command, a transaction's operation or a condition, in steps.
+
+    `encoded` is normalized MessagePack. The application's large lists and dicts in it stay encoded,
+    as `Raw` objects.
+    """
     count, is_dict = Cursor(encoded).enter() or (0, True)
     if not is_dict and count > FEW_VALUES:
         return PLAIN.decode_long(bytes(encoded))

@@ -25,7 +25,7 @@ class Callbacks:
     """Wraps the callbacks of one connection, and detects exceptions that sqlite3 has dropped."""
 
     def __init__(self) -> None:
-        """Begin without a lost exception."""
+        """Start with no record of an exception that sqlite3 has dropped."""
         # A handler can run before a function's first line, where no `try` catches its exception.
         # A cache of size 0 keeps nothing, but counts each call before any Python code runs.
         self._counted = lru_cache(maxsize=0)(self._call)
@@ -49,7 +49,10 @@ class Callbacks:
         return result
 
     def wrap_progress(self, is_too_long: Callable[[], bool]) -> Callable[[], bool]:
-        """Return a progress handler that keeps the exception: most signals arrive here."""
+        """Return an SQLite progress handler that calls `is_too_long` and records exceptions.
+
+        sqlite3 would drop such an exception, and most of those from signal handlers arise here.
+        """
 
         # Unlike a function, a generator resumes inside its `try`.
         def answers() -> Iterator[bool]:
@@ -65,7 +68,10 @@ class Callbacks:
         return handler
 
     def check(self) -> None:
-        """Raise if an exception was ever lost: the present transaction must not be committed."""
+        """Raise if sqlite3 has ever dropped an exception from a callback.
+
+        The current transaction must then not be committed.
+        """
         if self._lost is not None and not isinstance(self._lost, Exception):
             raise self._lost
         if self._lost is not None or self._counted.cache_info().misses != self._ended:

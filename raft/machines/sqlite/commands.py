@@ -264,7 +264,7 @@ def _stored_calls(kind: str, sql: str) -> frozenset[str]:
 
 
 def _id_of(own: Execute, table: str, version: int) -> str:
-    """Return an expression for the ids of `table`, or "" if no statement can set one."""
+    """Return an SQL expression for the rowids of `table`, or "" if no statement can set one."""
     if table == "sqlite_sequence":
         return "CAST(seq AS INTEGER)"
     return "_rowid_" if version < 4 else row_id_of(own, table) or ""

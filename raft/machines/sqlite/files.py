@@ -146,7 +146,10 @@ class Descriptor:
 
     @property
     def holds_locks(self) -> bool:
-        """Whether closing it may drop locks that matter; the last connection removes `-wal`."""
+        """Whether closing this descriptor could drop SQLite's locks on the database file.
+
+        That is so while the file and its `-wal` file exist. The last connection removes the latter.
+        """
         return os.fstat(self.number).st_nlink > 0 and os.path.exists(self._wal)
 
 

@@ -64,7 +64,7 @@ class LogAnswers:
         self.recorded = self._running = ContextValues()
 
     def repeat(self, recorded: ContextValues) -> None:
-        """Give the answers in `recorded` again, before any new ones."""
+        """Replay the time and random values in `recorded` for a command that is run again."""
         self._running, self._again = recorded, recorded.values[::-1]
 
     def _command(self) -> Context:
@@ -79,7 +79,10 @@ class LogAnswers:
         return self._running.date
 
     def answer(self, ask: Callable[[Context], Scalar]) -> Scalar:
-        """Return what `ask` takes from the command's context, or what it took the first time."""
+        """Return a value that `ask` draws from the command's context, and record it.
+
+        When the command is run again, the recorded values are returned instead.
+        """
         if self._again:
             return self._again.pop()
         self.recorded.values.append(ask(self._command()))

@@ -47,7 +47,10 @@ def autoincrementing(own: Execute) -> list[str]:
 
 
 def may_have_random_ids(own: Execute, statement: Inspected) -> Iterator[str]:
-    """Yield the tables with large ids in which `statement` could both insert and remove rows."""
+    """Yield the tables in which `statement` may have caused SQLite to pick a random rowid.
+
+    These already have large rowids, and the statement can both insert and remove their rows.
+    """
     for table, key in statement.written.items():
         if table not in statement.inserted or table == "sqlite_sequence":
             continue
@@ -65,9 +68,10 @@ def may_have_random_ids(own: Execute, statement: Inspected) -> Iterator[str]:
 def meets_guard(
     own: Execute, tables: Iterable[str], time: str, condition: str, repeat: Callable[[], object]
 ) -> bool:
-    """Return whether `repeat` inserts into one of `tables` while `condition` holds.
+    """Run a statement again, and return whether it inserts a row while `condition` holds.
 
-    `time` is "BEFORE" or "AFTER" the insert. The caller must roll back all changes.
+    `repeat` runs the statement, and triggers on `tables` test the condition. `time` is "BEFORE" or
+    "AFTER" the insert. The caller must roll back all changes.
     """
     for number, table in enumerate(tables):
         if (key := row_id_of(own, table)) is not None:

@@ -252,7 +252,10 @@ class SQLiteDatabase:
         return self._steps < 0
 
     def _own(self, sql: str, parameters: Sequence[Any] = (), is_many: bool = False) -> list[Any]:
-        """Run a statement of the machine; if it `is_many`, once for each item of `parameters`."""
+        """Run one of the state machine's own statements, not a client's, and return its rows.
+
+        If `is_many` is true, it runs once for each item of `parameters`.
+        """
         cursor = self._cursor or _open(self._cursor)
         self._is_own = True
         try:
@@ -317,7 +320,7 @@ class SQLiteDatabase:
         self._set_up_connection(has_foreign_keys, index)
 
     def apply(self, command: Value, context: Context) -> Value:
-        """Run a command's statements; see the module."""
+        """Run a command's SQL statements atomically; the module docstring lists the commands."""
         statements, is_single = _statements(command)
         try:
             results = self._apply(statements, context)

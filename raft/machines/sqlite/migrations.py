@@ -86,7 +86,9 @@ class Migration:
 
 
 def migration_of(statements: list[Statement], are_keys_on: bool = True) -> Migration | None:
-    """Return None for a command with foreign keys and without PRAGMA and DROP.
+    """Return the `Migration` for a command that needs special handling, or else None.
+
+    A command needs it if it has a PRAGMA or a DROP statement, or if foreign keys are off.
 
     Raises:
         CommandError: its settings are refused.

@@ -70,7 +70,11 @@ def _placeholders(sql: str) -> _Placeholders:
 
 
 def portable(sql: str, parameters: Parameters) -> Statement:
-    """Return the same statement in a form that gives no list to named placeholders."""
+    """Return `sql` and `parameters` in a form that every version of Python binds alike.
+
+    If a list is given for named placeholders, either it becomes a dict or the placeholders are
+    numbered.
+    """
     if not parameters or isinstance(parameters, dict) or not _MAY_BE_NAMED.search(sql):
         return sql, parameters
     found = _placeholders(sql)

@@ -114,7 +114,7 @@ class ReadView:
     """A view of the rows that were committed when it was opened."""
 
     def __init__(self, queries: Queries, reader: _Reader, most_steps: int | None) -> None:
-        """Begin a read transaction; `reader` goes back to `queries` in the end."""
+        """Begin a read transaction on `reader`, which is returned to `queries` on closing."""
         self._queries, self._reader = queries, reader
         self._most_steps = math.inf if most_steps is None else most_steps
         self._steps_between = _UNCOUNTED_STEPS if most_steps is None else _COUNTED_STEPS
@@ -206,7 +206,7 @@ class Queries:
         raise LongQuery
 
     def view(self, most_steps: int | None) -> ReadView:
-        """Return a view whose queries take `most_steps` each at most."""
+        """Return a view of the committed rows, with a limit of `most_steps` for each query."""
         reader = self._idle.pop() if self._idle else _Reader(self._path)
         try:
             view = ReadView(self, reader, most_steps)

@@ -84,14 +84,17 @@ class _Parenthesis:
 
     @property
     def function(self) -> str:
-        """The word before it, unless that names a table, a type or a common table."""
+        """The name of the function that these parentheses call, or "" if they are not a call."""
         is_common_table = self.after in (["as", "("], ["as", "not"], ["as", "materialized"])
         is_call = self.is_expression and self.before[0] != "into" and not is_common_table
         return unquoted(self.before[1]) if is_call else ""
 
 
 def _parentheses(words: list[str]) -> Iterator[_Parenthesis]:
-    """Yield those of a CREATE TABLE or CREATE TRIGGER, without what is nested in their items."""
+    """Yield each pair of parentheses in the tokens of a CREATE TABLE or CREATE TRIGGER.
+
+    The items of a pair leave out the tokens inside nested pairs.
+    """
     opened = [_Parenthesis([], is_expression=words[1] == "trigger")]
     for at, word in enumerate(words):
         outer = opened[-1]

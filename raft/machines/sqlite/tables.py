@@ -27,7 +27,10 @@ def _pragma(execute: Execute, name: str, table: str) -> list[tuple[Scalar, ...]]
 
 
 def columns_of(execute: Execute, table: str, kinds: Container[int] = (0, 2, 3)) -> list[str]:
-    """Return the names of columns: of kind 0 if ordinary, 2 if virtual, and 3 if stored."""
+    """Return the names of the columns of `table` whose kind is among `kinds`.
+
+    The kind is 0 for an ordinary column, 2 for a virtual generated one, and 3 for a stored one.
+    """
     return [str(each[1]) for each in _pragma(execute, "table_xinfo", table) if each[6] in kinds]
 
 
@@ -41,7 +44,10 @@ def has_row_ids(execute: Execute, table: str) -> bool:
 
 
 def key_column(execute: Execute, table: str) -> str | None:
-    """Return the INTEGER PRIMARY KEY of a table with row ids: any other key has an index."""
+    """Return the name of the INTEGER PRIMARY KEY column of a table with rowids, or None.
+
+    It is recognized by having no index, which any other primary key has.
+    """
     if any(each[3] == "pk" for each in _pragma(execute, "index_list", table)):
         return None
     return next((str(each[1]) for each in _pragma(execute, "table_xinfo", table) if each[5]), None)

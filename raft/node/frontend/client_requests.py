@@ -37,7 +37,7 @@ def packing(answer: StatedAnswer) -> Callable[[list[Outcome] | RaftError], None]
 def _packing_with_index(
     answer: StatedAnswer, batches: list[Batch]
 ) -> Callable[[list[Outcome] | RaftError], None]:
-    """Like `packing`, but the callback also reports the log index of the last command."""
+    """Return a callback that packs outcomes for `answer`, with the last command's log index."""
 
     def stated(result: list[Outcome] | RaftError) -> None:
         end = max(batch.end for batch in batches)
@@ -52,7 +52,10 @@ def _packing_with_index(
 def _numbered(
     commands: list[bytes], refused: dict[int, Outcome], session: SessionCall
 ) -> list[bytes]:
-    """Return the session payloads of the commands that are not refused, keeping their numbers."""
+    """Return the commands that were not refused, each with its session header in front.
+
+    A refused command still uses up its sequence number, so the others keep theirs.
+    """
     payloads = session_payloads(session.id, session.sequence, session.low_mark, commands)
     if not refused:
         return payloads
@@ -178,7 +181,10 @@ class ClientRequests:
             self._write_in_session(batches, ranges)
 
     def _answers_retry(self, session: SessionCall | None, count: int, answer: StatedAnswer) -> bool:
-        """Answer a retry from the withheld results, and return whether that was possible."""
+        """Answer a retry with results that were too large for the first response, if any are kept.
+
+        Returns whether the request was answered.
+        """
         outcomes = None if session is None else self._withheld.retried(session, count)
         if outcomes is not None:
             answer(Stated(pack_outcomes(outcomes), self.context.replica.last_applied))

@@ -60,7 +60,7 @@ class NodeApi(Protocol):
         """Make all nodes skip the command of entry `index`."""
 
     def finalize_upgrade(self, timeout: float) -> Deferred[bool]:
-        """Switch to the new version or schema."""
+        """Switch the cluster to the state machine version or schema of the upgraded code."""
 
     def set_configuration(
         self,
@@ -191,7 +191,7 @@ class ClientService:
         return self.node.skip(index, timeout_seconds)
 
     def finalize_upgrade(self, timeout_seconds: float) -> Deferred[bool]:
-        """Switch to the new version or schema."""
+        """Switch the cluster to the state machine version or schema of the upgraded code."""
         return self.node.finalize_upgrade(timeout_seconds)
 
     def begin_backup(self, timeout_seconds: float) -> Deferred[tuple[str, bytes]]:

@@ -73,7 +73,7 @@ class Forwarder:
 
     @property
     def is_needed(self) -> bool:
-        """Whether writes must be forwarded: `forward` is set, and another node leads."""
+        """Whether writes must be forwarded: the setting `forward` is on, and another node leads."""
         return self.context.settings.forward and self.follows
 
     @property

@@ -41,7 +41,7 @@ _decode_outcomes = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]]).decode
 def decoded(
     context: NodeContext, content: bytes, unreadable: type[RaftError] = ResultDropped
 ) -> Value | RaftError:
-    """Return an encoded result as a value, or the error `unreadable` if it cannot be decoded."""
+    """Decode a result. If that fails, return (not raise) an error of the class `unreadable`."""
     decode = context.replica.codec.decode_result
     try:
         if len(content) > WIDE_BYTES:
@@ -252,7 +252,11 @@ class LocalWrites:
 
 
 def _continues(batch: Batch, session: SessionCall) -> bool:
-    """Return whether `batch` is still open and `session` has its next sequence number."""
+    """Return whether a command can be added to `batch`.
+
+    The batch must still be queued, and the sequence number in `session` must directly follow the
+    batch's last one.
+    """
     sequence_range = batch.sequence_range
     return (
         sequence_range is not None

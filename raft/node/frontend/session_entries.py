@@ -69,7 +69,10 @@ class SessionEntries:
         anywhere: bool = False,
         caller: NamedCaller | None = None,
     ) -> Deferred[OpenedSession]:
-        """See `RaftService.open_session`. `anywhere` forwards it regardless of the settings."""
+        """Open a client session; see `RaftService.open_session`.
+
+        With `anywhere`, a follower forwards the request even if the setting `forward` is off.
+        """
         drawn = secrets.token_bytes(NONCE_BYTES) if nonce is None else nonce
 
         def read(encoded: bytes) -> OpenedSession:

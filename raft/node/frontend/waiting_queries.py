@@ -88,7 +88,11 @@ class WaitingQueries:
             self._plan()
 
     def only_queues(self, payload: bytes) -> bool:
-        """Return whether the state machine allows a command to be delayed until the next one."""
+        """Return whether an encoded command only joins a queue, such as that of a lock.
+
+        The state machine decides this (`IQueueingStateMachine`). Such a command may be delayed
+        until the next command arrives.
+        """
         if not self._topics or len(payload) > QUEUEING_BYTES:
             return False
         machine, replica = self.machine, self.context.replica

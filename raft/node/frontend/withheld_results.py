@@ -35,7 +35,7 @@ _content: Final = itemgetter(1)
 
 @define(eq=False)
 class WithheldResults:
-    """The results that wait for their clients' retries.
+    """Results that did not fit into a response, and are kept until their clients retry.
 
     Attributes:
         kept: the results by (session, sequence number), each with its expiry time, oldest first.
@@ -48,7 +48,7 @@ class WithheldResults:
     def answer(
         self, session: SessionCall, answer: Answered, result: list[Outcome] | RaftError
     ) -> None:
-        """Give `answer` the outcomes that fit, and keep the others."""
+        """Pass `answer` the outcomes that fit into a response, and keep the rest for a retry."""
         if isinstance(result, RaftError):
             answer(result)
             return
@@ -57,7 +57,7 @@ class WithheldResults:
         answer(result if fits else self._fitting(session, result, free_bytes))
 
     def retried(self, session: SessionCall, count: int) -> list[Outcome] | None:
-        """Return the outcomes for a request that repeats a kept command; None for any other."""
+        """Return the outcomes of a retried request if any of its results was withheld, or None."""
         now = self.clock()
         for key in list(takewhile(lambda key: self.kept[key][0] < now, self.kept)):
             self._take(key)

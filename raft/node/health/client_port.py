@@ -66,7 +66,7 @@ class ClientPortCheck:
 
     @property
     def failure(self) -> str:
-        """Why the clients that this follower redirects cannot reach the leader, or ""."""
+        """Why clients that this follower redirects cannot reach the leader; "" if they can."""
         return self._failure_since(self._redirected_at if self.is_conclusive else self._retried_at)
 
     @property
@@ -80,9 +80,10 @@ class ClientPortCheck:
         return cause if is_recent and address == self.leader_address() else ""
 
     def is_deserted(self, is_conclusive: bool) -> bool:
-        """Return whether no client has connected recently.
+        """Return whether clients seem unable to reach this node: none has connected recently.
 
-        Unless the follower's report `is_conclusive`, nothing may have been committed either.
+        Unless a follower's report of the problem `is_conclusive`, it is also required that nothing
+        was committed recently.
         """
         since = self._arrived_at if is_conclusive else max(self._arrived_at, self._committed_at)
         now = self.context.clock()

@@ -17,7 +17,7 @@ from raft.storage.directory.data_directory import DataDirectory
 
 @define(eq=False)
 class CopiedState:
-    """Keeps the file `copied` in the data directory for as long as `is_copied` says so."""
+    """Keeps the marker file `copied` on disk while the state is an unconfirmed copy of a peer's."""
 
     directory: DataDirectory
     in_thread: Callable[..., Deferred[object]]
@@ -26,7 +26,7 @@ class CopiedState:
     _is_writing: bool = False
 
     def update(self) -> None:
-        """Create or remove the file if necessary. After an error the next call tries again."""
+        """Create or remove the file `copied` to match `is_copied`; the next call retries."""
         if not self._is_writing and (wanted := self.is_copied()) != self._is_stored:
             self._is_writing = True
             self.in_thread(self.directory.set_copied, wanted).addBoth(self._written, wanted)

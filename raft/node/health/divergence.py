@@ -292,9 +292,10 @@ class DivergenceWatch:
             self.agreed_index = max(self.agreed_index, index)
 
     def _confirm_copies(self, index: int, servers: list[str]) -> None:
-        """Stop treating states as copied if `servers`, which share a digest, confirm them.
+        """Clear the "copied" marks of `servers`, which agree on the digest at `index`, if possible.
 
-        They do if they are all voters, or a majority even without the copied states.
+        A state that came from another node's snapshot is confirmed if `servers` include all voters
+        that have not diverged, or form a majority even without the nodes whose state is copied.
         """
         configuration = self.context.server.configuration
         voters = configuration.voters | configuration.outgoing
@@ -440,7 +441,10 @@ class DivergenceWatch:
         self._ask_between(narrowing)
 
     def _narrowed(self) -> None:
-        """End the search, which is complete or timed out, and set this node aside."""
+        """End the search for the first differing entry, and take this diverged node out of service.
+
+        The search is either complete or has timed out.
+        """
         narrowing = self.narrowing
         if narrowing is None or not self.context.turns.is_open:
             return

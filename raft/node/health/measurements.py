@@ -50,7 +50,7 @@ class Measurements:
     _delays: deque[float] = Factory(deque)
 
     def rest(self, stalled: float) -> None:
-        """Record an idle second, in which nothing was saved and the longest stall was `stalled`."""
+        """Record an idle second without saves, whose longest reactor stall was `stalled`."""
         self._delays.append(stalled)
         self.disk.append(None)
         self.reactor.append(stalled)
@@ -81,5 +81,5 @@ class Measurements:
 
 
 def usual(recent: deque[float | None]) -> float | None:
-    """Return the median of the seconds that have a value."""
+    """Return the median of the per-second samples in `recent`, ignoring those that are None."""
     return quantile(sorted(each for each in recent if each is not None), 0.5)

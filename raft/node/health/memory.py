@@ -1,4 +1,4 @@
-"""The state machine's quota and the node's memory, with warnings before either is used up."""
+"""The size limit (quota) of the state and the node's memory, with warnings near either limit."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ RETRY_SECONDS: Final = 1.0
 
 
 def automatic_quota(limit_bytes: int, inherited_bytes: int) -> int:
-    """Return the quota of a node without `limits.quota_bytes`.
+    """Return the size limit of the state, in bytes, if `limits.quota_bytes` is not set.
 
     The state gets half of the memory, because a snapshot or a restore can hold a second copy. A
     store that was already larger before it had a quota can still grow by a quarter.
@@ -77,7 +77,10 @@ class Memory:
         }
 
     def update(self) -> None:
-        """On the leader, append the smallest quota of all members unless it is in force."""
+        """On the leader, append an entry that sets the state's size limit, if that must change.
+
+        The limit is the smallest quota that any member proposes.
+        """
         context, machine = self.context, self.context.replica.quota
         if machine is None or context.replica.is_restoring or (own := self.own_quota) is None:
             return

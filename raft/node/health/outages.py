@@ -101,7 +101,7 @@ class Outages:
 
     @property
     def _has_old_leader(self) -> bool:
-        """Whether the leader runs txraft 0.1, whose reports have no verdict."""
+        """Whether the leader runs txraft 0.1, whose health reports do not mention outages."""
         handshake = self.reports.network.handshake_of(self.context.server.leader_id or "")
         return handshake is not None and not handshake.release
 
@@ -153,7 +153,7 @@ class Outages:
         return ""
 
     def _without_majority(self, unreachable: Iterable[str]) -> str:
-        """Return which voters cannot store entries if the rest are not a majority, or else ""."""
+        """Return why no majority can store entries, naming the voters at fault, or else ""."""
         context, configuration = self.context, self.context.server.configuration
         faults = dict.fromkeys(unreachable, "is unreachable")
         for id, report in self.reports.newest.items():

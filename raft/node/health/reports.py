@@ -192,7 +192,7 @@ class Reports:
         ]
 
     def quotas(self) -> dict[str, int]:
-        """Return the quota that each member wants, if it has reported one."""
+        """Return the limit on the state's size, in bytes, that each member has proposed, by id."""
         found = {id: report.condition.quota_bytes or 0 for id, report in self.newest.items()}
         return {id: quota for id, quota in found.items() if quota > 0}
 
@@ -202,7 +202,7 @@ class Reports:
         return tuple(filterfalse(self.is_near, state.progress)) if isinstance(state, Leader) else ()
 
     def as_leader(self, report: NodeReport) -> NodeReport:
-        """Return `report` with the fields that only the leader fills in."""
+        """Return `report` with the leader's view added: members' lag, and who is silent."""
         server, now = self.context.server, self.context.clock()
         behind = {}
         for id in server.configuration.ids - {server.id}:
@@ -216,7 +216,7 @@ class Reports:
         return msgspec.structs.replace(report, role="leader", behind=behind, away=self.away())
 
     def of_leader(self) -> NodeReport | None:
-        """Return the leader's report, if this node has a current one."""
+        """Return the leader's health report, if this node has a current one."""
         server = self.context.server
         report = self.newest.get(server.leader_id or "", NodeReport())
         if server.role is Role.LEADER:
@@ -224,7 +224,7 @@ class Reports:
         return report if report.role == "leader" and self.is_near(server.leader_id or "") else None
 
     def member(self, id: str, led: NodeReport | None, diverged: int | None) -> dict[str, object]:
-        """Return the status keys of member `id`. `led` is the result of `of_leader`."""
+        """Return the status of member `id`. `led` is the leader's current health report, if any."""
         entries, seconds = led.behind.get(id, (None, None)) if led else (None, None)
         report = self.newest.get(id, NodeReport())
         uptime = report.condition.uptime_seconds

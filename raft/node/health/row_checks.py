@@ -111,7 +111,7 @@ class RowChecks:
             view.close()
 
     def report(self) -> RowsReport:
-        """Return this node's part of a report."""
+        """Return this node's latest row checksum, in the form that its health report carries."""
         own = self.own
         is_computing = self._view is not None
         return RowsReport(own.index, own.checksum, own.is_copied, is_computing, self.machine.engine)

@@ -63,7 +63,7 @@ class SlowCalls:
 
     @property
     def recent(self) -> SlowCall | None:
-        """The newest slow call, if it ended in the last minute."""
+        """The latest slow state machine call if it ended in the last minute, or else None."""
         return self.last if self.context.clock() - self._ended_at < RECENT_SECONDS else None
 
     def start(self) -> None:

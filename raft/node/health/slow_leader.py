@@ -57,7 +57,10 @@ class SlowLeader:
     _backoff_seconds: float = FIRST_SECONDS
 
     def slowness(self, times: int = LASTING) -> str:
-        """Return the kind of slowness seen in at least `times` of the recent seconds, or ""."""
+        """Return "slow-reactor" or "slow-disk" if at least `times` recent seconds were that slow.
+
+        Returns "" if neither the reactor nor the disk was slow that often.
+        """
         settings = self.context.settings
         # Check stalls first, because a stalled process also delays the thread that measures the
         # disk.
@@ -88,7 +91,11 @@ class SlowLeader:
             Deferred.fromCoroutine(self._transfer_leadership(kind, transfer_target))
 
     def _transfer_target(self, index: int) -> str | None:
-        """Return a voter that is healthy after applying entry `index`, which was slow here."""
+        """Return the most up-to-date healthy voter that has applied entry `index`, or None.
+
+        That entry was slow on this node. A voter that is healthy after it is not slowed down by the
+        load itself.
+        """
         server, reports = self.context.server, self.reports
         fit = [
             id

@@ -117,7 +117,7 @@ class SlownessWatch:
             self._begin_anew(now)
 
     def call_stalled(self, seconds: float, is_replicated: bool) -> None:
-        """Count a slow call that has just ended as a stall; `SlowCalls` logs it."""
+        """Count a slow state machine call that has just ended as a stall, without logging it."""
         self.recent_stall = max(self.recent_stall, seconds)
         if is_replicated:
             self.recent_lag = max(self.recent_lag, seconds)

@@ -58,7 +58,10 @@ class UnfitLeader:
             Deferred.fromCoroutine(self._transfer(fault, target))
 
     def _target(self) -> str | None:
-        """Return the next suitable voter after this one, or after one that did not take over."""
+        """Return the next connected voter that could serve clients as the leader, or None.
+
+        Voters are tried in cyclic order of their ids, after this node or the last failed target.
+        """
         context = self.context
         voters = sorted(context.server.configuration.voters - {context.id})
         able = [id for id in voters if context.network.is_connected(id) and self.can_lead(id)]

@@ -93,7 +93,7 @@ class RecordEncoding:
 
     @property
     def leads(self) -> bool:
-        """Whether cluster time runs on this node's clock."""
+        """Whether this node advances the cluster time by its own clock, as a leader does."""
         return self._led_since is not None
 
     def lead_from(self, time_us: int) -> None:

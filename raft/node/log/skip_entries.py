@@ -22,7 +22,7 @@ class SkipEntries:
     named: dict[int, int] = Factory(dict)
 
     def found(self, skips: Mapping[int, int], start: int, end: int) -> None:
-        """Record those of `skips` whose own index is in [start, end)."""
+        """Record the skip entries in [start, end). `skips` maps their indexes to their targets'."""
         self.named.update((at, named) for at, named in skips.items() if start <= at < end)
 
     def truncated(self, start: int) -> None:

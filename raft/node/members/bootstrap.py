@@ -78,7 +78,7 @@ class BootstrapWatch:
 
     @property
     def is_open(self) -> bool:
-        """Whether this node has no history yet, so that a bootstrap still concerns it."""
+        """Whether this node's log has never held a leader's entry, so it may still bootstrap."""
         return not founding.has_history(self.context.server)
 
     @property
@@ -87,7 +87,7 @@ class BootstrapWatch:
         return sorted(self._awaited) if self.is_open else []
 
     def begin(self) -> None:
-        """Determine the node's standing at its start, before it bootstraps anything."""
+        """Determine at startup whether this node may take part in bootstrapping the cluster."""
         context, server = self.context, self.context.server
         if not self.is_open:
             return
@@ -151,7 +151,7 @@ class BootstrapWatch:
             self._post_standing()
 
     def answered(self, peer: str) -> None:
-        """Stop waiting for `peer`, which has had the opportunity to object."""
+        """Stop waiting for `peer`, which has had the opportunity to object to the bootstrap."""
         if peer in self._awaited:
             self._awaited.discard(peer)
             self._post_standing()
@@ -176,6 +176,6 @@ class BootstrapWatch:
         self._post_standing()
 
     def _post_standing(self) -> None:
-        """Send this node's current standing to the core."""
+        """Report to the core whether this node may bootstrap, and whether it must wait first."""
         left = math.inf if self._awaited else 0.0
         self.context.turns.post(Event(self.standing, left, frozenset(self._founders)))

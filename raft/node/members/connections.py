@@ -52,7 +52,7 @@ class Connections:
                 self.foreign_nodes[handshake.server_id] = handshake.address
 
     def update(self, members: Mapping[str, str], beside: frozenset[str]) -> None:
-        """Dial `members` at their addresses, and the nodes in `beside` if theirs are known."""
+        """Dial `members` at their addresses, and the non-members in `beside` at known ones."""
         known = self.said | self.foreign_nodes | self.addresses
         self.addresses = {**members, **{peer: known[peer] for peer in beside if peer in known}}
         self._dial()

@@ -153,12 +153,10 @@ class KnownStarts:
         return self.note()
 
     def note(self) -> bool:
-        """Durably record the last start of each member, if any of them is new.
+        """Durably record the latest known start of each member, unless all are recorded already.
 
-        Returns False if the write failed, which also stops this node.
-
-        Only members are recorded, because there are few of them, while other peers can claim any
-        number of ids. Everything else is forgotten when this node restarts.
+        Returns False if the write failed, which also stops this node. A full disk is only logged.
+        Other peers than members are kept in memory only, because they can claim any number of ids.
         """
         members = [member.id for member in self.context.server.configuration.members]
         last = {id: (self.seen[id][0], self.seen[id][1].last) for id in members if id in self.seen}

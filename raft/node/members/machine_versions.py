@@ -73,13 +73,16 @@ class MachineVersions:
 
     @property
     def required(self) -> int:
-        """The version that a joining node must support: the one in force, or about to be."""
+        """The state machine version that a joining node must support.
+
+        This is the version in force, or a newer one to which this leader is already switching.
+        """
         term, version = self._asked
         active = self.context.replica.versions.active
         return max(active, version) if term == self.context.server.current_term else active
 
     def span_of(self, member: str) -> Span | None:
-        """Return the versions that `member` supports, or None while it is not connected."""
+        """Return a member's oldest and newest state machine version; None if disconnected."""
         if member == self.context.id:
             versions = self.context.replica.versions
             return versions.oldest, versions.newest
@@ -88,7 +91,7 @@ class MachineVersions:
 
     @property
     def waits_for(self) -> list[str]:
-        """The members that hold back the switch to the newest version, sorted by id."""
+        """The ids of the members that hold back the switch to the newest state machine version."""
         newest = self.context.replica.versions.newest
         if self.upgrades.has_new_schema:
             return self._with_another_schema
@@ -105,7 +108,11 @@ class MachineVersions:
         return [id for id in others if getattr(self.network.handshake_of(id), "schema", "") != own]
 
     def first_schema(self) -> bytes:
-        """Return the first schema of the cluster; raise `NotAppended` if a member has another."""
+        """Return the schema with which a new cluster starts, or b"" for this node's own schema.
+
+        The result is the schema that the previous release can read if a member runs with that one,
+        or if upgrades are manual. Raises `NotAppended` if a member has any other schema.
+        """
         replica, own = self.context.replica, self.network.identity.schema
         compatible = replica.class_machine.compatible_schema if replica.class_machine else b""
         found = {
@@ -191,9 +198,10 @@ class MachineVersions:
             )
 
     def check_engines(self, doubtful: list[str]) -> None:
-        """Raise `BadBackup` if a member's SQLite may be too old for a backup's `doubtful` parts.
+        """Raise `BadBackup` if a member's SQLite may be too old to read a backup.
 
-        This node has read those parts, so every version that is at least as new can read them.
+        `doubtful` names the definitions in the backup that an older SQLite may not parse. This node
+        has read them, so every SQLite that is at least as new as its own can too.
         """
         if not doubtful:
             return
@@ -270,7 +278,7 @@ class MachineVersions:
         self.pending.write(Batch([switch_payload(machine)], self._not_before, answer, Kind.SCHEMA))
 
     def _next(self) -> int:
-        """Return the highest version that every member supports, or 0 if it is unknown.
+        """Return the highest state machine version that every member supports, or 0 if unknown.
 
         Learners count like voters, because a learner that stops serves no reads. The members are
         not known well enough during a membership change, or while a configuration is uncommitted.

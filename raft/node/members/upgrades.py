@@ -67,7 +67,7 @@ class Upgrades:
 
     @property
     def may_switch(self) -> bool:
-        """Whether a leader may append a switch that all members support."""
+        """Whether the leader may now switch to a version or schema that all members support."""
         if self._finalizing:
             return True
         # A state machine that no longer supports the version in force has to switch.
@@ -82,7 +82,7 @@ class Upgrades:
 
     @property
     def has_switch(self) -> bool:
-        """Whether this node's code has a version or a schema that is not in force."""
+        """Whether this node's code has a state machine version or schema not yet in force."""
         versions = self.context.replica.versions
         return versions.newest > versions.active or self.has_new_schema
 
@@ -96,7 +96,11 @@ class Upgrades:
 
     @property
     def state(self) -> str:
-        """`rolling` while members lack the new code, `ready` once all have it, or else empty."""
+        """The upgrade's phase: "rolling", "ready", or "" if no upgrade is in progress.
+
+        It is "rolling" while some members are not known to run the new code, and "ready" once all
+        do and only the switch remains.
+        """
         found = self.handshakes()
         if self._with_other_code(found):
             return "rolling"

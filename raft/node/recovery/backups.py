@@ -135,7 +135,7 @@ class Backups:
         return confirmed
 
     async def _snapshot(self, wanted: int) -> tuple[SnapshotMeta, Iterator[bytes]]:
-        """Open a snapshot of the state at `wanted` or later."""
+        """Take a snapshot that includes entry `wanted`, and return its metadata and its chunks."""
         for _ in range(MOST_TRIES):
             # A snapshot that was already in progress may be too old.
             index = await self.snapshots.take()

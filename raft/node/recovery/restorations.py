@@ -199,7 +199,7 @@ class Restorations:
             current.is_busy = False
 
     def _end(self, current: Current) -> None:
-        """Forget a restore whose last entry is in the log. Any other is aborted by its timer."""
+        """Forget the restore `current`, whose final entry is in the log, if it is still current."""
         if self._current is current:
             self._forget()
 

@@ -53,7 +53,7 @@ class SequenceRange:
     copies: int = 0
 
     def closed(self, batch: Batch) -> None:
-        """Remove `batch`, which has this range and has been answered, from its session."""
+        """Remove the answered `batch`, which owns this sequence range, from its pending session."""
         pending_session, self.pending_session = self.pending_session, None
         if pending_session is not None:
             pending_session.closed(batch, self)

@@ -63,7 +63,11 @@ class LongQueries:
     _check_call: Any = None
 
     def take(self, batch: ReadBatch, results: list[Outcome]) -> None:
-        """Run the queries of `batch` that are `LONG` in `results`, the current state's answers."""
+        """Start or queue the queries of `batch` that are too slow for the reactor thread.
+
+        `results` has an outcome for each query. The placeholder `LONG` marks those that must still
+        be run, in another thread and on a view of the current state.
+        """
         parts = self.reads.split(batch)
         if parts == [batch]:
             self._take(batch, results)
@@ -135,7 +139,7 @@ class LongQueries:
                 found.append((at, error))
 
     def _encode(self, job: _Job) -> None:
-        """Encode the thread's results, up to the size limit of a response."""
+        """Encode the answers that the query thread has found, up to a response's size limit."""
         while job.found and job.size_bytes < ANSWERS_BYTES:
             at, answer = job.found.popleft()
             job.results[at] = self.context.replica.query_outcome(answer)

@@ -103,9 +103,9 @@ class PendingRequests:
         self.context.turns.schedule()
 
     def correct_date(self) -> None:
-        """Put a no-op, which carries the date, before the commands that are queued.
+        """Queue a no-op, which carries the leader's wall-clock date, before the waiting commands.
 
-        A no-op would abort a restore from a backup, so the date stays wrong until that has ended.
+        Nothing is queued during a restore from a backup, because a no-op would abort the restore.
         """
         queued = self.writes.queued
         is_restoring = self.context.replica.restorations.current is not None
@@ -208,7 +208,10 @@ class PendingRequests:
         return events
 
     def _after_first_schema(self, machine: ISchemaStateMachine, queued: list[Batch]) -> list[Batch]:
-        """Put the state machine's schema before the first commands of this term."""
+        """Return `queued` with an entry in front that sets the cluster's first schema, if needed.
+
+        If the members do not agree on a schema, the commands are refused and left out instead.
+        """
         term = self.context.server.current_term
         first = next((batch for batch in queued if batch.kind in _COMMAND_KINDS), None)
         if first is None or self._schema_term == term:

@@ -105,7 +105,10 @@ class Reads:
         self.deadlines.add(batch.deadline, batch)
 
     def ask(self, request: int, lease: bool = False) -> bool:
-        """Assign `request` to the queued reads (or lease reads). Return whether there are any."""
+        """Assign the queued reads to the core's request number `request`; return whether any exist.
+
+        With `lease`, this takes the reads that may be answered under a leader lease instead.
+        """
         queued = self.leased if lease else self.queued
         waiting = [batch for batch in queued if not batch.answered]
         queued.clear()
@@ -114,7 +117,10 @@ class Reads:
         return bool(waiting)
 
     def confirm(self, request: int, index: int, valid_until: float = math.inf) -> None:
-        """Record that the state at `index` may answer `request` until `valid_until`."""
+        """Record that the reads of `request` may be answered once entry `index` is applied.
+
+        The confirmation expires at `valid_until`, in monotonic seconds.
+        """
         waiting = self.asked.pop(request, None) or []
         for batch in waiting:
             if batch.terms.min_index > index:

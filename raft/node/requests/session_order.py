@@ -88,7 +88,7 @@ class PendingSession:
         self.owner.leave(self)
 
     def leave_early(self, sequence_range: SequenceRange) -> Batch:
-        """Remove a batch from `early` and return it."""
+        """Remove and return the batch with this range from those that wait for lower numbers."""
         batch = self.early.pop(sequence_range)
         self.owner.early_bytes -= _early_bytes(batch)
         sequence_range.pending_session, sequence_range.is_early = None, False
@@ -185,13 +185,16 @@ class SessionOrder:
         self.writes.deadlines.add(min(batch.deadline, self.clock() + EARLY_SECONDS), batch)
 
     def _release(self, pending_session: PendingSession) -> None:
-        """Queue the session's early batches that are now in order."""
+        """Queue the session's batches that arrived out of order and no longer have to wait."""
         for sequence_range in sorted(pending_session.early, key=lambda each: each.first):
             if sequence_range.is_early and self._is_next(sequence_range, pending_session):
                 self.write(sequence_range, pending_session.leave_early(sequence_range))
 
     def release(self) -> bool:
-        """Queue early batches whose predecessors are applied. Return whether there were any."""
+        """Queue the out-of-order batches of all sessions that no longer have to wait.
+
+        Returns whether there were any.
+        """
         before = self.early_bytes
         for pending_session in [
             pending_session

@@ -30,7 +30,7 @@ LONG_TURN_HEARTBEATS = 2
 
 @define(eq=False)
 class Staleness:
-    """Records the commit indexes that leaders announce, and derives `known_at` from them."""
+    """Derives from the leader's commit indexes when this node's state was last known current."""
 
     known_at: float = -math.inf
     """The state is known to have been current at this time (monotonic seconds)."""

@@ -99,7 +99,7 @@ class Writes:
 
     @property
     def wanted(self) -> tuple[int, int]:
-        """The range [from, end) of indexes whose results callers wait for, including any gaps."""
+        """The range [start, end) of log indexes that covers all appended batches, or (0, 0)."""
         if not self.appended:
             return 0, 0
         return self.appended[0].start, self.appended[-1].end
@@ -130,7 +130,10 @@ class Writes:
         return rest
 
     def committed(self, end: int) -> None:
-        """Answer the batches below index `end` with empty results, on a node with `hold`."""
+        """Answer the batches below index `end` with empty results, because they are committed.
+
+        This is for a node with the setting `hold`, which applies no entries.
+        """
         while self.appended and self.appended[0].end <= end:
             batch = self.appended.popleft()
             self.answers.put(batch, [NOTHING] * (batch.end - batch.start))

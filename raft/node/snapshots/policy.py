@@ -48,7 +48,7 @@ class SnapshotPolicy:
 
     @property
     def period_bytes(self) -> int:
-        """The log size that triggers a snapshot, or 0 if size never does."""
+        """The log size in bytes that triggers a snapshot, or 0 if size never triggers one."""
         if not self.bounds.snapshot_factor:
             return 0
         scaled_bytes = int(self.bounds.snapshot_factor * self.size_bytes)
@@ -56,7 +56,7 @@ class SnapshotPolicy:
 
     @property
     def sending_bytes(self) -> int:
-        """The log size up to which a snapshot is postponed while the last one is being sent."""
+        """The log size in bytes up to which a new snapshot is postponed while one is being sent."""
         return self.period_bytes + self.bounds.trailing_bytes
 
     def is_far(self, server: Server, last_applied: int) -> bool:
@@ -105,7 +105,11 @@ class SnapshotPolicy:
 
 
 def stagger(server: Server) -> float:
-    """Return the share of a period by which this node's snapshots follow the first node's."""
+    """Return the fraction of a snapshot period by which this node delays its snapshots.
+
+    It grows with the node's rank among the member ids, so that nodes take snapshots at different
+    times.
+    """
     ids = sorted(member.id for member in server.configuration.members)
     return LATEST_SHARE * ids.index(server.id) / len(ids) if server.id in ids else 0.0
 

@@ -146,7 +146,7 @@ class Applying:
         return end if waiting_bytes >= most_bytes else following
 
     def _answer_committed(self) -> None:
-        """Answer the committed writes on a node that applies nothing because of `hold`."""
+        """Answer the committed writes on a node that the setting `hold` keeps from applying."""
         server, writes = self.context.server, self.pending.writes
         writes.committed(server.apply_end)
         if writes.replaced:

@@ -133,13 +133,13 @@ class Watchdog:
                 timer.start(0)
 
     def arm(self) -> None:
-        """Start the timer, so that the thread checks for a marked call after the interval."""
+        """Start the timer after which the watchdog thread checks for a running call."""
         if self._timer is not None:
             self.is_armed = True
             self._timer.start(self.interval_seconds)
 
     def disarm(self) -> None:
-        """Cancel the timer, so that the thread keeps sleeping. No call may be marked."""
+        """Cancel the timer, so that the watchdog thread keeps sleeping. No call may be running."""
         if self._timer is not None:
             self.is_armed = False
             self._timer.cancel()
@@ -223,7 +223,10 @@ class MachineCalls:
                 )
 
     def poll(self, method: str, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Like `run`, for calls that an idle node makes too. A quick call wakes no thread."""
+        """Call `function` under the watchdog, and leave the watchdog's timer off if it was off.
+
+        This is for calls that an idle node makes too: a quick one then wakes no thread.
+        """
         was_armed = self.watchdog.is_armed
         try:
             return self.run(method, function, *arguments)

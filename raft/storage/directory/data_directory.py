@@ -317,7 +317,10 @@ class DataDirectory:
             self._lock = None
 
     def _check(self, server_id: str, cluster_id: str, first_too: bool = False) -> None:
-        """Reject another node's or cluster's directory. `first_too` allows the pre-recovery id."""
+        """Raise `BadConfiguration` if the directory belongs to another node or cluster.
+
+        With `first_too`, the id that the cluster had before a disaster recovery is accepted too.
+        """
         mine = self.identity
         if mine.server_id != server_id:
             raise BadConfiguration(

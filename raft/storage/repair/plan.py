@@ -199,7 +199,7 @@ class _DryRun:
             raise _unrepairable(self.directory, found, str(error)) from error
 
     def newest_snapshot(self, owner: int, found: Salvaged) -> SnapshotMeta | None:
-        """Return the newest intact snapshot that a mark in the log confirms."""
+        """Return the metadata of the newest intact snapshot that the log refers to, or None."""
         files = ReadOnlyFiles(self.files)
         kept = SnapshotFiles(files, self.directory, owner, lambda _: None)
         kept.load()

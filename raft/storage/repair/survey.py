@@ -94,7 +94,7 @@ class Survey:
 
     @property
     def reached(self) -> tuple[int, int]:
-        """The end of the log, as elections compare it [RULES E2]."""
+        """The (term, index) of the log's last entry, by which elections compare [RULES E2]."""
         return self.last_term, self.last_index
 
     @property
@@ -162,7 +162,7 @@ def claimed(path: str, keys: Keyring = NO_KEYS, read_only: bool = False) -> Iter
 
 
 def surveyed(path: str, identity: DirectoryIdentity, files: Files) -> Survey:
-    """Like `survey`, for a directory that the caller has locked."""
+    """Return the `Survey` of a data directory that the caller has already locked."""
     reading = ReadOnlyFiles(files)
     if not any(name.endswith(".wal") for name in reading.names(path)):
         raise BadConfiguration(f"{path} has no log: there is nothing to recover in it")
@@ -352,7 +352,7 @@ def recover(intended: RecoveryPlan, keys: Keyring = NO_KEYS) -> None:
 
 
 def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, files: Files) -> None:
-    """Like `recover`, for a directory that the caller has locked."""
+    """Carry out the recovery `intended` in a data directory that the caller has locked."""
     if surveyed(path, identity, files) != intended.survey:
         raise BadConfiguration(f"{path} has changed since it was surveyed; run the recovery again")
     renamed = evolve(identity, cluster_id=intended.note.cluster_id)

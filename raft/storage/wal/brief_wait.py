@@ -65,9 +65,10 @@ class BriefWait:
     _done_signal: Lock = field(factory=_locked_lock)
 
     def begin(self, ticket: int) -> bool:
-        """Prepare to wait for `ticket`, the only save in flight; return False if waiting is off.
+        """Prepare to block briefly for the save `ticket`, which is the only one in flight.
 
-        Call this before queueing the save, and `end` afterwards.
+        Returns False if recent saves were too slow to wait for. Call this before queueing the save,
+        and `end` afterwards.
         """
         if self._slow_saves >= SLOW_SAVES:
             return False

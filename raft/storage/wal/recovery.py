@@ -141,7 +141,7 @@ class Recovery:
             raise
 
     def _with_current_key(self, spare: Segment | None) -> Segment | None:
-        """Return `spare`, or delete it and return None if it does not use the current key."""
+        """Return the spare segment if it uses the current encryption key; else delete it."""
         if spare is None or spare.key_id == keys_of(self.files).writing_id:
             return spare
         self.files.unlink(spare.path)

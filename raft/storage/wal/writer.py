@@ -49,7 +49,7 @@ Save = tuple[int, HardState | None, int | None, int, int, bytes]
 
 @frozen
 class MarkSave:
-    """`IStorage.mark_snapshot`'s arguments."""
+    """A queued request to write a snapshot mark, with the arguments of `mark_snapshot`."""
 
     ticket: int
     index: int
@@ -225,12 +225,12 @@ class LogWriter:
 
     @property
     def untidy(self) -> bool:
-        """Whether `tidy` has something to do."""
+        """Whether housekeeping is due: a spare segment is missing, or an old one is obsolete."""
         return self.spare is None or self.segment_index.removable
 
     @property
     def pressed(self) -> bool:
-        """Whether `tidy` is urgent: the segment is half full, or an old one can be deleted."""
+        """Whether housekeeping is urgent: the segment is half full, or an old one is obsolete."""
         return self.offset > self.segment.size_bytes // 2 or self.segment_index.removable
 
     def term_at(self, index: int) -> int:
