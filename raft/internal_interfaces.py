@@ -22,7 +22,10 @@ class IClassMachine(ISchemaStateMachine):
     )
 
     def checking(chunks: Iterator[bytes]) -> Iterator[None]:
-        """Check a backup as `check_start` checks the state, in steps and without changing it."""
+        """Check in steps that this code would not lose or change the values in a backup.
+
+        The state is not changed.
+        """
 
     def check_start(schema: bytes) -> None:
         """Raise `BadConfiguration` if this code would lose or change stored values.

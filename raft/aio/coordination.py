@@ -535,7 +535,10 @@ class AsyncItem:
         return self
 
     async def __aexit__(self, kind: ErrorType, error: object, traceback: object) -> None:
-        """Call `done` or `back`; raise `LeaseLost` if the delivery had ended before `done`."""
+        """Mark the item done, or return it to the queue if the block raised.
+
+        Raises `LeaseLost` if the block succeeded, but the delivery had already ended.
+        """
         await _finish(recipes.exit_call(self._item, kind), kind)
 
     @property

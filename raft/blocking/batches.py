@@ -61,7 +61,11 @@ async def write_batch(
     indexed: bool,
     session: SessionCall | None,
 ) -> Results:
-    """Send commands once. Without a session they cannot be retried, so no watchdog runs."""
+    """Send encoded commands to one node, once, and return their results.
+
+    A silent node is abandoned early only if there is a `session`, because the commands could not be
+    retried otherwise.
+    """
     head = _WRITE + (_WITH_INDEX if indexed else b"") + _timeout_pair(seconds)
     if session is not None:
         head += session_pairs(session)
@@ -143,7 +147,10 @@ async def wait(
 
 
 async def require_serving(channels: Channels, channel: Channel, seconds: float) -> None:
-    """Raise unless the node knows a leader. The first check also discovers the members."""
+    """Raise unless the node knows a leader. This is checked once for each connection.
+
+    The check also updates the client's list of members.
+    """
     if not channel.serves:
         try:
             await channels.search.leader_of(channel, seconds)
@@ -155,7 +162,10 @@ async def require_serving(channels: Channels, channel: Channel, seconds: float) 
 def with_backoff(
     channels: Channels, step: Callable[[Channel, float], Awaitable[T]]
 ) -> Callable[[Channel, float], Awaitable[T]]:
-    """Wrap `step` to back off and retry on an overloaded node, and keep a node that answers."""
+    """Wrap the request `step`, so that it is retried while the node is overloaded or full.
+
+    The wrapper also makes a node that answers the first one to try for later requests.
+    """
 
     async def repeated(channel: Channel, seconds: float) -> T:
         deadline = channels.seconds() + seconds

@@ -86,7 +86,7 @@ class Channel:
 
     @property
     def usable(self) -> bool:
-        """Whether it accepts requests. This checks whether the node closed it while it was idle."""
+        """Whether the connection accepts requests. An idle one is first checked for closure."""
         if not self._pending and self.silent_seconds > IDLE_SECONDS:
             with self._mutex:
                 if not self._pending:

@@ -142,7 +142,11 @@ class Channels:
         return channel
 
     async def watchdog(self, silent: Channel, seconds: float) -> bool:
-        """Return whether to abandon `silent`, after asking other nodes or reconnecting to it."""
+        """Return whether to abandon the connection `silent`, whose node is not answering.
+
+        It is abandoned if another node can take its requests, or if it has long been silent
+        although its node accepts a new connection.
+        """
         search, deadline = self.search, elapsed_seconds() + seconds
         for address in search.others(silent):
             if (left := deadline - elapsed_seconds()) <= 0:

@@ -582,7 +582,10 @@ class BlockingItem:
 
     @block_exit
     def __exit__(self, block: Block, kind: ErrorType) -> None:
-        """Call `done` or `back`; raise `LeaseLost` if the delivery had ended before `done`."""
+        """Mark the item done, or return it to the queue if the block raised.
+
+        Raises `LeaseLost` if the block succeeded, but the delivery had already ended.
+        """
         _finish(recipes.exit_call(self._item, kind))
 
     @property

@@ -17,7 +17,7 @@ from types import FrameType
 
 
 class Interrupt(BaseException):
-    """Carries a handler's exception past the client's `except` clauses."""
+    """Carries a signal handler's exception past the client's `except` clauses."""
 
     def __init__(self, error: BaseException) -> None:
         self.error = error
@@ -49,7 +49,10 @@ def pass_on(error: BaseException) -> None:
 
 @contextmanager
 def passing_interrupts() -> Iterator[None]:
-    """Raise a handler's exception in the block as an `Interrupt`, which `run` unpacks."""
+    """Wrap an exception that a signal handler raises within the block in an `Interrupt`.
+
+    It then passes the client's `except` clauses, and `run` raises the original again.
+    """
     try:
         yield
     except Exception as error:

@@ -102,7 +102,7 @@ def _load_own(context: ssl.SSLContext, certificate: str, key: str) -> None:
 
 
 def _explain(certificate: str, key: str, authorities: str) -> None:
-    """Raise the error that a node would report for these files, which says more than `ssl`'s."""
+    """Check the TLS files as a node does, and raise its error, which is clearer than `ssl`'s."""
     from raft.security.certificates import read_certificates, read_key
 
     if certificate:

@@ -120,7 +120,10 @@ def inner(lease: LeaseOf) -> Lease | None:
 
 
 def check(held: Bound[Hold] | Bound[Lease], is_released: bool = False) -> None:
-    """Check like `Lease.check`. In a forked child, the parent's locks and leases count as lost."""
+    """Raise `LeaseLost` or `LeaseInDoubt` unless a lock or lease is certainly still held.
+
+    In a forked child, the parent's locks and leases count as lost.
+    """
     if held.is_inherited:
         raise LeaseLost("it belongs to the parent process")
     held.value.check()
@@ -129,7 +132,10 @@ def check(held: Bound[Hold] | Bound[Lease], is_released: bool = False) -> None:
 
 
 def ending(kind: ErrorType) -> ErrorType:
-    """Generalize a block's exception type, so that a recipe also waits after `GeneratorExit`."""
+    """Return `BaseException` if a block ended with any exception, and None otherwise.
+
+    A recipe that is given this type waits for its release even after `GeneratorExit`.
+    """
     return None if kind is None else BaseException
 
 
@@ -148,7 +154,10 @@ def abandon(held: Bound[Hold] | Bound[Lease] | Bound[Item]) -> None:
 
 
 def next_leader(succession: Bound[Succession]) -> Call[Elected | None]:
-    """Return the call for the next leader. If it is abandoned, the next call repeats it."""
+    """Return a call that waits for an election's next leader.
+
+    If the call is abandoned, the next one yields the current leader again, so none is missed.
+    """
     return succession.call(Succession.__anext__, lambda _: succession.value.repeat())
 
 
@@ -193,7 +202,10 @@ async def until(alarm: asyncio.Future[None], work: Awaitable[T], error: Exceptio
 
 
 async def guard(lease: Bound[Lease], work: Awaitable[T]) -> T:
-    """Guard `work` like `Lease.guard`, on the running asyncio loop."""
+    """Await `work` on the running asyncio loop; cancel it if the lease is lost.
+
+    It then raises `LeaseLost`, as `Lease.guard` does.
+    """
     loss = LeaseLost(f"lease {lease.value.id} has ended")
     if lease.is_inherited or lease.value.is_lost:
         if asyncio.iscoroutine(work):

@@ -57,7 +57,10 @@ class Remote(Generic[T]):
     def call(
         self, method: Callable[[T], Awaitable[R]], undo: Callable[[R], object] | None = None
     ) -> Call[R]:
-        """Return a call of `method` with the object; see `Call` for `undo`."""
+        """Return a `Call` that runs `method` on the object in the background thread.
+
+        If the caller abandons the call, `undo` is called with any result that it still produces.
+        """
         return Call(self.thread(), method, undo, False, self)
 
     def fetch(self, method: Callable[[T], R]) -> R:
@@ -65,7 +68,7 @@ class Remote(Generic[T]):
         return Call[R](self.thread(), lambda: method(self.get())).wait()
 
     def bind(self, method: Callable[[T], R]) -> Bound[R]:
-        """Like `fetch`, but return a reference to the result."""
+        """Run `method` on the object in its thread, and return a reference to the result."""
         return Bound(self.thread(), self.fetch(method))
 
 

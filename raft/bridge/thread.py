@@ -324,7 +324,7 @@ class Call(Generic[T]):
         self._finish(None if self._is_release else Failure(error))
 
     def cancel(self) -> None:
-        """Carry out `abandon` in the background thread."""
+        """Cancel an abandoned call, or undo its result. This runs in the background thread."""
         if self._deferred is not None and not self._is_release:
             self._deferred.addBoth(lambda _: self.cancel()).cancel()
         elif self._undo is not None and self._has_result:

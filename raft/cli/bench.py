@@ -80,7 +80,7 @@ def writable(path: Path | None) -> Path | None:
 
 
 def counted(flag: str, least: int, most: int, default: int, text: str) -> Decorator:
-    """Return an option that takes an integer from `least` to `most`."""
+    """Return a click option that takes an integer from `least` to `most`."""
     kind = click.IntRange(least, most)
     return click.option(flag, type=kind, default=default, show_default=True, help=text)
 

@@ -324,7 +324,10 @@ def wait_option(seconds: float, text: str) -> Decorator:
 
 
 def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorator:
-    """Return the connection options that a context can store; `aliases` also name --endpoint."""
+    """Return a decorator that adds the connection options which a named context can store.
+
+    `aliases` are additional names for --endpoint.
+    """
     return _together(
         _option(
             "-e",
@@ -356,7 +359,10 @@ def reach_options(*aliases: str, config: Decorator = _config_option) -> Decorato
 
 
 def cluster_options_with(*aliases: str, config: Decorator = _config_option) -> Decorator:
-    """Return `cluster_options` with aliases for --endpoint, or with a different --config option."""
+    """Return a decorator that adds the connection options, and passes the command a `cluster`.
+
+    `aliases` are additional names for --endpoint, and `config` replaces the --config option.
+    """
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)

@@ -12,7 +12,7 @@ from raft.errors import BadConfiguration
 
 
 def consent_options(command: Command) -> Command:
-    """Add the options that `check_name` and `ask` take."""
+    """Add the options --yes and --cluster to a destructive command."""
     named = click.option(
         "--cluster",
         "name",

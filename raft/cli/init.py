@@ -82,7 +82,7 @@ class Model:
         return (peers and parse_dial(peers).host) or "localhost"
 
     def settings_for(self, place: NodePlace) -> dict[str, dict[str, Any]]:
-        """Return the settings that the new node at `place` inherits, by table."""
+        """Return the settings that the new node at `place` inherits from this file, by table."""
         own = ("id", "cluster", "machine", "machine_path")
         node = {key: value for key, value in self.tables["node"].items() if key not in own}
         directory = node["data_directory"]
@@ -235,7 +235,10 @@ def _machine_path(machine: str, directory: Path) -> str:
 
 
 def _like_the_others(model: Model, **options: Any) -> list[Any]:
-    """Return the values of `options`, taking those that were not given from `model`."""
+    """Return the values of `options`, with an existing member's for those not given.
+
+    `model` is the configuration file of that member.
+    """
     source = click.get_current_context().get_parameter_source
     if source("hosts") is ParameterSource.DEFAULT and not is_loopback(model.host):
         raise click.UsageError(

@@ -69,7 +69,7 @@ class Context:
 
 
 def _command(function: Callable[..., int]) -> click.Command:
-    """Make a subcommand whose first argument is the `Context`."""
+    """Make a `raft kv` subcommand, whose first argument holds the cluster and value format."""
 
     @wraps(function)
     def called(cluster: Cluster, as_json: bool, **arguments: Any) -> int:

@@ -52,11 +52,11 @@ class SkipPlan:
         return int(str(self.entry["index"]))
 
     def past(self) -> list[str]:
-        """Return the nodes that have applied the entry."""
+        """Return the ids of the nodes that have already applied the entry to be skipped."""
         return [row.id for row in self.rows if _number(row, "last_applied") >= self.index]
 
     def silent(self) -> list[str]:
-        """Return the nodes that did not answer."""
+        """Return the nodes that did not answer the request for their status."""
         return [row.id or row.address for row in self.rows if row.status is None]
 
 

@@ -845,7 +845,7 @@ class RaftClient:
             self._probes.start()
 
     def _filled(self, queue: RequestQueue) -> None:
-        """Send a full AMP box before the reactor turn ends, if the leader is connected."""
+        """Send a batch that is full before the reactor turn ends, if the leader is connected."""
         link = self._links.kept
         is_spread = self._spread is not None and queue is self._spread.queue
         if link is None or not link.usable or self._pause is not None or is_spread:

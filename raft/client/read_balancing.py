@@ -94,7 +94,7 @@ class ReadBalancer:
 
     @property
     def links(self) -> list[NodeLink]:
-        """The connections that reads go over."""
+        """The connections among which reads are distributed."""
         return self._ring
 
     def options(self, terms: ReadTerms, indexed: bool) -> AnswerOptions:

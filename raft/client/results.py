@@ -37,7 +37,10 @@ class ClientCodec:
         return cast("T", typed)
 
     def written(self, result: T) -> T:
-        """Convert a write's result. The command was applied, so a failure is `ResultDropped`."""
+        """Convert a write's result to the codec's result type.
+
+        A failure raises `ResultDropped`, because the command has been applied.
+        """
         try:
             return self.read(result)
         except Exception as error:

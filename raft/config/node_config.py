@@ -75,7 +75,7 @@ class NodeConfig:
         return hashlib.sha256(named.encode()).hexdigest()[:32]
 
     def arguments_for(self, kind: type) -> dict[str, Any]:
-        """Return the values of the keys that set a field of `kind`, by the field's name."""
+        """Return the keyword arguments that the configuration file sets for the class `kind`."""
         return {
             key.metadata["sets"][1]: getattr(table, key.name)
             for table in (self.node, self.listen, self.timings, self.limits)

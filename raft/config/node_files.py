@@ -95,7 +95,7 @@ class NodePlace:
         return self._address(self.port + CLIENTS_ABOVE_PEERS)
 
     def listen(self, above: int) -> str:
-        """Return the endpoint to listen on for the peer port plus the offset `above`."""
+        """Return the endpoint string to listen on at this node's peer port plus `above`."""
         if is_loopback(self.host):
             host = "127.0.0.1" if self.host == "localhost" else self.host
             return f"tcp:{self.port + above}:interface={_quoted(host)}"

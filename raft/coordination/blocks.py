@@ -121,7 +121,7 @@ class Block:
 
     @property
     def holds(self) -> bool:
-        """Whether its lock is held, and the block has not ended."""
+        """Whether the block has not ended, and still holds its lock."""
         return self.is_open and self.hold is not None and not self.hold.is_released
 
     def own(self, claim: Claim, hold: Held, owner: Owner) -> None:

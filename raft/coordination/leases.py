@@ -199,7 +199,7 @@ class Lease:
             await access.sleep(PAUSE_SECONDS / 2)
 
     async def _renew_slowly(self, seconds: float) -> None:
-        """Renew with all the remaining time, which a busy leader or slow disk may need."""
+        """Renew the lease with `seconds` as the timeout, as a busy leader or slow disk needs."""
         self._is_renewing_slowly = True
         try:
             await self._renew(self._access.client, seconds)

@@ -217,7 +217,10 @@ class Lock:
     def _request(
         self, begin: Callable[[Conflict], Deferred[Any]], keeps: bool = False, waits: bool = True
     ) -> Deferred[Any]:
-        """Start a request outside a `with` block. With `keeps`, its result is the hold."""
+        """Start a lock request outside a `with` block, after checking for a self-deadlock.
+
+        With `keeps`, the result is a hold, which is recorded as belonging to the caller.
+        """
         owner = current_owner()
         try:
             conflict = self._users.conflict(owner)

@@ -161,7 +161,10 @@ class WorkQueue:
 
 
 async def _confirmed(place: WaitingRequest, seconds: float) -> Any:
-    """Take an item. One that arrives during the wait is only reserved, so confirm it."""
+    """Take an item from the queue, and return its delivery, or None if the request is gone.
+
+    An item that arrives during the wait is only reserved, so the request is repeated to confirm it.
+    """
     try:
         given = await place.take(seconds, True)
     except CommandError as error:

@@ -232,7 +232,10 @@ class StopDeadline:
             self._late(-left)
 
     def _check(self) -> None:
-        """Check the deadline like `_watch`, but with a test's clock instead of a thread."""
+        """Call `late` if the lease has run out, or else schedule the next check.
+
+        This is used with a test's clock, in place of the thread that watches the real one.
+        """
         left = self._lease.seconds_left
         if left > 0:
             self._call = self._clock.callLater(max(left, 0.001), self._check)

@@ -27,7 +27,10 @@ def schedule(
     zone: str | ZoneInfo | None,
     operation: Sequence[object],
 ) -> Deferred[int]:
-    """Implement `Coordination.schedule`."""
+    """Validate a timer's schedule and write the command that creates it.
+
+    This implements `Coordination.schedule`, and fires with the revision.
+    """
     try:
         if cron is None:
             if zone is not None:

@@ -101,7 +101,10 @@ class Watch:
         return self._ready.popleft()
 
     def _ask(self) -> Deferred[None]:
-        """Try first without a coroutine, because one change may wake thousands of watches."""
+        """Fetch the next changes, avoiding a coroutine where possible.
+
+        One change may wake thousands of watches, so the cost of each matters.
+        """
         if self._after is None:
             return Deferred.fromCoroutine(self._fetch())
         turn = self._access.rate_limiter.wait()

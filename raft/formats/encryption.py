@@ -63,7 +63,7 @@ class FileCipher:
 
     @classmethod
     def noted(cls, keys: Keyring, magic: bytes, note: bytes, path: str) -> FileCipher:
-        """Return the cipher of the file with the key note `note`.
+        """Return the cipher of an existing file, from the header field `note` that names its key.
 
         Raises:
             NotAuthentic: the note is damaged.
@@ -112,7 +112,11 @@ class ChunkCipher:
     def reading(
         cls, keys: Keyring, magic: bytes, version: int, stored: bytes, path: str
     ) -> tuple[ChunkCipher, bytes]:
-        """Return an existing file's cipher and decrypted meta; raise as `FileCipher.noted`."""
+        """Return the cipher of an existing file, and its decrypted metadata.
+
+        Raises `NotAuthentic` if the header is damaged, and `BadConfiguration` if the key is
+        missing.
+        """
         if not version & ENCRYPTED:
             return cls(), stored
         cipher = FileCipher.noted(keys, magic, stored[:NOTE_BYTES], path)

@@ -359,7 +359,7 @@ def decode_version(payload: bytes) -> int:
 
 
 def encode_quota(size_bytes: int) -> bytes:
-    """Return the payload of a QUOTA."""
+    """Return the payload of a QUOTA entry, which sets the size limit of the state."""
     return msgspec.msgpack.encode([size_bytes])
 
 
@@ -372,12 +372,15 @@ def decode_quota(payload: bytes) -> int:
 
 
 def encode_schema(replaced: str, schema: bytes) -> bytes:
-    """Return the payload of a SCHEMA: the fingerprint of the one before, and the new schema."""
+    """Return the payload of a SCHEMA entry: the old schema's fingerprint, and the new schema."""
     return msgspec.msgpack.encode([replaced, schema])
 
 
 def decode_schema(payload: bytes) -> tuple[str, bytes]:
-    """Return what `encode_schema` was given; raise `BadRecord` if it is something else."""
+    """Decode a SCHEMA entry into the old schema's fingerprint and the new schema.
+
+    Raises `BadRecord` if the payload is malformed.
+    """
     try:
         return msgspec.msgpack.decode(payload, type=tuple[str, bytes])
     except UNREADABLE as error:
@@ -433,7 +436,7 @@ _recovery_decoder = msgspec.msgpack.Decoder(RecoveryNote)
 
 
 def encode_recovery(note: RecoveryNote) -> bytes:
-    """Return the payload of a RECOVERY."""
+    """Return the payload of a RECOVERY entry, which records a disaster recovery."""
     return msgspec.msgpack.encode(note)
 
 

@@ -34,7 +34,7 @@ class StartHistory:
 
     @property
     def last(self) -> StartHistory:
-        """The last start alone, which is all that `go_on_from` needs of `known`."""
+        """This history with only its last start, which suffices to check a continuation."""
         return StartHistory(self.count, self.names[:1])
 
     def go_on_from(self, known: StartHistory) -> bool:

@@ -202,7 +202,10 @@ def _role(status: Facts) -> str:
 
 
 def _unknown(member: Facts, state: str | None) -> Message:
-    """Return a member's row for a node that no longer receives reports about the others."""
+    """Return a member's row for the status page, with its health unknown.
+
+    This is for a node that no longer receives reports about the other members.
+    """
     kept = {key: member[key] for key in ("id", "role", "peer_address", "client_address")}
     return {**dict.fromkeys(member), **kept, "state": state or "unknown"}
 

@@ -180,7 +180,7 @@ def describe_call(call: Facts) -> str:
 
 
 def quota_problem(status: Facts) -> Problem | None:
-    """Return the problem of a state that is near its quota, if it is."""
+    """Return a `Problem` if the state's size is near or at its quota, and otherwise None."""
     # Nodes of earlier releases have no such keys.
     used, quota = status.get("state_bytes"), status.get("quota_bytes")
     if not used or not quota or used < QUOTA_WARNING_SHARE * quota:

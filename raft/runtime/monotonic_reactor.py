@@ -165,7 +165,7 @@ class MonotonicCall:
         self._inner.reset(max(0.0, self._due - elapsed_seconds()))
 
     def getTime(self) -> float:
-        """Return when it is due, by `elapsed_seconds`."""
+        """Return the time at which the call is due, in monotonic seconds."""
         return self._due
 
     def active(self) -> bool:

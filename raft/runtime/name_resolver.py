@@ -89,7 +89,7 @@ class NameResolver:
 
 @implementer(IHostnameResolver)
 class RotatingNames:
-    """A reactor wrapper that resolves names to addresses in the order of `AddressRotation`."""
+    """A reactor wrapper that rotates the IP addresses of a host name from lookup to lookup."""
 
     def __init__(self, reactor: Any) -> None:
         """Wrap `reactor`, to which all other attributes are delegated."""

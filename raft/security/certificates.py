@@ -65,7 +65,7 @@ class CertificateFacts:
 
     @property
     def hosts(self) -> list[str]:
-        """Its DNS names and IP addresses."""
+        """The certificate's DNS names and IP addresses."""
         return [each.partition(":")[2] for each in self.names if not each.startswith("uri:")]
 
     def ends_soon(self, now: float, share: float = LAST_SHARE) -> bool:

@@ -50,7 +50,7 @@ class Credentials:
 
     @property
     def authorities_file(self) -> str:
-        """The file with the roots that sign nodes."""
+        """The file with the CA certificates that are trusted to sign the nodes' certificates."""
         return self.authorities or os.path.join(os.path.dirname(self.certificate), AUTHORITIES_FILE)
 
 

@@ -59,7 +59,10 @@ def principal_in(uris: Iterable[str]) -> Principal | None:
 
 
 def node_rejection_reason(found: Principal | None, cluster: str = "", id: str = "") -> str | None:
-    """Return why `found` is not node `id` of `cluster`, or None. An empty argument matches any."""
+    """Return why a certificate's name `found` is not that of node `id` of `cluster`, or None.
+
+    An empty `cluster` or `id` matches any.
+    """
     if found is None:
         return (
             "its certificate does not have exactly one name raft://CLUSTER/ROLE/ID, and [names] of "

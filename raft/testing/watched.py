@@ -168,17 +168,17 @@ class Watched:
         self.ledger.witness(index, Answer(outcome, f"{self.name}{self.origin}", payload))
 
     def switch(self, version: int) -> None:
-        """Switch the state machine to `version`, with the skewed clock."""
+        """Switch the state machine to `version`, while it sees this node's skewed wall clock."""
         with self.clock:
             self.adapted.switch(version)
 
     def query(self, query: Value) -> Value:
-        """Run a query on the state machine, with the skewed clock."""
+        """Run a query on the state machine, while it sees this node's skewed wall clock."""
         with self.clock:
             return self.adapted.query(query)  # type: ignore[no-any-return]
 
     def restore(self, chunks: Iterator[bytes]) -> None:
-        """Restore the state machine from a snapshot, with the skewed clock."""
+        """Restore the state machine from a snapshot, while it sees the skewed wall clock."""
         self.was_restored = True
         with self.clock:
             self.adapted.restore(chunks)

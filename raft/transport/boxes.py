@@ -215,10 +215,10 @@ def answer_box(ask: bytes, results: bytes) -> bytes:
 
 
 def cut_box(head: bytes, key: bytes, value: Buffer) -> list[Buffer]:
-    """Return the box that `close_box` would, as a list of chunks to be written in order.
+    """Return a box of the encoded pairs in `head` and `value` under `key`, as a list of chunks.
 
-    The chunks of a large value are memory views, because copying a megabyte costs more than all
-    other work on the box.
+    The chunks must be written in order. Those of a large value are memory views, because copying a
+    megabyte costs more than all other work on the box.
     """
     size = len(value)
     if size <= CHUNK_BYTES:

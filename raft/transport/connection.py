@@ -126,7 +126,7 @@ class BoxConnection(Protocol):
         """Handle the queue becoming empty after a pause. A subclass may write more here."""
 
     def channel_known(self) -> None:
-        """Handle `tls` and `is_plaintext` becoming known, before the first bytes are parsed."""
+        """React to learning whether the connection uses TLS, before its first bytes are parsed."""
 
     # -- TLS -------------------------------------------------------------------------------
 

@@ -70,14 +70,20 @@ class Admission:
         self._progressed_at = now
 
     def learn(self, size_bytes: int, begun: float, now: float) -> None:
-        """Update the estimate from a request that waited from `begun` to `now` for `size_bytes`."""
+        """Estimate the throughput from a request that waited for `size_bytes` to be processed.
+
+        The request was queued at `begun`, and answered at `now`.
+        """
         waited = now - begun
         if begun < self._resumed_at:
             return
         self.bytes_per_second = size_bytes / waited if waited >= LONG_SECONDS else math.inf
 
     def refusal(self, ahead_bytes: int, seconds: float) -> Overloaded | None:
-        """Return `Overloaded` if `ahead_bytes` would use too much of `seconds`, or else None."""
+        """Return `Overloaded` if a new request would wait too long in the queue, or else None.
+
+        `ahead_bytes` are queued before the request, and `seconds` is its timeout.
+        """
         if ahead_bytes <= FREE_BYTES or not self.is_known:
             return None
         if ahead_bytes <= self.bytes_per_second * SHARE * seconds:

@@ -74,7 +74,7 @@ class SnapshotChunk:
         meta: bytes = b"",
         digest: bytes = b"",
     ) -> SnapshotChunk:
-        """Return the chunk with its checksum."""
+        """Return a snapshot chunk with the checksum of its bytes filled in."""
         return cls(offset_bytes, chunk, crc32(chunk), total_bytes, meta, digest)
 
 
@@ -143,7 +143,7 @@ def encode_append(message: AppendEntries, records: Buffer, fragment_bytes: int =
 
 
 def cut_append(message: AppendEntries, records: Buffer, fragment_bytes: int = 0) -> list[Buffer]:
-    """Return the box of `encode_append` as a list of chunks, without copying large records."""
+    """Encode an AppendEntries box as a list of chunks, without copying large records."""
     term, index = b"%d" % message.term, b"%d" % message.prev_log_index
     prev_term, commit = b"%d" % message.prev_log_term, b"%d" % message.leader_commit
     sequence = b"%d" % message.sequence
@@ -186,7 +186,7 @@ def encode_keepalive(message: KeepAlive, sequence: int = 0, offset_bytes: int = 
 
 
 def _format(*keys: bytes) -> bytes:
-    """Return a format for the pairs of `keys`, each with (length, digits) of its value."""
+    """Return a `%` format for the AMP pairs of `keys`; it takes each value's length and digits."""
     return b"".join(b"\0%c%b\0%%c%%b" % (len(key), key) for key in keys)
 
 

@@ -116,7 +116,7 @@ def _without_transaction(found: list[str]) -> list[str]:
 
 
 def not_sqlite() -> click.ClickException:
-    """Return the error for a cluster with another state machine."""
+    """Return the error for a cluster whose state machine is not SQLite."""
     return click.ClickException(
         'this cluster has no SQLite database; its nodes need machine = "sqlite" in [node]'
     )

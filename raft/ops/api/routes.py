@@ -146,7 +146,7 @@ def routes_of(machine: object) -> dict[str, Route]:
 
 
 def plan_in(machine: object) -> Plan | None:
-    """Return the plan of a replicated class; None for any other state machine."""
+    """Return the `Plan` that describes a replicated class; None for any other state machine."""
     return machine.plan if isinstance(machine, ObjectMachine) else None
 
 

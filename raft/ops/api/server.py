@@ -49,7 +49,10 @@ class Calls(Protocol):
     """
 
     def watched(self, function: Callable[[bytes], T], content: bytes) -> T:
-        """Call `function(content)`, which may be slow and may run application code."""
+        """Call `function(content)` under the node's watchdog, since it may be slow.
+
+        The function may run the application's code.
+        """
 
     def write(
         self,

@@ -69,7 +69,7 @@ class Model:
     conflict: Callable[[Sequence[Operation]], tuple[Operation, ...] | None] = lambda _: None
 
     def planned(self, operations: Sequence[Operation]) -> Plan:
-        """Return the plan for one key's operations, leaving out those that cannot matter."""
+        """Return the search's input for one key's operations, without those that cannot matter."""
         taking_part = [each for each in operations if self.matters(each)]
         plan = self.plan(taking_part)
         if plan is None:
@@ -78,7 +78,10 @@ class Model:
         return plan
 
     def contradiction(self, operations: Sequence[Operation]) -> tuple[Operation, ...] | None:
-        """Return the result of `conflict` for the operations that may matter."""
+        """Return operations that evidently contradict each other, without a search.
+
+        The result is () if the history is evidently linearizable, and None if a search must decide.
+        """
         return self.conflict([each for each in operations if self.matters(each)])
 
     def matters(self, operation: Operation) -> bool:

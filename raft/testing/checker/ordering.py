@@ -148,7 +148,7 @@ class Search:
                     highest += 1
 
     def _next_wants(self) -> list[State]:
-        """Return, for each return, the state that the next read or swap to return needs."""
+        """Return, for each return event, the state that the next read or swap to return needs."""
         wants: list[State] = [None] * len(self._returns)
         following: State = None
         for index in range(len(self._returns) - 1, -1, -1):
@@ -245,7 +245,10 @@ class Search:
         return Outcome.FOUND if self._is_found else Outcome.NONE
 
     def _fitting(self, state: State, owed: int) -> int:
-        """Return the owed moves that change nothing and are legal in `state` (fact 1)."""
+        """Return the bit set of moves that must take effect, change nothing and fit `state`.
+
+        These can be placed at once; see fact 1 in the module docstring.
+        """
         fitting = self._readers.get(state, 0)
         unless = self._of_kind[Kind.UNLESS]
         if unless:
@@ -271,7 +274,7 @@ class Search:
         return False
 
     def _pass(self, index: int, state: State, available: int, owed: int) -> None:
-        """Push the position at the next return."""
+        """Push onto the search stack the position that follows the return event `index`."""
         index += 1
         if index < len(self._returns):
             available |= self._new[index]
@@ -339,7 +342,11 @@ class Search:
         return result_of(self._moves[self._in_slot[bit]], state)
 
     def _still_owed(self, bit: int, owed: int) -> int:
-        """Return the owed set after a move, without the move and the writes it hides (fact 2)."""
+        """Return the bit set of moves that must still take effect after the move `bit`.
+
+        The move itself is removed, and so are the writes that it hides; see fact 2 in the module
+        docstring.
+        """
         owed &= ~bit
         if owed:
             kind = self._moves[self._in_slot[bit]].kind

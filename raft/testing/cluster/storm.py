@@ -99,7 +99,7 @@ class FaultInjector:
         self._first_version = cluster.version
 
     def upgrade(self, part: float) -> None:
-        """Propose the state machine version that is due after the fraction `part` of the run."""
+        """Propose the state machine version that is due once the run's fraction `part` is over."""
         before, newest = self.cluster.version, self.cluster.versions[1]
         due = self._first_version + int(part * (newest - self._first_version + 1))
         if due > before and (leader := serving(self.cluster.wire)) is not None:

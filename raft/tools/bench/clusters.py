@@ -289,5 +289,5 @@ class LocalCluster(Loaded):
 
 
 def cluster_for(task: Task) -> Loaded:
-    """Return the cluster that the plan names, to be entered with `async with`."""
+    """Return the cluster to benchmark, new or already running, to be entered with `async with`."""
     return LocalCluster(task) if task.plan.running is None else ExistingCluster(task)

@@ -45,12 +45,12 @@ class Workload:
 
     @property
     def needs_own_processes(self) -> bool:
-        """Whether it must control the node processes, and so cannot use an existing cluster."""
+        """Whether the workload must control the node processes, so needs its own cluster."""
         return self.target == "inside" or self.measure not in ("points", "overload")
 
     @property
     def writes(self) -> bool:
-        """Whether all of its operations are writes."""
+        """Whether all operations of the workload are writes."""
         return self.operations == "write"
 
     def points(self) -> list[tuple[int, int]]:

@@ -105,7 +105,7 @@ async def trickle(stage: Stage, rng: random.Random) -> None:
 
 
 async def delay(stage: Stage, rng: random.Random) -> None:
-    """Delay the links to one node, or all links between nodes, by up to 2 T."""
+    """Delay the links to one node, or all links between nodes, by up to two election timeouts."""
     units, late = stage.units(rng, 3.0), stage.units(rng, 0.05, 2.0)
     one, others = _one(stage, rng)
     links = [stage.mesh.link(id, one) for id in others]
@@ -125,7 +125,7 @@ async def refuse(stage: Stage, rng: random.Random) -> None:
 
 
 async def flap(stage: Stage, rng: random.Random) -> None:
-    """Isolate a node and reconnect it ten times, at intervals of T/20 to 2 T."""
+    """Isolate a node and reconnect it ten times, at intervals of 0.05 to 2 election timeouts."""
     units, (one, others) = stage.units(rng, 0.05, 2.0), _one(stage, rng)
     stage.record("flapping", f"{one} is cut off and reconnected 10 times, every {units:.2f} T")
     for _ in range(10):

@@ -23,7 +23,7 @@ STRANGE_BYTES: Final = 20_000
 
 
 async def kill(stage: Stage, rng: random.Random) -> None:
-    """Kill a process, and start it again after up to 10 T."""
+    """Kill a node's process, and start it again after up to 10 election timeouts."""
     units, hurry = stage.units(rng, 0.05, 10.0), rng.random() < 0.3
     with stage.taken(rng) as id:
         stage.record("kill -9", f"kill -9 of {id} for {units:.1f} T")
@@ -54,7 +54,7 @@ async def kill_all(stage: Stage, rng: random.Random) -> None:
 
 
 async def pause(stage: Stage, rng: random.Random) -> None:
-    """Suspend a process for 0.5 to 20 T. Its connections stay open."""
+    """Suspend a node's process for 0.5 to 20 election timeouts. Its connections stay open."""
     units = stage.units(rng)
     with stage.taken(rng) as id:
         stage.record("SIGSTOP", f"SIGSTOP of {id} for {units:.1f} T")
@@ -66,7 +66,7 @@ async def pause(stage: Stage, rng: random.Random) -> None:
 
 
 async def slow_call(stage: Stage, rng: random.Random) -> None:
-    """Let a command or query take 0.5 to 50 T, on one node or on all at once."""
+    """Make commands and queries block for 0.5 to 50 election timeouts, on one node or on all."""
     units, strikes_all = stage.units(rng, 0.5, 50.0), rng.random() < 0.3
     with stage.taken(rng) as id:
         ids = [id, *stage.free] if strikes_all else [id]

@@ -94,7 +94,7 @@ class Link:
         return len(flows)
 
     def duplicate(self) -> int:
-        """Replay the start of each stream on a new connection, and return their number."""
+        """Replay the first bytes of each connection on a new one; return how many there were."""
         flows = [flow for flow in self.flows if flow.is_forward and flow.remembered]
         for flow in flows:
             flow.pair.proxy.repeat(bytes(flow.remembered))

@@ -75,7 +75,7 @@ class Stage:
         await self.sleep(units * self.unit_seconds)
 
     def units(self, rng: random.Random, least: float = 0.5, most: float = 20.0) -> float:
-        """Draw a duration in units of T, from a log-uniform distribution."""
+        """Draw a duration in election timeouts, from a log-uniform distribution."""
         return math.exp(rng.uniform(math.log(least), math.log(most)))
 
     # -- Nodes ---------------------------------------------------------------------------------

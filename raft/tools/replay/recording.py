@@ -79,7 +79,10 @@ class Entry(msgspec.Struct, tag="entry", omit_defaults=True):
 
     @classmethod
     def of(cls, index: int, term: int, checksum: int, outcome: Result | None) -> Entry:
-        """Return the line for an entry; `outcome` is None if it is repeated."""
+        """Return the recorded form of a log entry and its outcome.
+
+        `outcome` is None if the entry repeats a command that was already applied.
+        """
         if outcome is None or outcome == NOTHING:
             return cls(index, term, checksum, repeated=outcome is None)
         error, content = outcome

@@ -84,7 +84,10 @@ class ReplayingReplica(Replica):
         return super()._apply_run(records, offset, stop, results)
 
     def switch_to_own_schema(self) -> None:
-        """Switch as if the next entry said so; raise `StateMachineFailed` if a migration fails."""
+        """Switch a replicated class to the schema of the installed code, as an entry would.
+
+        Raises `StateMachineFailed` if a migration fails.
+        """
         if self.class_machine is None:
             return
         self._enter(self.last_applied + 1, self.last_applied_term, *[self.last_time_us] * 2)

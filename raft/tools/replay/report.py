@@ -35,7 +35,7 @@ class Difference:
 
     @property
     def is_exact(self) -> bool:
-        """Whether the entry `index` itself is the cause."""
+        """Whether entry `index` itself caused the difference, as all was equal just before it."""
         return self.equal_index == self.index - 1
 
 

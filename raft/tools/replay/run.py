@@ -219,7 +219,7 @@ class _Run:
                 replica.check_log(records, log.skips.values())
 
     def _stops(self) -> list[int]:
-        """Return the entries after which there is something to compare, in order."""
+        """Return the sorted log indexes at which the replay pauses to compare its state."""
         stops = {self._source.last_index, *self._source.later_snapshots}
         if self._comparison and self._hashes_states:
             stops |= self._comparison.state_indexes
@@ -278,7 +278,7 @@ class _Run:
         return sequence in self._kept.get(session_id(index, nonce), ())
 
     def _check(self, replica: ReplayingReplica) -> None:
-        """Record and compare what is due after the last entry applied."""
+        """Record and compare the replica's state, if that is due at the last applied entry."""
         index, writer, comparison = replica.last_applied, self._options.writer, self._comparison
         is_recorded = writer and index in (self._record_state_at, self._source.last_index)
         is_compared = comparison and index in comparison.state_indexes

@@ -118,7 +118,10 @@ def check_hello(version: int, their_cluster: str, cluster_id: str) -> None:
 
 
 def node_timeout_ms(seconds: float) -> int:
-    """Return the timeout that a node gets for a request with `seconds` left."""
+    """Return the timeout in milliseconds to send to a node for a request with `seconds` left.
+
+    It is shorter than the client's own, so that the node's answer can arrive in time.
+    """
     return max(1, int(seconds * 1000 * ANSWER_SHARE))
 
 

@@ -41,7 +41,10 @@ _match_result: Final = re.compile(
 
 
 def lone_message(octets: bytes) -> tuple[AppendEntries | AppendEntriesResult, bytes] | None:
-    """Return the message and its records if `octets` are exactly one such box, or else None."""
+    """Parse `octets` if they are exactly one plain AppendEntries or successful result.
+
+    Returns the message and its records, or None if the general parser is needed.
+    """
     if found := _match_result(octets):
         term, match, sequence, last = map(int, found.group(1, 2, 3, 4))
         promise = float(found[5] or 0)

@@ -204,7 +204,7 @@ class PeerNetwork:
         return True
 
     def send_digest(self, peer: str, digest: StateDigest) -> bool:
-        """Send `digest` as `send` would; return False if `peer` does not use the same format."""
+        """Queue `digest` for `peer`; return False if it is dropped or the formats differ."""
         own = self.identity.digests
         return self._post(peer, lambda to, said: said.digests == own and to.send_digest(digest))
 
@@ -396,7 +396,7 @@ class PeerNetwork:
                 connection.abandon(reason)
 
     def dismiss(self, is_outsider: Callable[[str], bool], reason: str) -> None:
-        """Close incoming connections from non-members, so that their next handshake tells them."""
+        """Close incoming connections from non-members, which learn why when they reconnect."""
         for connection in list(self._incoming):
             if connection.has_handshake and is_outsider(connection.speaker):
                 connection.finish(reason)

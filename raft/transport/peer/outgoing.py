@@ -217,7 +217,10 @@ class Outgoing(BoxConnection):
 
     @property
     def can_flush_while_stalled(self) -> bool:
-        """Whether `flush_while_stalled` works: on an open socket, plain or with the node's TLS."""
+        """Whether another thread can write to this connection while the reactor is blocked.
+
+        That needs an open TCP socket, either plain or with the node's own TLS.
+        """
         transport = self.transport
         if not (isinstance(transport, tcp.Connection) and can_send_buffered(transport)):
             return False

@@ -37,7 +37,7 @@ class AuthorizingServer(ClientServer):
     """
 
     def __init__(self, node_tls: NodeTls, *arguments: Any, **named: Any) -> None:
-        """Take the arguments of `ClientServer` after the first."""
+        """Authenticate clients with `node_tls`; the other arguments go to `ClientServer`."""
         super().__init__(*arguments, **named)
         self.expect_tls(node_tls.client_session, node_tls.turns)
         self._node_tls = node_tls

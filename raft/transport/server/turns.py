@@ -29,7 +29,7 @@ class NodeTurns(Protocol):
     is_taking: bool
 
     def release(self) -> None:
-        """End the hold, and run or schedule the turn if one has become due."""
+        """Allow the node's turns again, and run or schedule one if it has become due."""
 
 
 class Waiter(Protocol):

@@ -20,7 +20,7 @@ _log = Logger()
 
 
 class TlsDialler(Protocol):
-    """What `dial` needs for TLS.
+    """The TLS settings and sessions that a client needs to connect to a node.
 
     Attributes:
         allow_plaintext: whether a node that speaks no TLS is dialled again without it.
@@ -35,7 +35,7 @@ class TlsDialler(Protocol):
 
 
 class ClientTls:
-    """The `TlsDialler` of a client."""
+    """A client's TLS credentials, from which it creates a session for each connection."""
 
     def __init__(self, files: Credentials, token: str = "", allow_plaintext: bool = False) -> None:
         """Read the files; raise BadConfiguration if one of them is wrong."""
