@@ -14,7 +14,8 @@ class IClassMachine(ISchemaStateMachine):
     """The state machine of a replicated class."""
 
     compatible_schema: bytes = Attribute(
-        "The schema of this code as txraft 0.1 writes it, for a cluster with such members."
+        "The schema of this code as txraft 0.1 writes it, for a cluster with such members. It is "
+        "empty if that release cannot run the class."
     )
     record_effects: Callable[[int, bytes, bool], None] = Attribute(
         "Set by the replica. It gets the index of each entry that changes the state, canonical "

@@ -124,7 +124,8 @@ class ObjectMachine:
         self.plan = plan = plan_of(type(instance))
         class_checks.check_instance(plan, instance)
         self.schema, self.active_schema = plan.schema.encode(), b""
-        self.compatible_schema = plan.schema.in_format(1).encode()
+        needs_format_2 = plan.migrations or any(each.is_hidden for each in plan.fields)
+        self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.context: Context | None = None
         self.changes = ChangeLog()
@@ -199,7 +200,7 @@ class ObjectMachine:
     def switch_to(self, schema: bytes, context: Context | None) -> None:
         """See `IClassMachine`."""
         before, after, is_first = self.active, Schema.decode(schema), not self.active_schema
-        due = [] if is_first else migrations.due(self.plan.migrations, before, after)
+        due = {} if is_first else migrations.due(self.plan.migrations, before, after)
         self._state.put_back_fields()
         effects = self._migrate(due, migrations.between(before, after), context) if due else b""
         self._activate_schema(after)
@@ -223,12 +224,14 @@ class ObjectMachine:
         self._tolerated = tuple(found)
         return " ".join(found).encode()
 
-    def _migrate(self, due: list[Any], during: Schema, context: Context | None) -> bytes:
+    def _migrate(self, due: dict[int, Any], during: Schema, context: Context | None) -> bytes:
         """Run migrations as a whole or not at all; return their effects."""
-        before, running = self.active, due[:1]
+        before, running = self.active, [due[min(due)]]
 
         def run() -> None:
-            for running[0] in due:
+            for version, running[0] in due.items():
+                # Each sees the `active_version` of its own release, also if that one is left out.
+                self.active = msgspec.structs.replace(during, version=version)
                 self._drop_cached_properties()
                 running[0](self._instance)
 
@@ -248,7 +251,7 @@ class ObjectMachine:
             self._drop_cached_properties()
 
     def _activate_schema(self, active: Schema) -> None:
-        self.active = active
+        self.active: Schema = active
         self._commands = {
             each.stored_name: _Callable.of(each, active)
             for each in self.plan.operations.values()

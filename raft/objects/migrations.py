@@ -60,9 +60,9 @@ def migrations_of(kind: Any) -> dict[int, Any]:
     return dict(sorted(found.items()))
 
 
-def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> list[Any]:
-    """Return the migrations to run at the switch from the schema `before` to `after`."""
-    return [migrations[version] for version in after.migrations if version > before.version]
+def due(migrations: Mapping[int, Any], before: Schema, after: Schema) -> dict[int, Any]:
+    """Return the migrations of a switch by version, in order."""
+    return {each: migrations[each] for each in after.migrations if each > before.version}
 
 
 def check_versions(name: str, own: Schema, stored: Schema) -> None:

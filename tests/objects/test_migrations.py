@@ -348,3 +348,33 @@ def test_a_type_can_be_widened_by_a_rolling_upgrade(hotel):
     assert (hotel.failures(), hotel.problems()) == ({}, [])
     with pytest.raises(BadConfiguration, match="cannot replay"):
         hotel.install("n1", Hotel)
+
+
+def test_each_migration_sees_the_version_of_its_own_release(hotel):
+    @define
+    class Fourth(Hotel, version=4):
+        seen: tuple[int, ...] = ()
+
+        @migration(2)
+        def second(self) -> None:
+            self.seen += (self.active_version,)
+
+        @migration(3)
+        def third(self) -> None:
+            self.seen += (self.active_version,)
+
+        @query
+        def versions(self) -> list[int]:
+            return [*self.seen, self.active_version]
+
+    roll_out(hotel, Fourth)
+    hotel.advance(3)
+    assert hotel.read(["versions"]) == [2, 3, 4]
+
+
+def test_a_new_cluster_with_manual_upgrades_and_a_migration_restarts():
+    with Deployment(Renamed, upgrades="manual") as cluster:
+        cluster.install("n3")
+        add(cluster, "Ada Lovelace")
+        restart_all(cluster)
+        assert (cluster.read(["state"]), cluster.problems()) == ([0, 0, ["Lovelace"]], [])
