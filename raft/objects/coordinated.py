@@ -80,8 +80,8 @@ class Coordinated(Replicated):
 
         Args:
             queue: the name under which workers ask for it.
-            value: the job. Workers get it as a plain value: a record as a dict, and a date as a
-                string.
+            value: the job, a plain value that nests at most 31 levels. Workers get a date, a UUID
+                or a Decimal as a string. A record is refused.
             delay: seconds until the job is offered.
             attempts: how often it is offered before it counts as failed.
         """

@@ -12,15 +12,18 @@ Coordination is enabled while the active schema has the timers' tables, and alwa
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
 from itertools import chain
 from typing import Any, Final
 
+from msgspec import ValidationError
 from twisted.logger import Logger
 from zope.interface import implementer
 
 from raft import interfaces
 from raft.canonical import canonical_encoder
-from raft.errors import BadConfiguration, CommandError
+from raft.codec import DEPTH_LIMIT
+from raft.errors import BadCommand, BadConfiguration, CommandError
 from raft.interfaces import Context, Value
 from raft.internal_interfaces import ITimerMachine
 from raft.machines.coordination import CoordinationMachine, checks, transactions
@@ -30,7 +33,7 @@ from raft.objects.machine import ObjectMachine, named_call
 from raft.objects.methods import Method
 from raft.objects.plan import Operation, StateField
 from raft.objects.schema import Schema
-from raft.objects.shapes import projected
+from raft.objects.shapes import from_plain, projected
 from raft.objects.timers import SKIPPED, Timers
 from raft.objects.values import BadValue, plain_of
 from raft.replica.error_facts import class_name
@@ -50,6 +53,11 @@ RESERVED: Final = frozenset({"cancel_timer", "enqueue", "limits", "start_timer",
 
 _VERBS: Final = frozenset({*COMMANDS.functions, *QUERIES.functions})
 _canonical: Final = canonical_encoder(None)
+
+
+def _name(word: object) -> str:
+    """Return the checked name of a timer or queue, which may be a member of a StrEnum."""
+    return checks.name(str.__str__(word) if isinstance(word, str) else word)
 
 
 class _Coordination(CoordinationMachine):
@@ -95,7 +103,7 @@ class CoordinatedMachine(ObjectMachine):
         self.timers = Timers(instance)
         members: list[Operation | StateField] = [*self.plan.operations.values(), *self.plan.fields]
         for each in members:
-            if RESERVED & {each.name, each.stored_name}:
+            if each.name in RESERVED or each.stored_name in RESERVED & _VERBS:
                 raise BadConfiguration(
                     f"{self.plan.name}.{each.name}: a Coordinated class needs this name itself; "
                     "choose another one"
@@ -124,21 +132,41 @@ class CoordinatedMachine(ObjectMachine):
         self, name: str, seconds: float, call: Any, args: tuple[Any, ...], named: Mapping[str, Any]
     ) -> None:
         """See `Coordinated.start_timer`."""
-        method = getattr(getattr(call, "func", None), "__self__", None)
-        operation = self.plan.operations.get(method.name) if isinstance(method, Method) else None
-        signature = self.active.commands.get(operation.stored_name) if operation else None
-        if operation is None or signature is None or self.context is None:
-            raise BadValue("start_timer() needs a command in force, such as self.expire")
-        arguments = projected(operation.encoder.arguments(args, named), signature.arguments)
+        operation = self._operation_of(call)
+        method = self._commands.get(operation.stored_name) if operation else None
+        if operation is None or method is None or self.context is None:
+            raise BadValue(
+                "start_timer() needs a command in force, such as self.expire, followed by its "
+                "arguments; a partial, a lambda or a method of super() cannot be stored"
+            )
+        try:
+            arguments = projected(operation.encoder.arguments(args, named), method.arguments)
+            if method.strict is not None:
+                from_plain(arguments, method.strict)
+        except (BadCommand, ValidationError) as error:
+            types = ", ".join(f"{at}: {each.shape}" for at, each in method.arguments.fields.items())
+            text = f"start_timer(): the arguments do not fit {operation.name}({types})"
+            raise BadValue(text) from error
         due = self.context.time + checks.seconds("seconds", seconds)
-        self.timers.start(checks.name(name), due, _canonical([operation.stored_name, arguments]))
+        self.timers.start(_name(name), due, _canonical([operation.stored_name, arguments]))
+
+    def _operation_of(self, call: Any) -> Operation | None:
+        """Return the operation if `call` is exactly what `self.name` gives, or else None."""
+        method = getattr(call.func, "__self__", None) if type(call) is partial else None
+        if not isinstance(method, Method) or call.keywords or len(call.args) != 1:
+            return None
+        operation = self.plan.operations.get(method.name)
+        is_own = operation is not None and operation.function is method.function
+        return operation if is_own and call.args[0] is self._instance else None
 
     def enqueue(self, queue: str, value: object, delay: float, attempts: int) -> None:
         """See `Coordinated.enqueue`."""
         if self.is_migrating:
             raise BadValue("a migration cannot enqueue a job; let it start a timer that does")
         options = {"delay": checks.seconds("delay", delay), "attempts": attempts}
-        self._operations.append(["put", checks.name(queue), plain_of(value, "a job"), options])
+        # As for a client's `put`, the command around the value takes one level.
+        job = plain_of(value, "a job", DEPTH_LIMIT - 1)
+        self._operations.append(["put", _name(queue), job, options])
 
     def run_nested(self, command: Callable[[], Any]) -> Any:
         """See `ObjectMachine`."""

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self, cast
 
+from msgspec import UNSET
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -43,6 +44,7 @@ PAUSE_SECONDS: Final = 0.1
 """The backoff of `next_change` while the cluster has no leader."""
 READY_TRIES: Final = 50
 
+_UNCHANGED: Final[Any] = UNSET
 _OF_COORDINATION: Final = {"no-lease": LeaseLost, "full": LimitReached}
 
 
@@ -142,8 +144,8 @@ class _Proxy(Remote):
         self,
         *,
         timeout: float | None = None,
-        holding: Held | None = None,
-        finishing: Delivered | None = None,
+        holding: Held = _UNCHANGED,
+        finishing: Delivered = _UNCHANGED,
     ) -> Self:
         """Return a copy of this proxy with the given options changed.
 
@@ -155,22 +157,24 @@ class _Proxy(Remote):
                 with `LeaseLost` if this delivery has ended.
 
         Raises:
-            BadConfiguration: a hold or an item is given, and the class is not `Coordinated`.
+            BadConfiguration: the class is not `Coordinated`, or the value is no hold or item.
+                That includes None, which `try_acquire` returns if another client has the lock.
         """
         for name, given, needed in (
             ("holding", holding, "lease"),
             ("finishing", finishing, "finish"),
         ):
-            if given is not None and not self._is_coordinated:
+            if given is not _UNCHANGED and not self._is_coordinated:
                 raise BadConfiguration(f"{name}= needs a class that inherits from Coordinated")
-            if given is not None and not (hasattr(given, "proof") and hasattr(given, needed)):
+            if given is not _UNCHANGED and not (hasattr(given, "proof") and hasattr(given, needed)):
                 wanted = "the hold of an acquired lock" if name == "holding" else "a queue's item"
-                raise BadConfiguration(f"{name}= needs {wanted}, not a {type(given).__name__}")
+                found = "None" if given is None else f"a {type(given).__name__}"
+                raise BadConfiguration(f"{name}= needs {wanted}, not {found}")
         other: Any = Replicated.__new__(type(self))  # type: ignore[type-var]
         other.__dict__.update(self.__dict__)
         other._connect(self._via, self._timeout if timeout is None else timeout)
-        other._holding = self._holding if holding is None else holding
-        other._finishing = self._finishing if finishing is None else finishing
+        other._holding = self._holding if holding is _UNCHANGED else holding
+        other._finishing = self._finishing if finishing is _UNCHANGED else finishing
         other._is_conditional = (other._holding, other._finishing) != (None, None)
         return cast("Self", other)
 

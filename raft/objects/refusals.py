@@ -25,6 +25,7 @@ from raft.objects.shapes import (
     record_of,
     shape_of,
     spelled_out,
+    strict_type,
     to_plain,
 )
 from raft.objects.values import Use, flattener
@@ -67,6 +68,8 @@ class RefusalType:
         plain = projected(to_plain(plain), shape)
         from_plain(plain, struct)
         if format > 1:
+            if shape != self.fields.shape:
+                from_plain(plain, strict_type(shape))
             if not _has_fields(self.kind) and (attributes := dict(self._attributes(refusal))):
                 plain[_ATTRIBUTES] = attributes
             plain = spelled_out(plain)

@@ -86,7 +86,7 @@ class TableStorage(Storage):
         self.is_active = self.field.stored_name in active.state
         self._checks_keys = active.format > 1
         self._keys, self.values = converters_of(self.field, active, self._owner)
-        self._has_text_keys = self.field.types[0] is str
+        self._has_text_keys = self.field.types[0] is str and self._keys.is_in_force
         self.decode = self.values.decode  # type: ignore[assignment,method-assign]
 
     def find(self, key: Any) -> Any:
@@ -325,7 +325,8 @@ class State:
         None.
         """
         if at >= len(self._scalars):
-            raise TypeError(f"{self._names[at]} cannot be replaced; use its clear() and update()")
+            kind = TypeError if self._active.format == 1 else BadValue
+            raise kind(f"{self._names[at]} cannot be replaced; use its clear() and update()")
         before, converter = self._values[at], self._converters.get(self._scalars[at].stored_name)
         if converter is None:
             return before, None

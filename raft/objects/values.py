@@ -9,10 +9,11 @@ from __future__ import annotations
 import decimal
 import enum
 import math
+import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cache
 from typing import Any, Final
 from uuid import UUID
 
@@ -20,7 +21,6 @@ import msgspec
 from msgspec import inspect as types
 
 from raft.canonical import NAN
-from raft.errors import BadConfiguration
 from raft.objects.shapes import (
     BYTES,
     PLAIN_ERRORS,
@@ -28,7 +28,6 @@ from raft.objects.shapes import (
     from_plain,
     projected,
     scalar_type,
-    shape_of,
     strict_type,
     to_plain,
 )
@@ -137,7 +136,13 @@ class _Builder:
 
     def _literal(self, kinds: tuple[type, ...], path: str) -> Flatten:
         def flatten(value: Any) -> Any:
-            return value if isinstance(value, kinds) else self._unexpected(value, "a Literal", path)
+            if isinstance(value, kinds):
+                return value
+            # Accept what the plain type does, because a Literal may be widened to that type.
+            with suppress(*PLAIN_ERRORS):
+                if type(plain := to_plain(value)) in kinds:
+                    return plain
+            return self._unexpected(value, "a Literal", path)
 
         return flatten
 
@@ -261,26 +266,26 @@ def _without_defaults(flat: Any, defaults: dict[str, bytes]) -> Any:
     }
 
 
-def plain_of(value: object, path: str) -> Any:
-    """Return the plain form of a value without an annotation; a record has that of its class."""
+def plain_of(value: object, path: str, depth: int) -> Any:
+    """Return the plain form of a value without an annotation, which may nest `depth` levels.
+
+    A record is refused, because no schema says which of its fields all nodes have.
+    """
     if isinstance(value, set | frozenset):
         raise BadValue(f"{path}: a set has another order on each node, so sort it")
-    if isinstance(value, tuple | list):
-        return [plain_of(each, path) for each in value]
-    if isinstance(value, dict):
-        return to_plain({key: plain_of(each, path) for key, each in value.items()})
-    is_record = any(hasattr(value, each) for each in _RECORD_MARKS)
-    kind: type = type(value)
-    return to_plain(_record_flattener(kind)(value) if is_record else value)
-
-
-@cache
-def _record_flattener(kind: type) -> Flatten:
-    try:
-        shape_of(kind, kind.__name__)
-    except BadConfiguration as error:
-        raise BadValue(str(error)) from error
-    return flattener(kind, kind.__name__, Use.RESULT)
+    if any(hasattr(value, each) for each in _RECORD_MARKS):
+        raise BadValue(
+            f"{path} must be a plain value, and a record's fields may differ between releases; "
+            f"put the fields of {type(value).__name__} that you need into a list or a dict"
+        )
+    if not isinstance(value, tuple | list | dict):
+        return to_plain(value)
+    if depth < 1:
+        raise BadValue(f"{path}: its lists and dicts nest too deeply; pass it as a string")
+    if not isinstance(value, dict):
+        return [plain_of(each, path, depth - 1) for each in value]
+    # A key is a scalar, and so has no level left.
+    return {plain_of(key, path, 0): plain_of(each, path, depth - 1) for key, each in value.items()}
 
 
 def content_of(flat: object) -> bytes:
@@ -354,6 +359,7 @@ class Converter:
 
     Attributes:
         rules: equal for two converters that give the same plain form for the same value.
+        is_in_force: whether the schema in force has the annotation's own shape.
         runs_code: whether decoding runs validators or hooks of the application.
     """
 
@@ -361,6 +367,7 @@ class Converter:
         """Convert values of the shape `own`, whose shape in the active schema is `active`."""
         self.rules = annotation, None if active == own else active
         self.decode = msgspec.msgpack.Decoder(annotation).decode
+        self.is_in_force = active == own
         self._path, self._own, self._active = path, own, active
         self._older = None if active == own else strict_type(active)
         self._flatten = flattener(annotation, path, use)
@@ -384,15 +391,20 @@ class Converter:
 
     def checked(self, value: object) -> tuple[Any, bytes, Any]:
         """Return a value's plain form, its bytes, and what they decode to; or raise."""
-        if type(value) is self._final:
-            plain = _to_builtins(value, builtin_types=BYTES)
-            return plain, encode_as_given(plain), value
-        plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
-        if self._older is not None:
-            plain = projected(plain, self._active)
-            from_plain(plain, self._older)
-        content = self._encode(plain)
-        decoded = self.decode(content)
+        try:
+            if type(value) is self._final:
+                plain = _to_builtins(value, builtin_types=BYTES)
+                return plain, encode_as_given(plain), value
+            plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
+            if self._older is not None:
+                plain = projected(plain, self._active)
+                from_plain(plain, self._older)
+            content = self._encode(plain)
+            decoded = self.decode(content)
+        except (BadValue, RecursionError):
+            raise
+        except PLAIN_ERRORS as error:
+            raise self._misfit(error) from error
         if self._has_post_init and self.encode(decoded) != content:
             self.check_stored(content)
         return plain, content, decoded
@@ -401,8 +413,21 @@ class Converter:
         """Validate a row, and return its plain form and bytes, without decoding if possible."""
         if self._needs_decoding:
             return self.checked(value)[:2]
-        plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
-        return plain, encode_sorted(plain)
+        try:
+            plain = _to_builtins(self._flatten(value), builtin_types=BYTES)
+            return plain, encode_sorted(plain)
+        except (BadValue, RecursionError):
+            raise
+        except PLAIN_ERRORS as error:
+            raise self._misfit(error) from error
+
+    def _misfit(self, error: Exception) -> BadValue:
+        """Return one class for all errors, as wider types refuse the same value in another step."""
+        validator = ", or a validator refuses it" if self.runs_code else ""
+        # The rest of the error's text may have the value.
+        place = re.search(r" - at `\$([\w.\[\]]*)`$", str(error))
+        at = f"; see {self._path}{place[1]}" if place else ""
+        return BadValue(f"{self._path}: the value is no valid {self._active}{validator}{at}")
 
     def canonical(self, content: bytes) -> bytes:
         """Return the canonical form of bytes that `checked` has made."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import date
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define
 
 from raft.objects import Coordinated, Refusal, Table, command, query
 
@@ -12,12 +12,6 @@ from raft.objects import Coordinated, Refusal, Table, command, query
 @define
 class Taken(Refusal):
     seat: str
-
-
-@frozen
-class Letter:
-    seat: str
-    day: date
 
 
 @define
@@ -42,7 +36,7 @@ class Hall(Coordinated, version=2):
     def expire(self, seat: str, due: float) -> None:
         name = self.seats.pop(seat)
         self.late[seat] = self.context.time - due
-        self.enqueue("mail", Letter(seat, date(2030, 1, 2)))
+        self.enqueue("mail", {"seat": seat, "day": date(2030, 1, 2)})
         if name == "refuses":
             raise Taken(seat)
         if name in ("fails", "stops"):

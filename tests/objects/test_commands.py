@@ -10,13 +10,13 @@ from decimal import Decimal
 from typing import Any
 from uuid import uuid4
 
-import msgspec
 import pytest
 from attrs import Factory, define, frozen
 from twisted.internet.task import Clock
 
 from raft.errors import BadCommand, CommandError, CommandFailed
 from raft.objects import BlockingProxy, Change, Replicated, Table, changes, command, table
+from raft.objects.values import BadValue
 from raft.testing import SimCluster, check_determinism
 from tests.objects.shop import BlockingShop, Closed, Direct, Line, Order, OutOfStock, Shop, Tier
 
@@ -235,5 +235,5 @@ class BlockingRows(BlockingProxy, Rows): ...
 def test_a_stored_row_that_is_returned_is_checked_by_the_type_of_the_result() -> None:
     rows = BlockingRows(Direct(Rows()))
     assert (rows.same(1.5), rows.other(1.5)) == (Wide(1.5), Wide(2.5))
-    with pytest.raises(msgspec.ValidationError, match="Expected `int`"):
+    with pytest.raises(BadValue, match=r"see the result of narrowed\(\)\.number"):
         rows.narrowed(1.5)

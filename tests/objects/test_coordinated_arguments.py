@@ -1,0 +1,107 @@
+"""What `enqueue`, `start_timer` and `using` accept, and what they refuse."""
+
+from __future__ import annotations
+
+import json
+from enum import StrEnum
+from functools import partial
+
+import pytest
+from attrs import define, frozen
+
+from raft.errors import BadCommand, BadConfiguration, CommandFailed
+from raft.interfaces import IStateMachine
+from raft.objects import BlockingProxy, Coordinated, command
+from raft.objects.values import BadValue, plain_of
+from raft.testing import InProcessCluster
+
+
+class Name(StrEnum):
+    MAIL = "mail"
+
+
+@frozen
+class Letter:
+    text: str
+
+
+@define
+class Base(Coordinated):
+    @command
+    def remind(self, level: int = 1) -> None: ...
+
+
+@define
+class Office(Base):
+    @command
+    def receive(self, body: str) -> None:
+        self.enqueue(Name.MAIL, json.loads(body))
+
+    @command
+    def remind(self, level: int = 1) -> None: ...
+
+    @command
+    def plan(self, how: str) -> None:
+        calls = {
+            "plain": self.remind,
+            "keyword": partial(self.remind, level=2),
+            "positional": partial(self.remind, 2),
+            "inherited": super().remind,
+            "foreign": Office().remind,
+        }
+        self.start_timer(Name.MAIL, 60, calls[how])
+
+
+class RemoteOffice(BlockingProxy, Office): ...
+
+
+@pytest.fixture
+def cluster():
+    with InProcessCluster(Office, nodes=1) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("job", [Letter("a"), [1, {"letter": Letter("a")}], {Letter("a"): 1}])
+def test_a_job_has_no_records(job):
+    with pytest.raises(BadValue, match=r"must be a plain value.*the fields of Letter"):
+        plain_of(job, "a job", 9)
+
+
+def test_a_job_nests_as_deeply_as_one_from_a_client(cluster):
+    office, queue = RemoteOffice(cluster), cluster.blocking_coordination().queue("mail")
+    deepest = "[" * 31 + "]" * 31
+    queue.put(json.loads(deepest))
+    office.receive(deepest)
+    with pytest.raises(BadCommand, match="nest deeper"):
+        queue.put([json.loads(deepest)])
+    with pytest.raises(CommandFailed, match="BadValue"):
+        office.receive(f"[{deepest}]")
+    assert sum(queue.counts().values()) == 2
+    for _ in range(2):
+        with queue.get() as job:
+            assert job.value == json.loads(deepest)
+
+
+def test_a_timer_takes_only_a_plain_command_of_its_object(cluster):
+    office, machine = RemoteOffice(cluster), cluster.nodes["n1"].replica.machine
+    for how in ("keyword", "positional", "inherited", "foreign"):
+        with pytest.raises(CommandFailed, match="BadValue"):
+            office.plan(how)
+    assert machine.timer_counts() == (0, 0)
+    office.plan("plain")
+    assert machine.timer_counts() == (1, 0)
+
+
+@pytest.mark.parametrize("keyword", ["holding", "finishing"])
+def test_none_is_no_condition(cluster, keyword):
+    with pytest.raises(BadConfiguration, match=rf"{keyword}= needs .*, not None"):
+        RemoteOffice(cluster).using(**{keyword: None})
+
+
+def test_a_command_with_a_reserved_name_can_be_renamed():
+    @define
+    class Renamed(Coordinated, renamed={"submit": "enqueue"}):
+        @command
+        def submit(self) -> None: ...
+
+    assert "enqueue" in IStateMachine(Renamed()).active.commands
