@@ -37,6 +37,9 @@ class IClassMachine(ISchemaStateMachine):
     def ignores_schema(schema: bytes) -> bool:
         """Return whether an entry that switches to `schema` has no effect on any node."""
 
+    def migrates_to(schema: bytes) -> bool:
+        """Return whether the switch from the active schema to `schema` has a migration."""
+
     def switch_to(schema: bytes, context: Context | None) -> None:
         """Switch like `switch_schema`, and run the migrations with the context of the entry.
 
@@ -56,6 +59,9 @@ class ITimerMachine(IClassMachine):
 
     def timer_commands(time: float, most: int) -> tuple[list[Value], float | None]:
         """Return up to `most` commands for the leader to append, and when it should ask again."""
+
+    def postpone_timers(seconds: float, context: Context) -> None:
+        """Postpone all timers, after the restore of a backup whose time is `seconds` earlier."""
 
     def timer_counts() -> tuple[int, int]:
         """Return the total number of timers, and the number that are failing or paused."""

@@ -26,7 +26,8 @@ _COMMAND: Final = (
 )
 _SWITCH: Final = (
     "The version switch does not happen. The leader tries it again once every node has been "
-    "restarted after the skip, so correct the code first."
+    "restarted after the skip, so correct the code first. A switch with a migration waits for raft "
+    "upgrade finalize instead."
 )
 CONSEQUENCES: Final = {
     "command": _COMMAND,

@@ -29,6 +29,7 @@ class Coordinated(Replicated):
     _raft_timers: Table[str, tuple[float, bytes]] = field(factory=Table, **_HIDDEN)
     _raft_agenda: Table[tuple[float, str], None] = field(factory=Table, **_HIDDEN)
     _raft_failing: Table[str, tuple[int, str]] = field(factory=Table, **_HIDDEN)
+    _raft_offset: float = field(default=0.0, **_HIDDEN)
 
     def _adapted(self) -> CoordinatedMachine:
         # A program that has only proxies need not import the coordination machine.

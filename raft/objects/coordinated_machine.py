@@ -120,6 +120,9 @@ class CoordinatedMachine(ObjectMachine):
         if self.is_coordinated and not was_coordinated and context is not None:
             # Fencing tokens then start from the date, above those of any earlier cluster.
             self.coordination.revived(context)
+            # Only a tick ends that step, and no command should be refused until the leader's.
+            date = min(context.date.timestamp(), checks.LAST_DATE)
+            self.coordination.apply(["tick", date], context)
 
     # What commands call.
 
@@ -291,6 +294,12 @@ class CoordinatedMachine(ObjectMachine):
         if first <= time:
             return [[TIMER, name] for name in self.timers.due_names(time, most)], None
         return [[TIMER, ""]] if time - self._last_time > SILENCE_SECONDS else [], first
+
+    def postpone_timers(self, seconds: float, context: Context) -> None:
+        """See `ITimerMachine`."""
+        if self.is_coordinated:
+            self._operations = []
+            self._atomically(context, self.timers.postpone, seconds)
 
     def timer_counts(self) -> tuple[int, int]:
         """See `ITimerMachine`."""

@@ -128,6 +128,7 @@ class ObjectMachine:
         self.compatible_schema = b"" if needs_format_2 else plan.schema.in_format(1).encode()
         self.record_effects: Callable[[int, bytes, bool], None] = lambda *_: None
         self.context: Context | None = None
+        self.active: Schema = plan.schema
         self.changes = ChangeLog()
         self._instance = instance
         self._cached_names = cached_names(type(instance))
@@ -193,6 +194,11 @@ class ObjectMachine:
         values = (value for shape in found.shapes() for value in shape.values)
         return found.format == 1 and any(isinstance(each, bool) for each in values)
 
+    def migrates_to(self, schema: bytes) -> bool:
+        """See `IClassMachine`."""
+        versions = Schema.decode(schema).migrations if self.active_schema else ()
+        return any(each > self.active.version for each in versions)
+
     def switch_schema(self, schema: bytes) -> None:
         """See `ISchemaStateMachine`."""
         self.switch_to(schema, None)
@@ -251,7 +257,7 @@ class ObjectMachine:
             self._drop_cached_properties()
 
     def _activate_schema(self, active: Schema) -> None:
-        self.active: Schema = active
+        self.active = active
         self._commands = {
             each.stored_name: _Callable.of(each, active)
             for each in self.plan.operations.values()

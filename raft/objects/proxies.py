@@ -210,7 +210,7 @@ class _Proxy(Remote):
         if call.try_another_form(error):
             return 0.0
         if self._is_coordinated:
-            # After a restore or the switch, locks and queues are not ready for a moment.
+            # After a restore, locks and queues are not ready for a moment.
             if error.reason == "not-ready" and call.tries < READY_TRIES:
                 call.tries += 1
                 return PAUSE_SECONDS

@@ -305,7 +305,7 @@ class State:
                 stored, content = self._checked_field(at, found)
                 _assign(instance, name, stored)
                 if content is not None:
-                    keys.append((name, None))
+                    keys += [] if self._scalars[at].is_hidden else [(name, None)]
                     effects.append((self._scalars[at].stored_name, None, content))
         # A command may go through a set, and so write the same rows in another order on each node.
         effects.sort()

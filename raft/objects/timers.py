@@ -1,14 +1,16 @@
-"""The timers of a `Coordinated` class: three tables that share its undo log and snapshots.
+"""The timers of a `Coordinated` class: four fields that share its undo log and snapshots.
 
-    _raft_timers    name -> (the cluster's time at which it is due, the encoded command)
+    _raft_timers    name -> (the time at which it is due, the encoded command)
     _raft_agenda    (that time, name) -> None, for each timer that is not paused
     _raft_failing   name -> (how often its command has failed, the last error)
+    _raft_offset    the seconds by which the cluster's time is ahead of these times; a restore
+                    raises it, so that each timer keeps its remaining time
 
 The leader appends `["$timer", name]` for each timer that is due. So each has an entry of its own,
 with its own `context.index`, and `raft skip` can name one that stops the nodes. The empty name
 only records the time, after 10 s without a command.
 
-While the active schema has these tables, a snapshot of the coordination machine follows the
+While the active schema has these fields, a snapshot of the coordination machine follows the
 `["$end"]` of the class's snapshot.
 """
 
@@ -33,9 +35,18 @@ class Timers:
     """The timers of one object. Only a command may change them."""
 
     def __init__(self, instance: Any) -> None:
+        self._instance = instance
         self._timers: Table[str, tuple[float, bytes]] = instance._raft_timers
         self._agenda: Table[tuple[float, str], None] = instance._raft_agenda
         self._failing: Table[str, tuple[int, str]] = instance._raft_failing
+
+    @property
+    def _offset(self) -> float:
+        return self._instance._raft_offset  # type: ignore[no-any-return]
+
+    def postpone(self, seconds: float) -> None:
+        """Postpone all timers, in constant time."""
+        self._instance._raft_offset += seconds
 
     @property
     def counts(self) -> tuple[int, int]:
@@ -45,23 +56,25 @@ class Timers:
     @property
     def first_due(self) -> float | None:
         """The time of the next timer, or None."""
-        return next(iter(self._agenda))[0] if self._agenda else None
+        return next(iter(self._agenda))[0] + self._offset if self._agenda else None
 
     def due_names(self, time: float, most: int) -> list[str]:
         """Return the first timers that are due at `time`."""
-        due = takewhile(lambda key: key[0] <= time, self._agenda)
+        due = takewhile(lambda key: key[0] + self._offset <= time, self._agenda)
         return [name for _, name in islice(due, most)]
 
     def due_command(self, name: object, time: float) -> Any:
         """Return the command of a timer if it is due, or else None."""
         found = self._timers.get(name) if isinstance(name, str) else None
-        is_due = found is not None and found[0] <= time and (found[0], name) in self._agenda
-        return msgspec.msgpack.decode(found[1]) if found and is_due else None
+        if found is None or found[0] + self._offset > time or (found[0], name) not in self._agenda:
+            return None
+        return msgspec.msgpack.decode(found[1])
 
     def start(self, name: str, due: float, command: bytes) -> None:
         """Add a timer, or replace it."""
         if not self.cancel(name) and len(self._timers) >= MOST_TIMERS:
             raise CommandError("full", "timers of the class")
+        due -= self._offset
         self._timers[name], self._agenda[due, name] = (due, command), None
 
     def cancel(self, name: str) -> bool:
@@ -83,7 +96,7 @@ class Timers:
         self.start(name, due, self._timers[name][1])
         self._failing[name] = count, error
         if error == SKIPPED:
-            del self._agenda[due, name]
+            del self._agenda[self._timers[name][0], name]
 
     def resume(self, name: str, time: float) -> bool:
         """Make a failing or paused timer due at once, and return whether it was such a timer."""
@@ -103,7 +116,7 @@ class Timers:
                 is_paused = error == SKIPPED
                 yield [
                     name,
-                    None if is_paused else due,
+                    None if is_paused else due + self._offset,
                     msgspec.msgpack.decode(command),
                     count,
                     error,

@@ -399,15 +399,16 @@ def _of_code(status: Facts) -> Iterator[Problem]:
                 "List them with their errors; the nodes' logs give the source line:",
                 "raft timers list --failing",
             ),
-            ("Correct the code, and then resume or cancel each timer:", "raft timers resume NAME"),
+            ("Correct the data, or the code in a new version: docs/howto/coordinated.md.", ""),
+            ("Then resume or cancel each timer:", "raft timers resume NAME"),
         )
     if error := status.get("migration_error"):
         yield _problem(
             "migration",
             "",
             f"The nodes still behave as the previous version, and the data is unchanged: {error}.",
-            ("Install a corrected migration on all nodes; try it first:", "raft replay --migrate"),
-            ("Or correct the data, and try the switch again:", "raft upgrade finalize"),
+            ("Correct the migration or the data, and try it first:", "raft replay --migrate"),
+            ("Once every node has the correction, try the switch again:", "raft upgrade finalize"),
         )
     elif "switch" in status.get("paused", ()):
         yield _problem(

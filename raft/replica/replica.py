@@ -15,6 +15,7 @@ from functools import cached_property
 from hashlib import sha256
 from typing import Any, Final
 
+from msgspec import UNSET
 from twisted.logger import Logger
 
 from raft.codec import DECODE_ERRORS, PLAIN, WIDE_BYTES, Codec, collector_paused, is_wide
@@ -244,6 +245,8 @@ class Replica:
         self.configuration_index = 0
         self.recovery: RecoveryNote | None = None
         self.copied_index = self.revived_index = self.marked_index = 0
+        self._backup_time_us: int | None = None
+        """The cluster time of a backup, from its restore until `_revive`."""
         self.is_diverged = False
         self._clock = clock
         self._slice_seconds = slice_seconds
@@ -411,6 +414,7 @@ class Replica:
         )
         if self.class_machine is not None:
             header.digests[EFFECTS_FORMAT] = digest.local_effects, digest.local_origin
+        header.migration_error = self.skips.migration_error[:1000] or UNSET
         chunks = self.machine.snapshot()
         sections: list[Iterator[bytes]] = []
         if not self.sessions.is_untouched:
@@ -462,6 +466,7 @@ class Replica:
         self.restorations.current = None
         self.last_applied = meta.index
         self.skips.resume_after(meta.index)
+        self.skips.migration_error = content.header.migration_error or ""
         self.last_applied_term = meta.term
         self.last_time_us = meta.time_us
         self.configuration = meta.configuration
@@ -581,6 +586,7 @@ class Replica:
             if close is not None:
                 close()
         self.sessions.load(())
+        self._backup_time_us = meta.time_us
         self.last_time_us = max(self.last_time_us, meta.time_us)
         self.revived_index = self.last_applied + 1
 
@@ -590,7 +596,10 @@ class Replica:
             return
         context = self._context
         context.index, context.term, context.time_us = index, term, time_us
+        backup_us, self._backup_time_us = self._backup_time_us, None
         try:
+            if backup_us is not None and ITimerMachine.providedBy(self.machine):
+                ITimerMachine(self.machine).postpone_timers((time_us - backup_us) / 1e6, context)
             IRevivedStateMachine(self.machine).revived(context)
         except Exception as error:
             raise StateMachineFailed(
@@ -988,6 +997,10 @@ class Replica:
             self.recovery = decode_recovery(payload)
         else:
             self.skips.withheld.add(SWITCH)
+            if kind == Kind.SCHEMA and schemas.migrates(self.class_machine, payload):
+                self.skips.migration_error = (
+                    f"the migration at entry {index} has failed, and the nodes have logged why"
+                )
         outcome = self.skips.refused(self._outcomes, index)
         if results is not None:
             results.append(outcome)
@@ -1077,7 +1090,8 @@ class Replica:
             elif kind == Kind.VERSION:
                 self.versions.switch(decode_version(payload), index)
             elif kind == Kind.SCHEMA:
-                schemas.switch(self.schemas, payload, self._context)
+                if schemas.switch(self.schemas, payload, self._context):
+                    self.skips.migration_error = ""
             elif kind == Kind.QUOTA:
                 # A backup may have brought back a version without quotas.
                 if self.quota is not None and self.quota.inherited_bytes is not None:

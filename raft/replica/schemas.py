@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from hashlib import sha256
 
 from raft.errors import BadConfiguration, StateMachineFailed
-from raft.formats.records import Kind, Record, decode_schema, encode_schema
+from raft.formats.records import BadRecord, Kind, Record, decode_schema, encode_schema
 from raft.interfaces import Context, ISchemaStateMachine
 from raft.internal_interfaces import IClassMachine, MigrationFailed
 from raft.replica.outcomes import skip_remedy, where
@@ -26,8 +26,16 @@ def switch_payload(machine: ISchemaStateMachine, schema: bytes = b"") -> bytes:
     return encode_schema(fingerprint(machine.active_schema), schema or machine.schema)
 
 
-def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context) -> None:
-    """Apply a SCHEMA entry.
+def migrates(machine: IClassMachine | None, payload: bytes) -> bool:
+    """Return whether a SCHEMA entry would run a migration. This code need not have its schema."""
+    try:
+        return machine is not None and machine.migrates_to(decode_schema(payload)[1])
+    except (BadConfiguration, BadRecord):
+        return False
+
+
+def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context) -> bool:
+    """Apply a SCHEMA entry, and return whether it took effect.
 
     Raises:
         MigrationFailed: a migration raised, so the switch did not happen on any node.
@@ -40,7 +48,7 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
         )
     try:
         if replaced != fingerprint(machine.active_schema) or _is_ignored(machine, replaced, schema):
-            return
+            return False
         machine.check_schema(schema)
         if IClassMachine.providedBy(machine):
             IClassMachine(machine).switch_to(schema, context)
@@ -55,6 +63,7 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
             f"the state machine failed to switch its schema at entry {index}: "
             f"{type(error).__name__}, {where(error)}; {skip_remedy(index)}"
         ) from error
+    return True
 
 
 def _is_ignored(machine: ISchemaStateMachine, replaced: str, schema: bytes) -> bool:

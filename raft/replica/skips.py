@@ -18,6 +18,8 @@ other code.
 
 A switch whose migration raises counts as skipped, and the leader then appends a skip entry for it.
 Otherwise corrected code would replay the switch successfully, and reach a different state.
+Corrected code may have the same schema, so the leader cannot tell when all members run it. It
+therefore tries again only for `raft upgrade finalize`, also after restarts.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ class Skips:
         withheld: what the leader should not append again: `SWITCH` and the verbs (see `verb_of`) of
             commands, if they were skipped in this process.
         unconfirmed: the switches that have failed here, and that no skip entry has named yet.
-        migration_error: why the last switch failed, or empty.
+        migration_error: why a migration failed, until a switch succeeds. Snapshots keep it.
     """
 
     done: set[int] = Factory(set)

@@ -13,6 +13,7 @@ Keys of the header:
     outcomes_crc  0
     seed          the source of random values
     sections      [[name, version], ...]
+    migration_error  only after a failed migration, until the next switch: why it failed
 
 A reader refuses a snapshot with an unknown version or section, because silently dropping state
 would cause divergence. Each of these sections is omitted if it would be empty:
@@ -65,6 +66,7 @@ class Header(msgspec.Struct):
     seed: bytes = b""
     digests: dict[int, tuple[int, int]] = {}
     sections: list[tuple[str, int]] = []
+    migration_error: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class GivenUp(Exception):

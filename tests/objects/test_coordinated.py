@@ -6,8 +6,10 @@ import pytest
 from attrs import Factory, define
 
 from raft.errors import BadConfiguration, CommandError, CommandFailed, LeaseLost, LimitReached
+from raft.interfaces import IStateMachine
 from raft.objects import Coordinated, DeferredProxy, Replicated, Table, command, query
 from raft.objects import timers as timers_module
+from raft.replica.machine import CommandContext
 from raft.testing import SimCluster, check_determinism
 from tests.node.deployment import Deployment, roll_out, skip_the_failure
 from tests.objects.coordinated_hall import Hall, Taken
@@ -301,3 +303,31 @@ def test_the_checks_of_determinism_cover_timers_and_jobs():
         cluster.run(30)
         assert cluster.read(["lateness"])
         assert cluster.read(["$timers", False, 10]) == []
+
+
+def test_a_restore_keeps_the_remaining_time_of_each_timer(tmp_path):
+    with Theatre(nodes=1) as theatre:
+        theatre.run(theatre.hall.reserve("A", "Ada", 20))
+        for name in ("first", "second"):
+            theatre.run(theatre.caller.backup(tmp_path / name))
+            theatre.advance(25)
+            assert theatre.timers() == {}
+            theatre.run(theatre.caller.restore(tmp_path / name, replace=True))
+            theatre.advance(2)
+        theatre.run(theatre.hall.reserve("B", "Bo", 5))
+        theatre.run(theatre.nodes["n1"].take_snapshot())
+        theatre.install("n1")
+        theatre.advance(3)
+        assert list(theatre.timers()) == ["A", "B"]
+        theatre.advance(10)
+        assert list(theatre.timers()) == ["A"]
+        theatre.advance(10)
+        assert theatre.timers() == {}
+
+
+def test_jobs_can_be_put_from_the_switch_on():
+    machine, context = IStateMachine(Hall()), CommandContext(b"")
+    for schema in (IStateMachine(PlainHall()).schema, machine.schema):
+        machine.switch_to(schema, context)
+    machine.apply(["flood", {"count": 1}], context)
+    assert sum(machine.query(["queue", "mail"]).values()) == 1

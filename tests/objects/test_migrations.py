@@ -147,6 +147,7 @@ def test_after_a_migration_has_raised_the_cluster_goes_on_as_before(hotel, cure)
         assert len(hotel.read(["everyone"])) == 3
     elif cure == "code":
         roll_out(hotel, Working)
+        hotel.run(hotel.caller.finalize_upgrade())
         restart_all(hotel)
         assert hotel.read(["state"]) == [1, 0, ["Lovelace", "", "Turing"]]
     else:
@@ -165,6 +166,7 @@ def test_a_failed_migration_stays_failed_when_all_nodes_get_corrected_code_at_on
     add(hotel, "Alan Turing")
     hotel.code = Corrected
     restart_all(hotel)
+    hotel.run(hotel.caller.finalize_upgrade())
     assert hotel.read(["state"]) == [1, 0, ["Lovelace", "", "Turing"]]
     assert (hotel.failures(), hotel.problems()) == ({}, [])
 
@@ -179,7 +181,7 @@ def test_a_migration_that_stops_the_nodes_can_be_skipped(hotel):
     skip_the_failure(hotel)
     assert hotel.read(["state"]) == [0, 1, []]
     roll_out(hotel, Renamed)
-    hotel.advance(3)
+    hotel.run(hotel.caller.finalize_upgrade())
     assert hotel.read(["state"]) == [1, 0, ["Lovelace"]]
 
 
@@ -378,3 +380,46 @@ def test_a_new_cluster_with_manual_upgrades_and_a_migration_restarts():
         add(cluster, "Ada Lovelace")
         restart_all(cluster)
         assert (cluster.read(["state"]), cluster.problems()) == ([0, 0, ["Lovelace"]], [])
+
+
+@pytest.mark.parametrize("from_snapshot", [False, True])
+def test_only_finalize_tries_a_failed_migration_again(hotel, from_snapshot):
+    @define
+    class Third(Corrected, version=3):
+        @migration(3)
+        def count_again(self) -> None:
+            self.runs += 10
+
+    add(hotel, "Plato")
+    roll_out(hotel, Renamed)
+    hotel.advance(3)
+    for node in hotel.nodes.values() if from_snapshot else ():
+        hotel.run(node.take_snapshot())
+    restart_all(hotel)
+    roll_out(hotel, Corrected)
+    assert (hotel.read(["state"]), hotel.problems()) == ([0, 2, []], ["migration"])
+    assert len(hotel.nodes[hotel.leader].status()["skipped"]) == 1
+    hotel.run(hotel.caller.finalize_upgrade())
+    roll_out(hotel, Third)
+    hotel.advance(3)
+    assert hotel.read(["state"]) == [11, 0, ["Lovelace", ""]]
+    assert (hotel.failures(), hotel.problems()) == ({}, [])
+
+
+def test_a_node_that_missed_the_failure_goes_back_once_it_has_caught_up():
+    with Deployment(Hotel, upgrades="manual") as hotel:
+        add(hotel, "Plato")
+        roll_out(hotel, Renamed)
+        log = hotel.nodes[absent := hotel.follower].context.server.log
+        last_index = log.last_index
+        hotel.nodes[hotel.leader].finalize_upgrade().addErrback(lambda _: None)
+        hotel.advance(0.0005)
+        assert log.last_index == last_index + 1
+        hotel.crash(absent)
+        hotel.advance(3)
+        with pytest.raises(BadConfiguration, match="cannot replay"):
+            hotel.install(absent, Hotel)
+        hotel.install(absent, Renamed)
+        hotel.advance(3)
+        roll_out(hotel, Hotel)
+        assert (hotel.failures(), hotel.problems()) == ({}, [])

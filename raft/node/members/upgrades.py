@@ -70,6 +70,8 @@ class Upgrades:
         """Whether the leader may now switch to a version or schema that all members support."""
         if self._finalizing:
             return True
+        if self.context.replica.skips.migration_error:
+            return False
         # A state machine that no longer supports the version in force has to switch.
         is_held = self.is_manual and not self.context.replica.versions.is_behind
         return not is_held and SWITCH not in self.withheld()
