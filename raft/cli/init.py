@@ -242,8 +242,8 @@ def _like_the_others(model: Model, **options: Any) -> list[Any]:
     source = click.get_current_context().get_parameter_source
     if source("hosts") is ParameterSource.DEFAULT and not is_loopback(model.host):
         raise click.UsageError(
-            f"{model.config.node.id} is at {model.host}, and could not reach a node on the "
-            "loopback interface; give the new node's --host"
+            f"{model.config.node.id} is at {model.host}, so it would be unable to reach the new "
+            "node on the loopback interface; give the new node's --host"
         )
     found = _options_of(model.config, model.number)
     found["tls"] &= source("allow_plaintext") is ParameterSource.DEFAULT

@@ -100,7 +100,7 @@ class Linger:
         self._call: Any = None
 
     def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires at the next flush."""
+        """Return a Deferred that fires at the next `flush`, or when the delay has passed."""
         if self._call is None:
             self._call = self._clock.callLater(self._seconds, self.flush)
         return self._signal.wait()

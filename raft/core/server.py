@@ -352,7 +352,7 @@ class Server:
             self.pending.changes.append(out.RoleChanged(*after))
 
     def _report_configuration(self) -> None:
-        """Report each committed configuration once."""
+        """Report the latest committed configuration, unless it was reported already."""
         index, configuration = self.log.configuration_at(self.commit_index)
         if index > self.reported_configuration:
             self.reported_configuration = index

@@ -491,8 +491,8 @@ class RaftService(Service):
                 if expected_index:
                     # This error makes a client try other nodes until it finds the cluster's leader.
                     raise NotAppended(
-                        f"this node belongs to no cluster yet, so it has no configuration "
-                        f"{expected_index}: ask a member"
+                        f"this node belongs to no cluster yet, so expected_index={expected_index} "
+                        "cannot match; send the change to a member"
                     )
                 await self.components.changes.found(given, seconds)
             else:

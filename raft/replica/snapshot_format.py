@@ -175,10 +175,12 @@ def unwrap(
         head += chunk
         if size == _PREAMBLE.size and len(head) >= size:
             magic, version, length = _PREAMBLE.unpack_from(head)
-            if magic != _MAGIC or version != _VERSION or length > _HEADER_LIMIT_BYTES:
+            if magic != _MAGIC or length > _HEADER_LIMIT_BYTES:
+                raise StateMachineFailed("the snapshot's header is invalid")
+            if version != _VERSION:
                 raise StateMachineFailed(
-                    f"the snapshot's content is of version {version} ({magic!r}), this release"
-                    f" reads version {_VERSION}"
+                    f"the snapshot has format version {version}, but this release reads version "
+                    f"{_VERSION}; use the release that wrote it"
                 )
             size += length
         if size > _PREAMBLE.size and len(head) >= size:

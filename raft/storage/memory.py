@@ -83,7 +83,8 @@ class _Durable:
         else:
             if save.index >= self.end:
                 raise InvariantViolated(
-                    f"the mark of snapshot {save.index} keeps a log that ends at {self.end}"
+                    f"cannot keep the log after snapshot {save.index}: its last entry is "
+                    f"{self.end - 1}"
                 )
             if save.index > self.mark:
                 self.previous, self.mark = self.mark, save.index

@@ -52,7 +52,7 @@ def offer_again(state: Tables, id: int, delay: float = 0.0, counts: bool = True)
 
 
 def take_back(state: Tables, id: int) -> None:
-    """End an item's delay, or a delivery that its worker neither finished nor gave back."""
+    """Make an item available again, after its delay or after an abandoned delivery."""
     row = state.items[id]
     if not row.taker or state.version == 1:
         offer_again(state, id)

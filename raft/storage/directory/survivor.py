@@ -149,6 +149,6 @@ def _append(writer: LogWriter, pending: Pending) -> None:
         writer.seal()
     elif next_index != end or writer.segment_index.hard_state.current_term != pending.term:
         raise InvariantViolated(
-            f"{writer.directory}: the log ends at {next_index}, and entries {pending.start} to "
-            f"{end - 1} are to be appended"
+            f"{writer.directory}: the pending recovery must append entries {pending.start} to "
+            f"{end - 1}, but the log's last entry is {next_index - 1} or its term differs"
         )

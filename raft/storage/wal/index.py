@@ -86,7 +86,7 @@ class SegmentIndex:
         """Forget the entries from `start` on; `prev_term` is the term of the one before."""
         if start > self.next_index:
             raise InvariantViolated(
-                f"truncation from {start}, but the log ends at {self.next_index}"
+                f"cannot truncate from entry {start}: the last one is {self.next_index - 1}"
             )
         while self._firsts and self._firsts[-1] >= start:
             self._firsts.pop()
@@ -102,7 +102,8 @@ class SegmentIndex:
         """Record a snapshot mark. Without `keep_log`, also discard all entries."""
         if keep_log and mark.index >= self.next_index:
             raise InvariantViolated(
-                f"snapshot mark {mark.index} keeps a log that ends at {self.next_index}"
+                f"cannot keep the log after snapshot {mark.index}: its last entry is "
+                f"{self.next_index - 1}"
             )
         self.mark = mark
         if keep_log:

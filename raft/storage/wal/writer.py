@@ -140,7 +140,7 @@ class LogWriter:
                 batch.start = batch.end = truncate_from
             elif truncate_from is not None and truncate_from > batch.end:
                 raise InvariantViolated(
-                    f"truncation from {truncate_from}, but the log ends at {batch.end}"
+                    f"cannot truncate from entry {truncate_from}: the last one is {batch.end - 1}"
                 )
             if start == end:
                 continue
@@ -178,8 +178,8 @@ class LogWriter:
             mark = Mark(save.index, save.term, max(save.keep_from, 1), previous)
         if save.keep_log and save.index >= self.segment_index.next_index:
             raise InvariantViolated(
-                f"the mark of snapshot {save.index} keeps a log that ends at "
-                f"{self.segment_index.next_index}"
+                f"cannot keep the log after snapshot {save.index}: its last entry is "
+                f"{self.segment_index.next_index - 1}"
             )
         how = How.KEEP_LOG if save.keep_log else How.DISCARD_LOG
         self._write_frame([encode_mark(mark, how)])
