@@ -124,7 +124,7 @@ def test_a_class_that_cannot_be_replicated_is_refused_with_the_remedy(body: str,
         ("@define\nclass Hall", "class Hall", "@attrs.define"),
         ("@define\nclass Hall", "@frozen\nclass Hall", "not @frozen"),
         ("(Replicated)", "(Replicated, retired=['cancle'])", "'cancle'"),
-        ("(Replicated)", "(Replicated, renamed={'cancel': 'book'})", "of its own"),
+        ("(Replicated)", "(Replicated, renamed={'cancel': 'book'})", "is a duplicate"),
     ],
 )
 def test_a_wrong_class_statement_is_refused(old: str, new: str, text: str) -> None:
