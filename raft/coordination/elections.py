@@ -38,7 +38,7 @@ class Election:
         return self._access.read("holders", self.name).addCallback(_elected)
 
     def follow(self) -> Succession:
-        """Yield the leader or None, now and after each change. A short-lived leader may be missed."""
+        """Yield the leader or None, now and after each change. It may miss a brief leader."""
         return Succession(self._access, self.name)
 
 
