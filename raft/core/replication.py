@@ -159,7 +159,7 @@ def hear_leader(server: Server, sender: str, sequence: int) -> Follower:
         return follower
     if isinstance(server.state, Leader) or server.leader_id not in (None, sender):
         raise InvariantViolated(
-            f"{sender} leads term {server.current_term}, and so does {server.leader_id}"
+            f"term {server.current_term} has two leaders, {sender} and {server.leader_id}"
         )
     follower = server.become_follower(sender)
     server.heard_at = server.now
@@ -320,8 +320,9 @@ def _advance_match(
 ) -> None:
     if max(result.match_index, result.last_log_index) > server.log.last_index:
         raise InvariantViolated(
-            f"a follower acknowledged entry {result.last_log_index}, "
-            f"but the leader's log ends at {server.log.last_index}"
+            "a follower acknowledged an entry that the leader does not have: it reports match "
+            f"index {result.match_index} and last index {result.last_log_index}, but the leader's "
+            f"log ends at {server.log.last_index}"
         )
     probed, received = progress.next_index, result.last_log_index
     progress.matched(result.match_index, leader.sequence)

@@ -205,12 +205,14 @@ class Server:
         log, index = self.log, self.snapshot_index
         if not log.matches(index, snapshot_term):
             raise InvariantViolated(
-                f"recovered log holds [{log.first_index}, {log.last_index + 1}), which does not "
-                f"join the snapshot up to index {index} of term {snapshot_term}"
+                f"the recovered log (first index {log.first_index}, last index {log.last_index}) "
+                f"does not continue the snapshot, which ends with entry {index} of term "
+                f"{snapshot_term}"
             )
         if log.last_term > self.current_term:
             raise InvariantViolated(
-                f"recovered log ends in term {log.last_term}, above term {self.current_term}"
+                f"the recovered log ends in term {log.last_term}, which is later than the stored "
+                f"current term {self.current_term}"
             )
 
     def _resume_after(self, index: int, term: int) -> None:
@@ -443,7 +445,8 @@ class Server:
     def _saved(self, ticket: int) -> None:
         if ticket > self.last_ticket:
             raise InvariantViolated(
-                f"save {ticket} completed, but the last one issued is {self.last_ticket}"
+                f"storage reported save {ticket} as complete, but the last one issued is "
+                f"{self.last_ticket}; this is a bug"
             )
         if ticket <= self.saved_ticket:
             return
@@ -466,7 +469,10 @@ class Server:
     def adopt_term(self, term: int) -> None:
         """Move to a newer term, as a follower without a leader or a vote [RULES E1]."""
         if term <= self.current_term:
-            raise InvariantViolated(f"term {term} adopted after {self.current_term}")
+            raise InvariantViolated(
+                f"cannot move to term {term}, which is not later than the current term "
+                f"{self.current_term}; this is a bug"
+            )
         self.current_term, self.voted_for = term, None
         self._hard_state_changed()
         self.crashed_leader = ""
@@ -476,7 +482,8 @@ class Server:
         """Give this term's one vote to `candidate`."""
         if self.voted_for not in (None, candidate):
             raise InvariantViolated(
-                f"second vote in term {self.current_term}: {candidate} after {self.voted_for}"
+                f"cannot cast a second vote in term {self.current_term}, for {candidate}, after "
+                f"voting for {self.voted_for}; this is a bug"
             )
         if self.voted_for != candidate:
             self.voted_for = candidate
@@ -530,7 +537,8 @@ class Server:
         """Remove the entries from `start` on, which conflict with the leader's [RULES L3]."""
         if start <= self.commit_index:
             raise InvariantViolated(
-                f"entry {start} conflicts with the leader's, but {self.commit_index} is committed"
+                f"entry {start} conflicts with the leader's, but cannot be removed, because the "
+                f"log is committed up to entry {self.commit_index}"
             )
         self.log.truncate(start)
         pending = self.pending
@@ -541,7 +549,10 @@ class Server:
     def commit_to(self, index: int) -> None:
         """Advance the commit index; it never goes back."""
         if index > self.log.last_index:
-            raise InvariantViolated(f"commit {index} is past the log's end {self.log.last_index}")
+            raise InvariantViolated(
+                f"cannot commit entry {index}, which is past the log's last entry, "
+                f"{self.log.last_index}; this is a bug"
+            )
         self.commit_index = max(self.commit_index, index)
 
     def note_saved(self, ticket: int) -> None:

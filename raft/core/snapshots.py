@@ -39,7 +39,8 @@ def saved(server: Server, event: SnapshotSaved) -> None:
     """Compact the log up to this server's own snapshot, except for the last `keep` entries."""
     if event.index >= server.apply_end:
         raise InvariantViolated(
-            f"a snapshot up to {event.index}, but only entries below {server.apply_end} are applied"
+            f"a snapshot up to entry {event.index} was saved, but the log is applied only up to "
+            f"entry {server.apply_end - 1}; this is a bug"
         )
     server.snapshot_index = max(server.snapshot_index, event.index)
     cut = event.index - event.keep

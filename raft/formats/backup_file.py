@@ -300,7 +300,11 @@ class BackupReader:
         self.digest = digest.digest()
         whole = _footer(checksum, count, self.size_bytes, self.digest, self._cipher)
         if head + file.read(len(whole)) != whole or not self._cipher.is_whole:
-            raise _damaged(self.path, offset, "its end is damaged, or something follows it")
+            raise _damaged(
+                self.path,
+                offset,
+                "its footer is damaged, chunks are missing, or extra bytes follow the footer",
+            )
 
 
 def chunks(reader: BackupReader, size_bytes: int) -> Iterator[bytes]:

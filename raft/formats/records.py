@@ -329,7 +329,7 @@ def decode_registration(payload: bytes) -> Registration:
     try:
         return _registration_decoder.decode(payload)
     except UNREADABLE as error:
-        raise BadRecord(0, f"no registration: {error}") from error
+        raise BadRecord(0, f"the request to open a session cannot be decoded: {error}") from error
 
 
 def encode_sessions(sessions: Sequence[bytes]) -> bytes:
@@ -342,7 +342,7 @@ def decode_sessions(payload: bytes) -> list[bytes]:
     try:
         return _sessions_decoder.decode(payload)
     except UNREADABLE as error:
-        raise BadRecord(0, f"no sessions: {error}") from error
+        raise BadRecord(0, f"the list of session ids cannot be decoded: {error}") from error
 
 
 def encode_version(version: int) -> bytes:
@@ -355,7 +355,7 @@ def decode_version(payload: bytes) -> int:
     try:
         return _version_decoder.decode(payload)[0]
     except UNREADABLE as error:
-        raise BadRecord(0, f"no version: {error}") from error
+        raise BadRecord(0, f"the state machine version cannot be decoded: {error}") from error
 
 
 def encode_quota(size_bytes: int) -> bytes:
@@ -368,7 +368,7 @@ def decode_quota(payload: bytes) -> int:
     try:
         return _quota_decoder.decode(payload)[0]
     except UNREADABLE as error:
-        raise BadRecord(0, f"no quota: {error}") from error
+        raise BadRecord(0, f"the quota cannot be decoded: {error}") from error
 
 
 def encode_schema(replaced: str, schema: bytes) -> bytes:
@@ -384,7 +384,7 @@ def decode_schema(payload: bytes) -> tuple[str, bytes]:
     try:
         return msgspec.msgpack.decode(payload, type=tuple[str, bytes])
     except UNREADABLE as error:
-        raise BadRecord(0, f"no schema: {error}") from error
+        raise BadRecord(0, f"the schema cannot be decoded: {error}") from error
 
 
 def encode_skip(index: int) -> bytes:
@@ -397,7 +397,7 @@ def decode_skip(payload: bytes) -> int:
     try:
         return _skip_decoder.decode(payload)[0]
     except UNREADABLE as error:
-        raise BadRecord(0, f"no index: {error}") from error
+        raise BadRecord(0, f"the index of the entry to skip cannot be decoded: {error}") from error
 
 
 def note_skip(skips: dict[int, int], index: int, payload: bytes) -> None:
@@ -445,7 +445,9 @@ def decode_recovery(payload: bytes) -> RecoveryNote:
     try:
         note = _recovery_decoder.decode(payload)
     except UNREADABLE as error:
-        raise BadRecord(0, f"no recovery: {error}") from error
+        raise BadRecord(
+            0, f"the record of a disaster recovery cannot be decoded: {error}"
+        ) from error
     decode_configuration(note.previous_members)
     return note
 

@@ -912,8 +912,8 @@ class RaftService(Service):
         except RaftError as error:
             # The node stops anyway. After a restart its digest is compared again.
             _log.critical(
-                "{id} cannot be marked as diverged: {error}. It stops anyway, and its state is "
-                "compared again after a restart",
+                "The data directory of {id} cannot be marked as diverged: {error}. The node "
+                "stops anyway, and its state is compared again after a restart",
                 id=self.id,
                 error=error,
             )

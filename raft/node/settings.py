@@ -130,7 +130,8 @@ def check_settings(settings: NodeSettings) -> None:
             )
         if not settings.cluster_id:
             raise BadConfiguration(
-                "first members need a cluster id that all of them share; set cluster_id"
+                "the nodes in first_members need a cluster id that all of them share; set "
+                "cluster_id"
             )
 
 

@@ -161,7 +161,10 @@ class MachineNotes:
             self.sessions.limits = progress.limits
             self._load(notes)
         except (*UNREADABLE, BadRecord) as error:
-            raise StateMachineFailed(f"the machine's notes cannot be read: {error}") from error
+            raise StateMachineFailed(
+                "the metadata that is stored with the state on disk (applied index, members and "
+                f"sessions) cannot be read: {error}"
+            ) from error
         except RaftError:
             raise
         except Exception as error:

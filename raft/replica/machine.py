@@ -124,7 +124,7 @@ def verified_machine(machine: object) -> IStateMachine:
     name = _name(type(machine))
     if not IStateMachine.providedBy(machine):
         raise BadConfiguration(
-            f"{name} is no state machine; decorate it with @implementer(IStateMachine)"
+            f"{name} is not a state machine; decorate it with @implementer(IStateMachine)"
         )
     for kind in (each for each in (IStateMachine, *_KINDS) if each.providedBy(machine)):
         try:
@@ -168,8 +168,8 @@ def take(machine: object) -> None:
     key = id(machine)
     if key in _taken:
         raise BadConfiguration(
-            f"this {_name(type(machine))} has served a node and holds its state; make a new one "
-            "for each node that is started"
+            f"this {_name(type(machine))} instance was already used by a node, and still holds "
+            "that node's state; make a new one for each node that is started"
         )
     try:
         _taken[key] = weakref.ref(machine, lambda _: _taken.pop(key, None))
@@ -192,7 +192,7 @@ def _fault(error: Exception) -> str:
         return f"lacks the method {_method(name)}"
     if isinstance(error, BrokenMethodImplementation):
         return f"has an unusable {_method(_name_of(error.method))}: {error.mess}"
-    return f"is no state machine: {error}"
+    return f"is not a state machine: {error}"
 
 
 def _name_of(part: object) -> str:

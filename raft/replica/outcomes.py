@@ -148,8 +148,8 @@ class Outcomes:
                 where=where(error),
             )
             raise StateMachineFailed(
-                f"{type(error).__name__} at entry {index}, a command of {len(payload)} bytes,"
-                f" {where(error)}; {self._remedy(error, index)}"
+                f"{type(error).__name__} at entry {index}, a command of {len(payload)} bytes, "
+                f"{where(error)}; {self._remedy(error, index)}"
             ) from error
         self.log_unforeseen(error, index)
         return self.refused(CommandFailed(class_name(error)), index)
@@ -230,8 +230,8 @@ def _stop_for_host_error(error: BaseException) -> None:
     """Stop this node if `error` is a fault of its host, since other nodes get another outcome."""
     if issubclass(type(error), HOST_ERRORS):
         raise StateMachineFailed(
-            f"{class_name(error)} while an outcome was encoded; fix the problem on this host and "
-            "restart the node"
+            f"{class_name(error)} was raised while a command's result was being encoded; fix the "
+            "problem on this host and restart the node"
         ) from error
 
 

@@ -395,7 +395,10 @@ class Replica:
         self.restorations.check_none()
         if self.versions.is_behind:
             # The state is still empty, and the state machine could not restore this snapshot.
-            raise NotFound("the log has not reached a supported state machine version yet")
+            raise NotFound(
+                "no snapshot can be taken yet, because the log has not reached a supported state "
+                "machine version"
+            )
         meta = SnapshotMeta(
             index=self.last_applied,
             term=self.last_applied_term,
@@ -454,7 +457,8 @@ class Replica:
         """
         if meta.index < self.last_applied:
             raise InvariantViolated(
-                f"a snapshot up to {meta.index} would undo entries up to {self.last_applied}"
+                f"restoring the snapshot up to entry {meta.index} would undo entries, because the "
+                f"log is applied up to entry {self.last_applied}; this is a bug"
             )
         self._work.drop()
         self._failure = StateMachineFailed("a snapshot was only partly restored")
@@ -502,7 +506,7 @@ class Replica:
             if isinstance(error, RaftError) and not (machine_only and isinstance(error, Refused)):
                 raise
             raise StateMachineFailed(
-                f"{what} was refused: {type(error).__name__}, {where(error)}"
+                f"{what} could not be restored: {type(error).__name__}, {where(error)}"
             ) from error
         return content
 
@@ -759,7 +763,9 @@ class Replica:
                     break
         except (struct.error, IndexError) as error:
             following = self.last_applied + 1
-            raise InvariantViolated(f"truncated record where {following} must follow") from error
+            raise InvariantViolated(
+                f"the log record of entry {following}, the next to apply, is truncated or malformed"
+            ) from error
         return offset
 
     def _payload(self, records: Records, offset: int) -> memoryview:
@@ -768,7 +774,8 @@ class Replica:
         start, following = offset + HEADER_BYTES, self.last_applied + 1
         if index != following or start + length > len(records):
             raise InvariantViolated(
-                f"expected entry {following}, got {index} or a truncated record"
+                f"expected entry {following} as the next to apply, but the log record (index "
+                f"{index}) is out of order or truncated"
             )
         return memoryview(records)[start : start + length]
 
@@ -824,7 +831,8 @@ class Replica:
         after: int = start + length
         if index != (following := self.last_applied + 1) or after > len(records):
             raise InvariantViolated(
-                f"expected entry {following}, got {index} or a truncated record"
+                f"expected entry {following} as the next to apply, but the log record (index "
+                f"{index}) is out of order or truncated"
             )
         now_us = time_us if time_us > self.last_time_us else self.last_time_us
         context = self._context
@@ -851,7 +859,8 @@ class Replica:
         after: int = offset + HEADER_BYTES + length
         if index != (following := self.last_applied + 1) or after > len(records):
             raise InvariantViolated(
-                f"expected entry {following}, got {index} or a truncated record"
+                f"expected entry {following} as the next to apply, but the log record (index "
+                f"{index}) is out of order or truncated"
             )
         now_us = time_us if time_us > self.last_time_us else self.last_time_us
         if self._notes and index > self._slice_first and self.sessions.would_expire(now_us):
@@ -951,7 +960,10 @@ class Replica:
             return self.batching.apply_leading(commands)
         except BaseException as error:
             self._outcomes.failed(error, index, bytes(commands[0]))
-            raise InvariantViolated(f"an unknown part of the run at {index} is applied") from error
+            raise InvariantViolated(
+                "the state machine raised an exception in a batch of commands that starts at "
+                f"entry {index}, so it is unknown which of them were applied"
+            ) from error
 
     def _touch(self, session: bytes, now_us: int, index: int) -> Session | None:
         """Mark a session as used at entry `index`; return it, or None if it has ended."""
@@ -1100,10 +1112,13 @@ class Replica:
                 self.recovery = decode_recovery(payload)
                 self.revived_index = index
         except BadRecord as error:
-            raise InvariantViolated(f"entry {index}: {error}") from error
+            raise InvariantViolated(f"entry {index} of the log is malformed: {error}") from error
         except MigrationFailed as error:
             _log.error(
-                "The switch at entry {index} did not happen: {error}", index=index, error=error
+                "The switch to a new schema at entry {index} did not happen, because the "
+                "migration failed: {error}",
+                index=index,
+                error=error,
             )
             self.skips.migration_failed(index, str(error))
             return self.skips.refused(self._outcomes, index)

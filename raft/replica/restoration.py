@@ -105,7 +105,10 @@ class Restoration:
 
 
 def _no_log(start: int, end: int, _: int) -> tuple[int, bytes]:
-    raise InvariantViolated(f"the replica has no log to read entries [{start}, {end}) from")
+    raise InvariantViolated(
+        f"a restore needs entries {start} to {end - 1}, but the replica has no log to read them "
+        "from; this is a bug"
+    )
 
 
 @define(eq=False)
@@ -193,7 +196,7 @@ class RestorationState:
                 index, records = self.read(index, end, READ_BYTES)
             except KeyError as error:
                 raise InvariantViolated(
-                    f"entry {index} of the restore is not in the log"
+                    f"entry {index} is needed to restore a backup, but is not in the log"
                 ) from error
             for record in decode(records):
                 step = _step(record.payload) if record.kind == Kind.RESTORE else None
@@ -202,4 +205,7 @@ class RestorationState:
                     offset += len(step.chunk)
                     yield step.chunk
         if offset != found.size_bytes:
-            raise InvariantViolated(f"found {offset} of the {found.size_bytes} bytes of a restore")
+            raise InvariantViolated(
+                f"the log holds {offset} bytes of the backup that is being restored, but should "
+                f"hold {found.size_bytes}"
+            )

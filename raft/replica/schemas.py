@@ -44,7 +44,8 @@ def switch(machine: ISchemaStateMachine | None, payload: bytes, context: Context
     (replaced, schema), index = decode_schema(payload), context.index
     if machine is None:
         raise StateMachineFailed(
-            f"entry {index} is a schema, but this node's state machine has none: check node.machine"
+            f"entry {index} sets the schema of a replicated class, but this node's state machine "
+            "has no schema: check node.machine"
         )
     try:
         if replaced != fingerprint(machine.active_schema) or _is_ignored(machine, replaced, schema):

@@ -244,7 +244,9 @@ class Sessions:
             return _encode([self.touch(each, now_us) is not None for each in named])
         if kind == Kind.CLOSE_SESSION:
             return _encode([self.close(each, now_us) for each in named])
-        raise InvariantViolated(f"entry {index} is of kind {kind}, which is not a session entry")
+        raise InvariantViolated(
+            f"entry {index} is of kind {kind}, which is not a session entry; this is a bug"
+        )
 
     def register(
         self, index: int, nonce: bytes, now_us: int, limits: SessionLimits | None

@@ -150,7 +150,7 @@ class Content:
             while held < size:
                 chunk = next(self._chunks, None)
                 if chunk is None:
-                    raise StateMachineFailed("the snapshot ends within a section")
+                    raise StateMachineFailed("the snapshot is truncated: it ends within a section")
                 chunks.append(chunk)
                 held += len(chunk)
             self._held, self._at = b"".join(chunks), 0
@@ -194,5 +194,8 @@ def unwrap(
     unknown = [section for section in header.sections if known is not None and section not in known]
     if unknown or len(set(header.sections)) < len(header.sections):
         names = ", ".join(f"{name} {version}" for name, version in header.sections)
-        raise StateMachineFailed(f"the snapshot holds {names}: a later release wrote it")
+        raise StateMachineFailed(
+            f"the snapshot has an unknown or repeated section (it holds {names}); probably a "
+            "later release wrote it, so upgrade this node"
+        )
     return Content(header, head[size:], chunks)

@@ -96,7 +96,7 @@ class Versions:
             # This lets a leader append a version without knowing what its predecessor appended.
             return
         if not self.oldest <= version <= self.newest:
-            raise StateMachineFailed(f"entry {index} begins {self._mismatch(version)}")
+            raise StateMachineFailed(f"entry {index} switches to {self._mismatch(version)}")
         try:
             if self.machine is not None:
                 self.machine.switch(version)

@@ -108,7 +108,9 @@ def _tokens(table: Mapping[str, object], cluster: str) -> Iterator[tuple[str, Pr
     for name, given in table.items():
         owner = Principal.named(cluster, name)
         if owner.role == "peer":
-            raise ValueError(f"tokens: {name} is a node; give it a certificate")
+            raise ValueError(
+                f"tokens: {name} is a node, and nodes cannot use tokens; give it a certificate"
+            )
         for each in given if isinstance(given, list) else [given]:
             if not isinstance(each, str) or not _HASH.fullmatch(each):
                 raise ValueError(

@@ -91,7 +91,9 @@ def read_key(path: str | os.PathLike[str], certificate: CertificateFacts) -> Pri
     except (ValueError, TypeError, UnsupportedAlgorithm):
         raise BadConfiguration(f"{path}: the key cannot be read; copy the file again") from None
     if not fits:
-        raise BadConfiguration(f"{path}: the key does not fit the certificate; replace both")
+        raise BadConfiguration(
+            f"{path}: the private key does not match the certificate; replace both"
+        )
     return key
 
 

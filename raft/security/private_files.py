@@ -25,7 +25,9 @@ def read_guarded(path: str | os.PathLike[str], *, secret: bool) -> bytes:
         with open(path, "rb", opener=lambda at, how: os.open(at, how | os.O_NONBLOCK)) as file:
             status = os.fstat(file.fileno())
             if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_BYTES:
-                raise BadConfiguration(f"{path}: not a small, plain file; check the path")
+                raise BadConfiguration(
+                    f"{path}: not a regular file, or larger than {FILE_BYTES} bytes; check the path"
+                )
             content = file.read()
     except OSError as error:
         raise BadConfiguration(f"{path}: cannot be read: {error.strerror}") from error

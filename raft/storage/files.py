@@ -182,7 +182,7 @@ def write_all(files: Files, fd: int, buffers: Sequence[bytes], offset: int) -> i
         except InterruptedError:
             continue
         if count <= 0:
-            raise OSError(errno.EIO, "the system wrote nothing and gave no reason")
+            raise OSError(errno.EIO, "the operating system wrote no bytes and reported no error")
         written += count
         if written < total:
             buffers = [b"".join(buffers)[count:]]

@@ -64,13 +64,16 @@ class _Durable:
         if truncate_from is not None:
             if not self.first <= truncate_from <= self.end:
                 raise InvariantViolated(
-                    f"truncation from {truncate_from}, but the log is [{self.first}, {self.end})"
+                    f"cannot truncate from entry {truncate_from}: the log's first index is "
+                    f"{self.first} and its last is {self.end - 1}; this is a bug"
                 )
             del self.records[truncate_from - self.first :]
         if start == end:
             return
         if start != self.end:
-            raise InvariantViolated(f"entry {start} was saved, but the next index is {self.end}")
+            raise InvariantViolated(
+                f"cannot append entry {start}: the log's next index is {self.end}; this is a bug"
+            )
         self.records += _split(records)
 
     def set_mark(self, save: MarkSave) -> None:
@@ -83,8 +86,8 @@ class _Durable:
         else:
             if save.index >= self.end:
                 raise InvariantViolated(
-                    f"cannot keep the log after snapshot {save.index}: its last entry is "
-                    f"{self.end - 1}"
+                    f"cannot keep the log after the snapshot up to entry {save.index}: the log "
+                    f"ends earlier, at entry {self.end - 1}; this is a bug"
                 )
             if save.index > self.mark:
                 self.previous, self.mark = self.mark, save.index
@@ -113,7 +116,9 @@ class MemorySnapshotWriter:
     def write(self, chunk: bytes) -> None:
         """Append a chunk of the state machine's snapshot."""
         if not self._open:
-            raise InvariantViolated("the snapshot was committed or aborted before")
+            raise InvariantViolated(
+                "cannot write to a snapshot that was already committed or aborted; this is a bug"
+            )
         if chunk:
             self._chunks.append(bytes(chunk))
 
@@ -219,7 +224,10 @@ class MemoryStorage:
     ) -> None:
         """Queue the mark of a snapshot; raise InvariantViolated if the snapshot is missing."""
         if not self._ended and index not in self._durable.snapshots:
-            raise InvariantViolated(f"no snapshot up to {index} was committed; this is a bug")
+            raise InvariantViolated(
+                f"the log cannot refer to a snapshot up to entry {index}, because no such "
+                "snapshot was committed; this is a bug"
+            )
         self._put(MarkSave(ticket, index, term, keep_log, keep_from))
 
     def complete(self, count: int | None = None) -> None:

@@ -180,7 +180,10 @@ class SnapshotWriter:
 
     def _put(self, buffers: list[bytes]) -> None:
         if not self._open:
-            raise InvariantViolated(f"{self._path} was committed or aborted before")
+            raise InvariantViolated(
+                f"cannot write to the snapshot {self._path}, which was already committed or "
+                "aborted; this is a bug"
+            )
         try:
             self._offset += write_all(self._snapshots.files, self._fd, buffers, self._offset)
         except OSError as error:

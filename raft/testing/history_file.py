@@ -286,7 +286,10 @@ class _Reader:
             return
         for field in needs.returned:
             if field not in fields:
-                raise self._bad(f"there is no {field!r}: a {op} that returned has one (or null)")
+                raise self._bad(
+                    f"there is no {field!r}: a {op} that returned needs this field, which may be "
+                    "null"
+                )
         output = fields.get("output")
         if not _is_output(output, needs):
             raise self._bad(

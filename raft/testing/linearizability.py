@@ -185,4 +185,7 @@ def _checked(operation: Operation, model: Model) -> None:
     if operation.op not in model.steps:
         raise ValueError(f"the {model.name} model has no operation {operation.op!r}: {operation}")
     if operation.ok and (operation.return_ns is None or operation.return_ns < operation.call_ns):
-        raise ValueError(f"an operation returned before it was called: {operation}")
+        raise ValueError(
+            "a successful operation has no return time, or returned before it was called: "
+            f"{operation}"
+        )

@@ -113,7 +113,9 @@ def _import(name: Name, of_script: list[str]) -> Any:
 def _load_file(module: str, path: str, wanted: list[str]) -> Any:
     spec = importlib.util.spec_from_file_location(module, path)
     if spec is None or spec.loader is None:
-        raise ImportError(f"no module {module!r}, and no file {path!r}")
+        raise ImportError(
+            f"the module {module!r} cannot be imported, nor loaded from the file {path!r}"
+        )
     found = importlib.util.module_from_spec(spec)
     sys.modules[module] = found
     _wanted.append((found if wanted else None, wanted))

@@ -354,7 +354,9 @@ class ProcessCluster:
         async def led() -> str | None:
             running = self.running
             if len(running) < majority:
-                raise self._silent(f"only {len(running)} of {len(self.nodes)} nodes run")
+                raise self._silent(
+                    f"only {len(running)} of {len(self.nodes)} nodes run, too few to elect a leader"
+                )
             known = [each for each in (await self.statuses(running)).values() if each]
             for each in known:
                 follows = [other for other in known if _term_and_leader(other) == _led_by(each)]
@@ -394,7 +396,9 @@ class ProcessCluster:
             return known if applied == last and _number(applied) >= index else None
 
         try:
-            return await self.until(equal, timeout_seconds, "the nodes differ")
+            return await self.until(
+                equal, timeout_seconds, "the nodes did not all apply the same entries"
+            )
         except Timeout as error:
             raise Timeout(False, f"{cause_of(error)}; {told or 'no node answers'}") from error
 

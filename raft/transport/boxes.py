@@ -174,11 +174,12 @@ def encode_box(pairs: Iterable[tuple[bytes, bytes]]) -> bytes:
     for key, value in pairs:
         if not 0 < len(key) <= KEY_BYTES:
             raise ValueError(
-                f"the key {key[:20]!r} has {len(key)} bytes, 1 to 255 are allowed in an AMP box"
+                f"the key {key[:20]!r} has {len(key)} bytes, but 1 to 255 are allowed in an AMP box"
             )
         if len(value) > VALUE_BYTES:
             raise ValueError(
-                f"the value of {key!r} has {len(value)} bytes, 65535 are allowed in an AMP box"
+                f"the value of {key!r} has {len(value)} bytes, but at most 65535 are allowed in "
+                "an AMP box"
             )
         chunks.append(pair(key, value))
     chunks.append(b"\0\0")

@@ -255,7 +255,8 @@ def _read_start_history(box: Box) -> StartHistory:
     )
     if not 0 < len(start_history.names) <= min(KEPT, start_history.count):
         raise BadMessage(
-            f"Hello: {len(start_history.names)} start ids for {start_history.count} starts"
+            f"Hello: the peer's start history is invalid: it lists {len(start_history.names)} "
+            f"start ids for {start_history.count} starts"
         )
     return start_history
 
@@ -263,7 +264,9 @@ def _read_start_history(box: Box) -> StartHistory:
 def _number(box: Box, key: bytes, most_digits: int = 10) -> int:
     text = _text(box, key)
     if not text.isascii() or not text.isdigit() or len(text) > most_digits:
-        raise BadMessage(f"Hello: {key.decode()} is {text!r}, not a number")
+        raise BadMessage(
+            f"Hello: {key.decode()} is {text!r}, not a number of at most {most_digits} digits"
+        )
     return int(text)
 
 
@@ -272,7 +275,9 @@ def _text(box: Box, key: bytes, limit_bytes: int = NAME_BYTES) -> str:
     if value is None:
         raise BadMessage(f"Hello lacks {key.decode()}")
     if len(value) > limit_bytes:
-        raise BadMessage(f"Hello: {key.decode()} has {len(value)} bytes, {limit_bytes} are allowed")
+        raise BadMessage(
+            f"Hello: {key.decode()} has {len(value)} bytes, but at most {limit_bytes} are allowed"
+        )
     try:
         text = value.decode("utf-8")
     except UnicodeDecodeError as error:

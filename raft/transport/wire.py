@@ -132,7 +132,9 @@ def encode(message: Message, records: bytes = b"", chunk: SnapshotChunk | None =
         return encode_keepalive(message)  # type: ignore[arg-type]
     if kind is InstallSnapshot:
         if chunk is None:
-            raise ValueError("an InstallSnapshot needs its chunk; this is a bug")
+            raise ValueError(
+                "an InstallSnapshot message cannot be encoded without its chunk; this is a bug"
+            )
         return _encode_snapshot(message, chunk)  # type: ignore[arg-type]
     return encode_box([(b"_command", kind.__name__.encode()), *_PAIRS[kind](message)])
 
@@ -392,7 +394,7 @@ def _snapshot(box: Box, _before: bytes) -> Parsed:
     if len(chunk.digest) not in (0, DIGEST_BYTES):
         raise BadMessage(f"digest has {len(chunk.digest)} bytes, not {DIGEST_BYTES}")
     if crc32(chunk.chunk) != chunk.checksum:
-        raise BadMessage("the chunk does not match its checksum")
+        raise BadMessage("the snapshot chunk does not match its checksum")
     return message, b"", chunk
 
 

@@ -163,7 +163,7 @@ def line(**changes: Any) -> bytes:
         (GOOD.replace(b', "return": 10', b""), "there is no 'return': .* null where the outcome"),
         (line(value="gone"), "there is no 'value': a put needs one"),
         (line(op="cas", value=1), "there is no 'expected': a cas needs one"),
-        (line(op="get"), "there is no 'output': a get that returned has one"),
+        (line(op="get"), "there is no 'output': a get that returned needs this field"),
         (
             line(op="steal"),
             "'op' is \"steal\": this model knows append, cas, delete, get, put, set",

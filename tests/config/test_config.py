@@ -385,7 +385,7 @@ MISTAKES = {
         "",
         "the module machines_for_tests has no God; did you mean Good?",
     ),
-    "no state machine": (
+    "not a state machine": (
         "machines_for_tests:Good",
         "machines_for_tests:Bare",
         "",

@@ -171,7 +171,7 @@ def test_a_term_is_saved_with_or_before_its_first_entry() -> None:
 
 def test_a_recovered_log_above_the_recovered_term_is_refused() -> None:
     """E1: a log that ends above the saved term cannot have been written by this rule."""
-    with pytest.raises(InvariantViolated, match="above term 2"):
+    with pytest.raises(InvariantViolated, match="later than the stored current term 2"):
         build("a", [1, 3], term=2)
 
 
@@ -831,7 +831,7 @@ def test_a_second_vote_in_a_term_stops_the_server() -> None:
     server = build("a")
     hear(server, "b", RequestVote(2, 1, 1))
     server.vote_for("b")
-    with pytest.raises(InvariantViolated, match="second vote in term 2: c after b"):
+    with pytest.raises(InvariantViolated, match="second vote in term 2, for c, after voting for b"):
         server.vote_for("c")
 
 
@@ -847,10 +847,10 @@ def test_two_leaders_of_one_term_stop_the_server() -> None:
     """E3: a second leader of a term is a broken promise: better stopped than wrong."""
     server = build("a")
     hear(server, "b", append((1, 1), term=2))
-    with pytest.raises(InvariantViolated, match="c leads term 2"):
+    with pytest.raises(InvariantViolated, match="term 2 has two leaders, c and"):
         hear(server, "c", append((1, 1), term=2))
     for other in ("b", "a"):
-        with pytest.raises(InvariantViolated, match=f"{other} leads term 2"):
+        with pytest.raises(InvariantViolated, match=f"term 2 has two leaders, {other} and"):
             hear(leader("a"), other, append((1, 1), term=2))
 
 
@@ -884,7 +884,7 @@ def test_bootstrap_is_entry_one_of_term_one() -> None:
 def test_a_save_that_was_never_asked_stops_the_server() -> None:
     """E1: a ticket from nowhere means that somebody else's save was taken for ours."""
     server = build("a")
-    with pytest.raises(InvariantViolated, match="save 1 is done"):
+    with pytest.raises(InvariantViolated, match="save 1 as complete"):
         step(server, Saved(1))
 
 
@@ -892,7 +892,7 @@ def test_a_term_is_never_adopted_twice_nor_left_for_an_older() -> None:
     """E1: a vote would be forgotten: better stopped than given twice."""
     server = build("a", term=3, voted_for="b")
     for term in (2, 3):
-        with pytest.raises(InvariantViolated, match=f"term {term} adopted after 3"):
+        with pytest.raises(InvariantViolated, match=f"term {term}, which is not later .* term 3"):
             server.adopt_term(term)
     assert (server.current_term, server.voted_for) == (3, "b")
 

@@ -156,7 +156,7 @@ def test_no_commit_index_is_past_the_end_of_the_log() -> None:
     """L2: whatever said so, there is nothing that could be applied."""
     server = build("a", [1, 1])
     server.commit_to(2)
-    with pytest.raises(InvariantViolated, match="commit 3 is past the log's end 2"):
+    with pytest.raises(InvariantViolated, match="entry 3, which is past the log's last entry, 2"):
         server.commit_to(3)
 
 
@@ -724,7 +724,7 @@ def test_an_impossible_acknowledgement_stops_the_leader() -> None:
     """L5: a follower cannot match what the leader does not have."""
     server = replicating()
     for match, received in [(9, 9), (9, 2), (2, 9), (2, 3), (3, 2)]:
-        with pytest.raises(InvariantViolated, match=f"entry {received}, but .* log ends at 2"):
+        with pytest.raises(InvariantViolated, match=f"index {received}, but .* log ends at 2"):
             hear(replicating(), "b", yes(server, match, received))
 
 

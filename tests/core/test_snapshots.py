@@ -89,7 +89,7 @@ def test_a_snapshot_of_what_is_not_applied_stops_the_server() -> None:
     """N6: a snapshot holds only what is applied."""
     server = build("a", [1] * 9)
     hear(server, "b", append((9, 1), commit=5))
-    with pytest.raises(InvariantViolated, match="up to 6"):
+    with pytest.raises(InvariantViolated, match="up to entry 6"):
         step(server, SnapshotSaved(6))
 
 
@@ -570,13 +570,13 @@ def test_a_recovered_log_must_join_its_snapshot() -> None:
     """N6: a gap, a shorter log or another term at the snapshot's index: refuse (sc-S2)."""
     members = configuration()
     snapshot = (6, 2, members, 1)
-    with pytest.raises(InvariantViolated, match="does not join"):
+    with pytest.raises(InvariantViolated, match="does not continue the snapshot"):
         build("a", [2], snapshot=snapshot, first_index=9, prev_term=2)
-    with pytest.raises(InvariantViolated, match="does not join"):
+    with pytest.raises(InvariantViolated, match="does not continue the snapshot"):
         build("a", [1, 1], snapshot=snapshot, first_index=1)
-    with pytest.raises(InvariantViolated, match="does not join"):
+    with pytest.raises(InvariantViolated, match="does not continue the snapshot"):
         build("a", [1] * 8, term=2, snapshot=snapshot, first_index=1)
-    with pytest.raises(InvariantViolated, match="does not join"):
+    with pytest.raises(InvariantViolated, match="does not continue the snapshot"):
         build("a", [2], first_index=4, prev_term=1)
     assert build("a", [1] * 5 + [2] * 3, snapshot=snapshot).apply_end == 7
 
@@ -604,7 +604,9 @@ def test_a_machine_that_is_not_ahead_changes_nothing() -> None:
         assert (server.commit_index, server.apply_end) == (6, 7)
 
 
-@pytest.mark.parametrize(("applied", "text"), [((9, 3), "ends with entry 8"), ((8, 2), "another")])
+@pytest.mark.parametrize(
+    ("applied", "text"), [((9, 3), "ends with entry 8"), ((8, 2), "a different entry")]
+)
 def test_a_machine_that_has_what_the_log_lost_is_no_server(
     applied: tuple[int, int], text: str
 ) -> None:

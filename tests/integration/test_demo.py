@@ -102,7 +102,9 @@ def test_a_demo_that_fails_says_why(tmp_path: Path) -> None:
     )
     assert ran.returncode == 1
     (line,) = ran.stderr.splitlines()
-    assert line.startswith("raft: the demo failed: only 1 of 3 nodes run; ")
+    assert line.startswith(
+        "raft: the demo failed: only 1 of 3 nodes run, too few to elect a leader; "
+    )
     assert "is not a directory: name the data directory itself" in line
     assert survivors(tmp_path) == []
 

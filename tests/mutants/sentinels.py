@@ -729,7 +729,7 @@ SENTINELS = (
         "a chunk that is damaged is taken",
         "N5",
         "raft.transport.wire",
-        '        raise BadMessage("the chunk does not match its checksum")',
+        '        raise BadMessage("the snapshot chunk does not match its checksum")',
         "        pass",
         "tests/transport/test_wire.py::test_a_chunk_that_does_not_match_its_checksum_is_refused",
     ),

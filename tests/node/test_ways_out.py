@@ -174,7 +174,7 @@ def test_a_backup_that_only_some_members_can_read_is_refused(tmp_path):
             cluster.run(cluster.caller.transfer_leadership("n1"))
         for fault in (cluster.heal, lambda: cluster.crash("n3")):
             fault()
-            with pytest.raises(BadBackup, match="another schema than n2, n3 can read"):
+            with pytest.raises(BadBackup, match="n2, n3 may be unable to read the backup's schema"):
                 cluster.run(cluster.caller.restore(backup, replace=True))
         assert cluster.read(["takings"]) == 250
         cluster.install("n3")

@@ -97,7 +97,10 @@ async def test_a_migration_can_be_tried_first_and_a_long_one_costs_no_election(c
     replay = "replay", "--config", cluster.node("node1").config_path, "--migrate"
     second = FIRST.replace("(Coordinated)", "(Coordinated, version=2)") + SECOND
     (tmp_path / "app.py").write_text(second.format(divisor="row"))
-    failure = "raft: the switch would not happen: the migration divide() raised ZeroDivisionError"
+    failure = (
+        "raft: the switch to this code's schema would not happen: "
+        "the migration divide() raised ZeroDivisionError"
+    )
     assert failure in raft(*replay, code=1)
     (tmp_path / "app.py").write_text(second.format(divisor="(row + 1)"))
     assert "The switch to this code succeeds" in raft(*replay)

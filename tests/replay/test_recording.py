@@ -89,9 +89,9 @@ def without_line(content: bytes, number: int) -> bytes:
 @pytest.mark.parametrize(
     ("change", "said"),
     [
-        (lambda _: b"", "does not begin as a recording"),
-        (lambda _: b'{"client": 1, "op": "get"}\n', "does not begin as a recording"),
-        (lambda _: b"[" * 60_000, "does not begin as a recording"),
+        (lambda _: b"", "does not begin with the header"),
+        (lambda _: b'{"client": 1, "op": "get"}\n', "does not begin with the header"),
+        (lambda _: b"[" * 60_000, "does not begin with the header"),
         (gzip.compress, "not compressed"),
         (lambda content: content.replace(b'version":1', b'version":2'), "of format 2"),
         (lambda content: content[:-20], "cut off"),

@@ -292,7 +292,7 @@ def test_a_traceback_comes_on_request_and_has_only_the_machine_s_frames(
 def test_a_snapshot_that_the_code_cannot_restore_fails_the_replay(data: Path, file: Path) -> None:
     ran = replay(write_directory(data, ADDS, Tally(), [7]), "Forgetful", "--record", file)
     assert (ran.code, file.exists()) == (1, False)
-    assert "the snapshot up to 7 was refused: ValueError" in ran.err
+    assert "the snapshot up to 7 could not be restored: ValueError" in ran.err
 
 
 def test_a_machine_without_a_snapshot_has_its_results_compared(data: Path, file: Path) -> None:
@@ -384,7 +384,7 @@ def test_a_machine_that_opens_other_files_gets_no_command(
     monkeypatch.setenv("FIXED_FILES", str(tmp_path / "fixed"))
     replay(write_directory(data, SQL), "FixedFiles", "--to", 3)
     ran = replay(data, "FixedFiles")
-    assert (ran.code, "a state that exists already" in ran.err) == (3, True)
+    assert (ran.code, "opened existing data" in ran.err) == (3, True)
 
 
 @pytest.mark.parametrize(

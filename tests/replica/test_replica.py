@@ -721,7 +721,7 @@ def test_an_object_that_is_no_machine_is_named_with_the_remedy() -> None:
     class Plain:
         pass
 
-    with pytest.raises(BadConfiguration, match=r"Plain is no state machine; decorate it with"):
+    with pytest.raises(BadConfiguration, match=r"Plain is not a state machine; decorate it with"):
         Replica(Plain())
     with pytest.raises(BadConfiguration, match="Notebook is a class; give an instance"):
         Replica(Notebook)
@@ -783,7 +783,7 @@ def test_a_machine_that_holds_a_state_serves_no_other_replica() -> None:
     machine = KeyValueStore()
     first, second = Replica(machine), Replica(machine)
     first.open()
-    with pytest.raises(BadConfiguration, match="KeyValueStore has served a node and holds its"):
+    with pytest.raises(BadConfiguration, match="KeyValueStore instance was already used by a node"):
         second.open()
     # What was refused takes nothing away from the first one when it is closed.
     second.close()

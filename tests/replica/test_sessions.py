@@ -220,7 +220,7 @@ def test_a_session_command_without_its_header_belongs_to_no_session(size: int) -
 def test_a_keep_alive_names_a_bounded_number_of_sessions() -> None:
     ids = [session_id(number, NONCE) for number in range(SESSION_IDS_LIMIT + 1)]
     assert decode_sessions(encode_sessions(ids[:-1])) == ids[:-1]
-    with pytest.raises(BadRecord, match="no sessions"):
+    with pytest.raises(BadRecord, match="session ids cannot be decoded"):
         decode_sessions(encode_sessions(ids))
 
 

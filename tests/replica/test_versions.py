@@ -220,7 +220,7 @@ def test_a_machine_that_cannot_switch_stops_the_node() -> None:
 
 def test_an_entry_without_a_version_stops_the_node() -> None:
     for payload in (b"", b"\x91\x00", b"\x05", b"\x92\x05\x05", b"\x91\xa15"):
-        with pytest.raises(InvariantViolated, match="no version"):
+        with pytest.raises(InvariantViolated, match="version cannot be decoded"):
             Replica(Adder()).apply(encode(1, 1, 0, Kind.VERSION, payload))
 
 

@@ -28,7 +28,7 @@ def pem(nodes, *arguments, **named):
 WRONG = {
     "no readable certificate": lambda n: pem(n, "peer/a")[:-100],
     "no private key": lambda n: BEGIN + pem(n, "peer/a").split(BEGIN)[1],
-    "does not fit": lambda n: BEGIN.join(pem(n, "peer/a").split(BEGIN)[at] for at in (0, 1)),
+    "does not match": lambda n: BEGIN.join(pem(n, "peer/a").split(BEGIN)[at] for at in (0, 1)),
     "for b, not for a": lambda n: pem(n, "peer/b"),
     "the client admin/a": lambda n: pem(n, "admin/a"),
     "the cluster other": lambda n: pem(n, "peer/a", "other"),

@@ -123,7 +123,7 @@ WRONG = [
     ("cut off", lambda key, certificate: key + certificate[:-40] + certificate),
     ("damaged", lambda key, certificate: key + certificate + EMPTY),
     ("key cannot be read", lambda key, certificate: key[:-40] + certificate),
-    ("does not fit", lambda key, _: key + ca("other").public_pem),
+    ("does not match", lambda key, _: key + ca("other").public_pem),
     ("passphrase", lambda _, each: locked(serialization.PrivateFormat.PKCS8) + each),
     ("passphrase", lambda _, each: locked(serialization.PrivateFormat.TraditionalOpenSSL) + each),
 ]

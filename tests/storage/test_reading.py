@@ -189,7 +189,7 @@ def place_of_again(writer, frame, end):
 def test_entries_that_no_frame_holds_are_a_broken_ledger(writer):
     """Better stopped than reading on into what was never written."""
     writer.segment_index.next_index += 1
-    with pytest.raises(InvariantViolated, match="before its entries"):
+    with pytest.raises(InvariantViolated, match="expects more entries"):
         writer.reader.read(1, 12, 1 << 20)
 
 

@@ -333,7 +333,7 @@ def test_a_worse_survivor_is_refused(three: dict[str, str]) -> None:
     moved = plan(removed, force=True, peer_address="tcp:new:1", client_address="tcp:new:2")
     (member,) = moved.configuration.members
     assert (member.peer_address, member.client_address) == ("tcp:new:1", "tcp:new:2")
-    with pytest.raises(BadConfiguration, match="knows no members"):
+    with pytest.raises(BadConfiguration, match="records no members"):
         plan(evolve(b, configuration=Configuration()))
 
 

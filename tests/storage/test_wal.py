@@ -260,7 +260,7 @@ def test_a_mark_that_discards_the_log_hides_it_at_once(node):
     with pytest.raises(KeyError):
         node.store.read(1, 7, 1000)
     assert node.hand.take() == [MarkSave(11, 4, 1, True, 1), MarkSave(12, 4, 1, False, 5)]
-    with pytest.raises(InvariantViolated, match="no snapshot up to 3"):
+    with pytest.raises(InvariantViolated, match="entry 3, because no such snapshot"):
         node.store.mark_snapshot(13, 3, 1, True, 1)
     assert node.hand.take() == []
 
@@ -396,7 +396,12 @@ def test_the_snapshot_before_serves_and_is_the_one_that_counts(told):
     node = Node(damaged(disk, 4))
     assert node.open().snapshot.index == 2
     assert node.store._writer.segment_index.mark == Mark(2, 1, 3, 2)
-    assert told.count("snapshot refused, trying the previous one: {error}") == 1
+    assert (
+        told.count(
+            "A snapshot is unusable, so the node tries the previous one, or the log alone: {error}"
+        )
+        == 1
+    )
     node = Node(damaged(disk, 2, 4))
     assert node.open().snapshot is None
     assert node.store._writer.segment_index.mark is None

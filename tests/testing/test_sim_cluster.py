@@ -152,7 +152,7 @@ def test_what_cannot_be_simulated_is_refused() -> None:
         SimCluster(KeyValueStore, nodes=0)
     with pytest.raises(BadConfiguration, match="SQLiteDatabase keeps its state on a real disk"):
         SimCluster(lambda: SQLiteDatabase("nowhere"))
-    with pytest.raises(BadConfiguration, match="is no state machine"):
+    with pytest.raises(BadConfiguration, match="is not a state machine"):
         SimCluster(dict)
 
 

@@ -72,8 +72,9 @@ def replay_to_checkpoint(
         )
         return first, last
     raise BadConfiguration(
-        f"{cause}. The data is unchanged, so the former code starts again. `raft replay` finds the "
-        f"first command that differs; {_GUIDE} says how, and how to accept the new state"
+        f"{cause}. The data is unchanged, so the node can still be started with the former code. "
+        f"`raft replay` finds the first command that differs; {_GUIDE} says how, and how to "
+        "accept the new state"
     )
 
 
@@ -120,8 +121,8 @@ class CheckpointWriter:
         self.due, context = self._paid_until, self.context
         if isinstance(result, Failure):
             context.complaints.warn(
-                "The checkpoint was not written: {error}. The next start may not notice a change "
-                "in the state machine's results",
+                "The checkpoint of the state digest was not written: {error}. The next start may "
+                "not notice a change in the state machine's results",
                 error=result.value,
             )
         now = context.clock()
@@ -136,7 +137,7 @@ class CheckpointWriter:
                 self.directory.write_checkpoint(checkpoint, True)
             except OSError as error:
                 _log.warn(
-                    "The checkpoint was not written: {error}. The next start may not notice a "
-                    "change in the state machine's results",
+                    "The checkpoint of the state digest was not written: {error}. The next start "
+                    "may not notice a change in the state machine's results",
                     error=error,
                 )

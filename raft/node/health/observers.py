@@ -51,4 +51,4 @@ class Observers:
             try:
                 observer(change)
             except Exception:
-                _log.failure("An observer of {id} failed", id=self.id)
+                _log.failure("An observer of the events of {id} raised an exception", id=self.id)

@@ -74,8 +74,9 @@ class Changes:
             log = self.context.server.log
             if expected_index not in (None, log.configuration_index):
                 raise ConfigurationInProgress(
-                    f"expected_index is {expected_index}, but the configuration is entry "
-                    f"{log.configuration_index}; check the current members, then try again"
+                    f"expected_index is {expected_index}, but the current configuration is that "
+                    f"of entry {log.configuration_index}; check the current members, then try "
+                    "again"
                 )
             before = log.configuration.members
             members = tidied_members(edit(before))
@@ -167,6 +168,6 @@ def _refuse_others(before: Members, members: Members) -> None:
     for member in members:
         if known.get(member.id, "") not in ("", member.incarnation):
             raise BadConfiguration(
-                f"member {member.id!r}: its incarnation is {known[member.id]}, not "
-                f"{member.incarnation}; remove it first, then add it again"
+                f"member {member.id!r}: its incarnation (the id of its data directory) is "
+                f"{known[member.id]}, not {member.incarnation}; remove it first, then add it again"
             )

@@ -167,8 +167,9 @@ class KnownStarts:
         except StorageFull as error:
             # Votes and reads still need this node, so it keeps the starts in memory [RULES D4].
             _log.warn(
-                "{id} could not record the starts of its peers: {error}. It keeps this start "
-                "history in memory, and continues",
+                "{id} could not record the start history of its peers, which is used to detect a "
+                "data directory restored from an old copy: {error}. It keeps the history in "
+                "memory, and continues",
                 id=self.context.id,
                 error=error,
             )

@@ -274,9 +274,9 @@ class KnownMembers:
         is_other = bool(me and me.incarnation and me.incarnation != mine)
         if me and is_other and not self._is_other:
             _log.info(
-                "{id} is incarnation {mine} of its data directory, but its log so far names "
-                "incarnation {theirs} as the member, so it does not vote until the log names it. "
-                "If no leader adds it, {remedy}.",
+                "The data directory of {id} has the id (incarnation) {mine}, but the "
+                "configuration in its log so far names another one, {theirs}. The node does not "
+                "vote until the log names its current directory. If no leader adds it, {remedy}.",
                 id=me.id,
                 mine=mine,
                 theirs=me.incarnation,

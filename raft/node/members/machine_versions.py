@@ -193,8 +193,9 @@ class MachineVersions:
             doubtful += self.context.server.configuration.ids - {self.context.id, *found}
         if doubtful:
             raise BadBackup(
-                f"it may have another schema than {', '.join(sorted(doubtful))} can read; run the "
-                f"code of {self.context.id} on every member, and restore when all of them are up"
+                f"{', '.join(sorted(doubtful))} may be unable to read the backup's schema; run "
+                f"the code of {self.context.id} on every member, and restore when all of them are "
+                "up"
             )
 
     def check_engines(self, doubtful: list[str]) -> None:
@@ -217,7 +218,9 @@ class MachineVersions:
         else:
             cause = f"the version of SQLite on {oldest} is unknown"
             remedy = f"start {oldest} with this release of txraft, or remove it"
-        raise BadBackup(f"{leader} can read its {doubtful[0]} with {own}, but {cause}; {remedy}")
+        raise BadBackup(
+            f"{leader} can read the backup's {doubtful[0]} with {own}, but {cause}; {remedy}"
+        )
 
     def _refuse_if_manual(self) -> None:
         if self.upgrades.is_manual:
@@ -306,7 +309,7 @@ class MachineVersions:
                 # Appending the switch twice is harmless, but retrying in every turn is not.
                 self._not_before = self.context.clock() + RETRY_SECONDS
                 _log.info(
-                    "The switch to version {version} is delayed: {error}",
+                    "The switch to state machine version {version} is delayed: {error}",
                     version=version,
                     error=result,
                 )

@@ -106,8 +106,8 @@ class Restorations:
         if not replace and holds_state(self.context, self.log):
             cluster_id = self.context.identity.cluster_id
             raise WouldReplace(
-                f"cluster {cluster_id} has the state of {replica.last_applied} entries; that of "
-                f"cluster {meta.cluster_id} up to entry {meta.index} would take its place, and "
+                f"cluster {cluster_id} has applied {replica.last_applied} entries; the backup of "
+                f"cluster {meta.cluster_id} up to entry {meta.index} would replace its state, and "
                 "every client's session would end; allow it with replace"
             )
         self._forget()
@@ -134,7 +134,7 @@ class Restorations:
             OutcomeUnknown, Timeout: it may happen yet.
         """
         if len(digest) != 32:
-            raise BadCommand(f"the digest has {len(digest)} bytes; give the 32 of SHA-256")
+            raise BadCommand(f"the digest has {len(digest)} bytes; a SHA-256 digest has 32")
         current = self._of(id)
         await self._check_members(current, timeout_seconds)
         step = End(id, size_bytes, digest, current.meta_bytes)

@@ -58,7 +58,9 @@ class Skipping:
         self.pending.write(batch)
         await answered
         if not batch.start:
-            raise OutcomeUnknown("the index of the skip entry in the log is not known")
+            raise OutcomeUnknown(
+                "the request to skip was submitted, but its index in the log is not known"
+            )
         _log.warn("Entry {at} says that entry {index} is skipped", at=batch.start, index=index)
         return batch.start
 
@@ -78,7 +80,9 @@ class Skipping:
                 "them as usual"
             )
         if server.commit_index < state.first_index:
-            raise NotAppended("this leader does not know yet what is committed")
+            raise NotAppended(
+                "this leader is newly elected and does not know yet what is committed; try again"
+            )
         self._check_entry(index)
         if at := skips.at(index):
             if at >= server.apply_end:

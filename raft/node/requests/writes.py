@@ -93,7 +93,8 @@ class Writes:
             batch.payloads = []
         if start != end:
             raise InvariantViolated(
-                f"a proposal's commands end at {start}, but its entries end at {end}; this is a bug"
+                f"a proposal's commands end at index {start - 1}, but the log entries made from "
+                f"them end at index {end - 1}; this is a bug"
             )
         self.appended.extend(batches)
 

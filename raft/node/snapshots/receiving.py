@@ -70,7 +70,8 @@ class Arrival:
             raise StateMachineFailed(text)
         if last.digest and last.digest != self.hash.digest():
             raise StateMachineFailed(
-                "its digest does not match, so its chunks are not of one snapshot, or were damaged"
+                "the received snapshot does not match its digest: its chunks come from different "
+                "snapshots, or were damaged"
             )
 
 

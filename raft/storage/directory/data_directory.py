@@ -390,7 +390,7 @@ def _check_owned(path: str) -> os.stat_result:
         )
     if found.st_mode & stat.S_IWOTH:
         raise BadConfiguration(
-            f"{path} has mode {stat.S_IMODE(found.st_mode):04o}, anyone can write to it: check "
+            f"{path} has mode {stat.S_IMODE(found.st_mode):04o}, so anyone can write to it: check "
             "what is in it, then chmod 0700"
         )
     return found
@@ -469,7 +469,7 @@ def _load(files: Files, path: str) -> DirectoryIdentity | None:
     except FileNotFoundError:
         strays = [n for n in files.names(path) if n.endswith((".wal", ".snap"))]
         if strays:
-            raise _damaged(name, f"it is missing although {strays[0]} exists") from None
+            raise _damaged(name, f"the file is missing although {strays[0]} exists") from None
         return None
     try:
         content = read_all(files, fd, MOST_IDENTITY_BYTES, 0)

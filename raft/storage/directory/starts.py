@@ -83,7 +83,9 @@ def decode_start_history(content: bytes, path: str) -> StartHistory:
     start_history = StartHistory(form.count, form.names)
     fits = 0 < len(form.names) <= KEPT and form.count >= len(form.names)
     if not fits or form.checksum != _checksum(start_history):
-        raise _damaged(path, "its checksum or its numbers do not match its content")
+        raise _damaged(
+            path, "its checksum does not match, or a count of starts in it is impossible"
+        )
     return start_history
 
 
@@ -129,7 +131,9 @@ def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, StartHistory
         raise _unusable(path, str(error)) from error
     fits = all(peer.count > 0 for peer in form.servers.values())
     if not fits or form.checksum != _peers_checksum(form.servers):
-        raise _unusable(path, "its checksum or its numbers do not match its content")
+        raise _unusable(
+            path, "its checksum does not match, or a count of starts in it is impossible"
+        )
     return {
         id: (peer.incarnation, StartHistory(peer.count, (peer.name,)))
         for id, peer in form.servers.items()

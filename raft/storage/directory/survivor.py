@@ -91,7 +91,10 @@ def decode_pending(content: bytes, path: str) -> Pending:
 
 def _damaged(path: str) -> StorageDamaged:
     return StorageDamaged(
-        path, 0, "the file is damaged; restore the directory, or recover another node"
+        path,
+        0,
+        "the file that records a pending disaster recovery is damaged; restore the directory, or "
+        "recover another node",
     )
 
 

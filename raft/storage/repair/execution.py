@@ -144,7 +144,9 @@ def decode_repair(content: bytes, path: str) -> Repair:
         raise _damaged(path, str(error)) from error
     found, form.checksum = form.checksum, ""
     if found != _checksum(form) or form.state not in (MOVING, WRITING, FETCHING, DONE):
-        raise _damaged(path, "its checksum does not match its content")
+        raise _damaged(
+            path, "its checksum does not match its content, or it names an unknown phase"
+        )
     hard_state = HardState(form.current_term, form.voted_for) if form.has_hard_state else None
     return Repair(
         form.state,

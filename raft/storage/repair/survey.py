@@ -259,8 +259,9 @@ def plan(
             )
         if _would_elect(chosen, [chosen, *others]):
             raise BadConfiguration(
-                f"{', '.join(sorted(left))} are a majority of the voters: start them as they are, "
-                "and they elect a leader without any loss (or use --force)"
+                f"{', '.join(sorted(left))} are a majority of the voters: no recovery is needed; "
+                "start them as they are, and they elect a leader without any loss (or use "
+                "--force)"
             )
     before = known or Member(me.server_id)
     member = Member(
@@ -304,7 +305,7 @@ def _check_chosen(chosen: Survey) -> None:
             f"state that may be wrong, remove the file {DIVERGED_NAME!r} there"
         )
     if not chosen.configuration.members:
-        raise BadConfiguration(f"{path} knows no members: it belongs to no cluster yet")
+        raise BadConfiguration(f"{path} records no members: its node belongs to no cluster yet")
 
 
 def _check_other(chosen: Survey, other: Survey) -> None:
@@ -354,7 +355,9 @@ def recover(intended: RecoveryPlan, keys: Keyring = NO_KEYS) -> None:
 def carry_out(intended: RecoveryPlan, path: str, identity: DirectoryIdentity, files: Files) -> None:
     """Carry out the recovery `intended` in a data directory that the caller has locked."""
     if surveyed(path, identity, files) != intended.survey:
-        raise BadConfiguration(f"{path} has changed since it was surveyed; run the recovery again")
+        raise BadConfiguration(
+            f"{path} has changed since the recovery was planned; run the recovery again"
+        )
     renamed = evolve(identity, cluster_id=intended.note.cluster_id)
     pending = Pending(
         int(identity.incarnation, 16),

@@ -138,7 +138,10 @@ class SegmentIndex:
             return None
         found = bisect_right(self._firsts, index) - 1
         if found < 0:
-            raise InvariantViolated(f"entry {index} is missing from the segment index")
+            raise InvariantViolated(
+                f"entry {index} is missing from the in-memory index of the log's segment files; "
+                "this is a bug"
+            )
         following = found + 1
         end = self._firsts[following] if following < len(self._firsts) else self.next_index
         return self.spans[found], end

@@ -227,7 +227,10 @@ class WriteAheadLog:
         if self._ended:
             return
         if index not in self._snapshots.indexes():
-            raise InvariantViolated(f"no snapshot up to {index} was committed; this is a bug")
+            raise InvariantViolated(
+                f"the log cannot refer to a snapshot up to entry {index}, because no such "
+                "snapshot was committed; this is a bug"
+            )
         if not keep_log:
             self._truncations.append((ticket, 0))
         self._queued_ticket = ticket
@@ -287,7 +290,11 @@ class WriteAheadLog:
                 self._check_against_log(meta, writer, recovery)
             except StorageDamaged as error:
                 refused = refused or error
-                _log.warn("snapshot refused, trying the previous one: {error}", error=error)
+                _log.warn(
+                    "A snapshot is unusable, so the node tries the previous one, or the log "
+                    "alone: {error}",
+                    error=error,
+                )
                 continue
             if mark is not None:
                 # The next snapshot must not use a rejected one as its fallback.

@@ -205,7 +205,8 @@ class EntryReader:
     def _enter_frame(self, window: _Window, segment: Segment, offset: int) -> tuple[int, int]:
         if offset >= window.stop:
             raise InvariantViolated(
-                f"{segment.path}: a span ends at {offset}, before its entries do; this is a bug"
+                f"{segment.path}: the log's in-memory index expects more entries, but the byte "
+                f"range that it gives for them ends at offset {offset}; this is a bug"
             )
         at = window.need(offset, frames.HEADER_BYTES)
         magic, _, _, length, owner, _ = frames.HEADER.unpack_from(window.content, at)

@@ -140,13 +140,15 @@ class LogWriter:
                 batch.start = batch.end = truncate_from
             elif truncate_from is not None and truncate_from > batch.end:
                 raise InvariantViolated(
-                    f"cannot truncate from entry {truncate_from}: the last one is {batch.end - 1}"
+                    f"cannot truncate from entry {truncate_from}: the last one is "
+                    f"{batch.end - 1}; this is a bug"
                 )
             if start == end:
                 continue
             if start != batch.end:
                 raise InvariantViolated(
-                    f"entry {start} was saved, but the next index is {batch.end}"
+                    f"cannot append entry {start}: the log's next index is {batch.end}; this is a "
+                    "bug"
                 )
             batch.records.append(records)
             batch.size_bytes += len(records)
@@ -178,8 +180,8 @@ class LogWriter:
             mark = Mark(save.index, save.term, max(save.keep_from, 1), previous)
         if save.keep_log and save.index >= self.segment_index.next_index:
             raise InvariantViolated(
-                f"cannot keep the log after snapshot {save.index}: its last entry is "
-                f"{self.segment_index.next_index - 1}"
+                f"cannot keep the log after the snapshot up to entry {save.index}: the log ends "
+                f"earlier, at entry {self.segment_index.next_index - 1}; this is a bug"
             )
         how = How.KEEP_LOG if save.keep_log else How.DISCARD_LOG
         self._write_frame([encode_mark(mark, how)])
@@ -298,8 +300,8 @@ class LogWriter:
         if truncate_from is not None:
             if truncate_from < self.segment_index.first:
                 raise InvariantViolated(
-                    f"truncation from {truncate_from}, "
-                    f"but the log starts at {self.segment_index.first}"
+                    f"cannot truncate from entry {truncate_from}: the log starts at entry "
+                    f"{self.segment_index.first}; this is a bug"
                 )
             term = self.term_at(truncate_from - 1)
             body.append(encode_truncate(truncate_from, term))

@@ -409,7 +409,10 @@ class SimCluster(Generic[M]):
         machine = self.machine_factory()
         if IOnDiskStateMachine.providedBy(machine):
             kind = type(machine).__qualname__
-            raise BadConfiguration(f"{kind} keeps its state on a real disk; simulate one in memory")
+            raise BadConfiguration(
+                f"{kind} keeps its state on a real disk, which cannot be simulated; use a state "
+                "machine that keeps its state in memory"
+            )
         # Each start of a node gets a wall clock with a different offset and rate.
         skew, rate = self.rng.uniform(-DAY_SECONDS, DAY_SECONDS), self.rng.uniform(0.5, 2)
         clock = WallClock(lambda: EPOCH + skew + self.seconds * rate, machine)

@@ -193,8 +193,9 @@ class ExistingCluster(Loaded):
                 return
             left = [key for key, _ in found] or left
         raise RaftError(
-            f"keys are left that begin with {prefix!r}, such as {left[0]!r}: list them with "
-            f"raft kv scan {prefix}, and remove them with raft kv delete"
+            "the benchmark could not remove all of its keys; some are left that begin with "
+            f"{prefix!r}, such as {left[0]!r}: list them with raft kv scan {prefix}, and remove "
+            "them with raft kv delete"
         )
 
 

@@ -92,7 +92,7 @@ class Loader:
         waiting = self._answers.order(order)
         answer = await waiting.addTimeout(seconds + ANSWER_SECONDS, self.reactor)
         if "error" in answer:
-            raise InvariantViolated(f"the load failed: {answer['error']}")
+            raise InvariantViolated(f"the load generator failed: {answer['error']}")
         return answer
 
     def close(self) -> None:

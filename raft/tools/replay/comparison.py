@@ -116,8 +116,8 @@ class RecordingComparison:
         }
         if self._first > self._last and not self.state_indexes:
             raise BadConfiguration(
-                f"{recording.path} ends with entry {recording.last_index} and begins with "
-                f"{recording.first_index}, and this replay covers {source.first_index} to "
+                f"{recording.path} covers entries {recording.first_index} to "
+                f"{recording.last_index}, and this replay covers {source.first_index} to "
                 f"{source.last_index}: they have none in common; record on this node, or from a "
                 "copy of its data directory"
             )

@@ -250,8 +250,8 @@ def _parsed(file: BinaryIO, path: str, keys: Keyring) -> tuple[Header, Iterator[
         cipher = FileCipher.noted(keys, MAGIC, header.key, path) if header.key else None
     except UNREADABLE as error:
         raise BadConfiguration(
-            f"{path} does not begin as a recording does: name a file as `raft replay --record` "
-            "wrote it, not compressed or converted"
+            f"{path} does not begin with the header of a recording: name a file exactly as `raft "
+            "replay --record` wrote it, not compressed or converted"
         ) from error
     return header, _items(file, path, cipher, line)
 

@@ -94,7 +94,9 @@ class ReplayingReplica(Replica):
         try:
             self.class_machine.switch_to(self.class_machine.schema, self._context)
         except MigrationFailed as error:
-            raise StateMachineFailed(f"the switch would not happen: {error}") from error
+            raise StateMachineFailed(
+                f"the switch to this code's schema would not happen: {error}"
+            ) from error
 
     def ask(self, payload: bytes) -> Result:
         """Answer a query as a node does, however long it takes. Apply nothing afterwards."""

@@ -191,8 +191,9 @@ class _Run:
                 replica.open()
             if replica.last_applied:
                 raise BadConfiguration(
-                    "the machine has opened a state that exists already; it must keep its files "
-                    "in the directory that its constructor is given"
+                    "the state machine opened existing data, but a replay must start with an "
+                    "empty state; it must keep its files in the directory that its constructor "
+                    "is given"
                 )
             if snapshot_index:
                 meta, chunks = self._log.snapshots.open(snapshot_index)

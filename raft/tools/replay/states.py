@@ -84,7 +84,7 @@ def hash_state(replica: Replica) -> tuple[StateHash, int] | None:
             size_bytes += row[1] if (method, part) == (BYTES, CONTENT) else len(content)
     except Exception as error:
         raise NoHash(
-            f"reading it after entry {replica.last_applied} raised {type(error).__name__}"
+            f"reading the state after entry {replica.last_applied} raised {type(error).__name__}"
         ) from error
     parts = {name: f"{sums[name] % (1 << 128):032x}" for name in sorted(sums)}
     return StateHash(method, parts), size_bytes

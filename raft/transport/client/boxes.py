@@ -149,7 +149,9 @@ def opened_session(answer: dict[str, Any]) -> OpenedSession:
     """Return the session that an `OpenSession` response describes."""
     session, results = answer["session"], answer["results"]
     if len(session) != SESSION_BYTES or results < 1:
-        raise NotAppended("the response is malformed: it names no session")
+        raise NotAppended(
+            "the response is malformed: its session id or its limit of stored results is invalid"
+        )
     if not 0 < answer["timeout_us"] < NUMBER_END:
         raise NotAppended("the response is malformed: the session timeout is out of range")
     seconds = answer["timeout_us"] / 1_000_000
@@ -176,7 +178,7 @@ def one_result(box: Box) -> Results:
 def _parse_integer(text: bytes) -> int:
     """Parse a non-negative integer of at most 19 digits, so that it converts to a float."""
     if not text.isdigit() or len(text) > 19:
-        raise BadValue(f"{text[:40]!r} is not a non-negative integer")
+        raise BadValue(f"{text[:40]!r} is not a non-negative integer of at most 19 digits")
     return int(text)
 
 

@@ -58,9 +58,9 @@ class Assembly:
             fragment.offset_bytes != self.size_bytes
         ):
             raise wire.BadMessage(
-                f"out of order: a fragment at {fragment.offset_bytes} of message "
-                f"{fragment.sequence} after "
-                f"{self.size_bytes} bytes of message {self.sequence}"
+                f"a fragment arrived out of order: it starts at byte {fragment.offset_bytes} of "
+                f"message {fragment.sequence} (term {fragment.term}), but {self.size_bytes} bytes "
+                f"of message {self.sequence} (term {self.term}) were received so far"
             )
         if self.size_bytes + len(fragment.chunk) > limit_bytes:
             raise wire.BadMessage(f"the fragments of a message exceed {limit_bytes} bytes")
@@ -72,7 +72,9 @@ class Assembly:
             b"%d" % self.term,
             b"%d" % self.sequence,
         ):
-            raise wire.BadMessage("the preceding fragments belong to another message")
+            raise wire.BadMessage(
+                "the fragments received before this message belong to another message"
+            )
         before = bytes(self._content)
         self.clear()
         return before

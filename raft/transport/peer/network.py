@@ -188,12 +188,13 @@ class PeerNetwork:
         connection = link.connection if link is not None else None
         if len(records) > self.limits.message_bytes:
             raise BadConfiguration(
-                f"{len(records)} bytes of records in one message, the limit is "
+                f"cannot send {len(records)} bytes of log records in one message: the limit is "
                 f"{self.limits.message_bytes} (message_bytes)"
             )
         if chunk is not None and len(chunk.chunk) > LARGEST_CHUNK_BYTES:
             raise BadConfiguration(
-                f"a snapshot chunk of {len(chunk.chunk)} bytes, the limit is {LARGEST_CHUNK_BYTES}"
+                f"cannot send a snapshot chunk of {len(chunk.chunk)} bytes: the limit is "
+                f"{LARGEST_CHUNK_BYTES}"
             )
         if connection is None or not connection.send(message, records, chunk):
             self.counters.dropped += 1

@@ -82,7 +82,9 @@ class AuthorizingServer(ClientServer):
     def _authorize(self, command: bytes, box: Box) -> bool:
         ask = box.get(b"_ask")
         if not ask or len(ask) > TAG_BYTES:
-            raise BadMessage("received an AMP box that is not a request")
+            raise BadMessage(
+                "received an AMP box that is not a request: its _ask tag is missing or too long"
+            )
         if not self.has_handshake and not self._authenticate(ask, box):
             return False
         if command == b"Hello":
@@ -145,7 +147,7 @@ class AuthorizingServer(ClientServer):
         try:
             caller = Principal.named(node_tls.principal.cluster, (named or b"").decode())
         except ValueError:
-            raise Unauthorized("a forwarded request must name its caller") from None
+            raise Unauthorized("a forwarded request must name its caller, as ROLE/ID") from None
         if rejection_reason := node_tls.denial(caller):
             raise Unauthorized(rejection_reason)
         return caller

@@ -133,7 +133,10 @@ class ClientServer(ThrottledConnection):
         command = box.get(b"_command")
         ask = box.get(b"_ask")
         if command is None or not ask or len(ask) > TAG_BYTES:
-            raise BadMessage("received an AMP box that is not a request")
+            raise BadMessage(
+                "received an AMP box that is not a request: it needs a _command, and an _ask tag "
+                f"of 1 to {TAG_BYTES} bytes"
+            )
         self.counters.connected += not self.has_handshake
         self.has_handshake = True
         if command == b"Write":
@@ -435,7 +438,9 @@ def _session(box: Box) -> SessionCall:
 
 def _parse_integer(name: bytes, text: bytes) -> int:
     if not text.isdigit() or len(text) > 19:
-        raise BadValue(f"{name.decode()} is {text[:40]!r}, not a non-negative integer")
+        raise BadValue(
+            f"{name.decode()} is {text[:40]!r}, not a non-negative integer of at most 19 digits"
+        )
     return int(text)
 
 

@@ -57,7 +57,10 @@ class LoadedCredentials:
             for intermediate in self.chain[1:]:
                 context.add_extra_chain_cert(intermediate.parsed)
         except (SSL.Error, crypto.Error, TypeError) as error:
-            raise BadConfiguration(f"{self.path}: OpenSSL cannot use it: {error}") from error
+            raise BadConfiguration(
+                f"{self.path}: OpenSSL cannot use the certificate, its key or the trusted CAs: "
+                f"{error}"
+            ) from error
         return context
 
     def proven_chain(self) -> list[CertificateFacts]:

@@ -221,7 +221,7 @@ async def test_a_voter_that_the_leader_was_wrong_about_stops_and_does_not_diverg
     leader.versions._append(2)
     error = await started[2].ended
     assert isinstance(error, StateMachineFailed)
-    assert "begins version 2 of the machine, this node supports 1" in str(error)
+    assert "switches to version 2 of the machine, this node supports 1" in str(error)
     machine: Any = started[2].replica.machine
     assert machine.accounts == {"x": 1}
     assert await leader.write(["add", "x", 1]) == [2, 200]

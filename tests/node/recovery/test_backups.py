@@ -86,7 +86,7 @@ def test_any_changed_byte_and_any_missing_end_is_found(tmp_path: Path) -> None:
             with pytest.raises(BadBackup, match="y"):
                 verify(str(other))
     other.write_bytes(whole + b"\0")
-    with pytest.raises(BadBackup, match="something follows"):
+    with pytest.raises(BadBackup, match="extra bytes follow"):
         verify(str(other))
 
 

@@ -451,4 +451,4 @@ def test_the_command_checks_before_it_asks_anybody(
     assert "is intact" in capsys.readouterr().out
     path.write_bytes(path.read_bytes() + b"!")
     assert main.run(("restore", str(path), "--to", "tcp:127.0.0.1:1")) == 1
-    assert "something follows it" in capsys.readouterr().err
+    assert "extra bytes follow" in capsys.readouterr().err

@@ -319,7 +319,7 @@ def test_pieces_of_two_snapshots_of_one_index_are_not_joined(logged_texts: list[
     # The leader was restarted, and goes on from there with another snapshot of the same index.
     assert offer(3, b"def") == 6
     assert offer(6, b"", done=True, total=6, digest=digest) == 0
-    assert "not of one snapshot" in logged_texts[-1]
+    assert "from different snapshots" in logged_texts[-1]
     assert follower.context.server.snapshot_index == 0
     # One that is longer than the sender says is none either.
     assert offer(0, b"abcdefg") == 7
