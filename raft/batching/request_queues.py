@@ -53,6 +53,8 @@ from raft.transport.arguments import Result
 from raft.transport.client.boxes import ANSWER_SHARE, Results
 from raft.transport.overload import Admission
 
+LONGEST_SECONDS: Final = 86_400
+"""The longest timeout that a node accepts with a request."""
 FRESH_SHARE: Final = 0.5
 """A request with this share of its timeout left is always sent, even if answers are slow."""
 
@@ -123,6 +125,7 @@ class RequestQueue:
         batch = self.open
         if (
             batch is None
+            or batch.done
             or batch.size_bytes + size > BOX_BYTES
             # Over a slow link, a larger box could time out as a whole without any answer.
             or batch.size_bytes + size > self.window.limit_bytes
@@ -237,7 +240,12 @@ class RequestQueue:
 
     def _put(self, link: BatchLink, batch: RequestBatch, now: float) -> None:
         """Send `batch`, whose deadline has not passed, over `link`."""
-        milliseconds = max(1, int((batch.deadline - now) * 1000 * self.answer_share))
+        if batch is self.open:
+            # A callback has opened it during this `send`. A request that joined it now would be
+            # acknowledged without having been sent.
+            self.open = None
+        seconds = min((batch.deadline - now) * self.answer_share, LONGEST_SECONDS)
+        milliseconds = max(1, int(seconds * 1000))
         self.sent[batch.number] = batch
         batch.passage = self.window.sent(batch.size_bytes, now)
         link.asked(now)

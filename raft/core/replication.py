@@ -350,6 +350,9 @@ def unreachable(server: Server, peer: str) -> None:
     progress = server.state.progress.get(peer) if isinstance(server.state, Leader) else None
     if progress is not None and progress.pace is Pace.REPLICATE:
         progress.probe(progress.match_index + 1)
+    if isinstance(leader := server.state, Leader) and peer in leader.read_quorum:
+        # Reads must not wait for that peer, so the next heartbeat is due at once [RULES R11].
+        leader.heartbeat_deadline = server.now
 
 
 def quorum_contact(server: Server, leader: Leader) -> float:

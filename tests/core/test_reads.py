@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raft.core.events import CancelReads, Propose, Read, Received
+from raft.core.events import CancelReads, Propose, Read, Received, Unreachable
 from raft.core.messages import (
     AppendEntries,
     AppendEntriesResult,
@@ -403,6 +403,14 @@ def test_the_next_heartbeat_confirms_a_round_whose_voter_has_failed() -> None:
     assert {each.receiver for each in elapse(server, HEARTBEAT).send} == {"b", "c"}
     assert hear(server, "c", result(server)).confirmed == (ReadConfirmed(2, 2),)
     assert [each.receiver for each in step(server, Read(3)).send] == ["c"]
+
+
+def test_a_round_is_repeated_at_once_when_its_voter_is_unreachable() -> None:
+    """R11: a closed connection does not cost a read the wait for the heartbeat."""
+    server = confirmed_by("b")
+    step(server, Read(2))
+    assert "c" in {each.receiver for each in step(server, Unreachable("b")).send}
+    assert hear(server, "c", result(server)).confirmed == (ReadConfirmed(2, 2),)
 
 
 def test_a_round_goes_to_all_for_a_follower_and_during_a_write() -> None:

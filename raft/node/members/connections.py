@@ -98,7 +98,10 @@ class Connections:
         If the member is being dialled at an address other than the logged one, the client address
         from this node's configuration file is used.
         """
-        member = self.context.server.configuration.member(id)
+        server = self.context.server
+        # A leader that is being removed is only in the configuration before the latest.
+        earlier = (each.member(id) for _, each in reversed(server.log.configurations))
+        member = server.configuration.member(id) or next(filter(None, earlier), None)
         given = {each.id: each.client_address for each in self.context.settings.first_members}
         if member and id in self._detour and given.get(id):
             return given[id]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -357,3 +358,55 @@ def test_no_write_overtakes_another_on_the_way_to_the_next_session(queued_bytes:
         cluster.run(node.close_sessions([each.id for each in node.replica.sessions]))
         writes = [node.write_once(["append", "n", n], 30) for n in range(2000)]
         assert cluster.run(gatherResults(writes)) == list(range(1, 2001))
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("is_client", [False, True])
+def test_a_write_never_joins_a_batch_that_has_left_the_queue(is_client, is_cancelled):
+    """An errback writes while the queue is sending, which opens a batch in the middle of a send."""
+    with InProcessCluster(KeyValueStore) as cluster:
+        node, outcomes = cluster.nodes[cluster.leader], {}
+        client = cluster.client()
+        write = client.write if is_client else node.write_once
+        queue = client._writes if is_client else node.components.write_once._queue
+
+        def start(key, seconds=5.0):
+            sent = write(["set", key, 1], seconds)
+            return sent.addBoth(lambda outcome: outcomes.update({key: outcome}))
+
+        def retry(_):
+            sent = start("retried")
+            if is_cancelled:
+                sent.cancel()
+
+        cluster.run(write(["set", "first", 1]))
+        cluster.advance(1)
+        write(["set", "late", 1], 4.0).addErrback(retry)
+        queue.waiting[0].deadline = -1
+        flush = client._send if is_client else node.components.write_once.flush
+        flush()
+        start("next")
+        flush()
+        start("last")
+        cluster.advance(6)
+        for key in ["next", "last"] if is_cancelled else ["retried", "next", "last"]:
+            assert outcomes[key] is None
+            assert cluster.run(client.read(["get", key])) == 1
+
+
+@pytest.mark.parametrize("seconds", [100_000, math.inf])
+def test_write_once_takes_a_timeout_of_any_length(seconds):
+    with InProcessCluster(KeyValueStore) as cluster:
+        for number, node in enumerate(cluster.nodes.values()):
+            assert cluster.run(node.write_once(["append", "k", 1], seconds)) == number + 1
+
+
+def test_write_once_outlasts_the_removal_of_the_leader():
+    with InProcessCluster(KeyValueStore) as cluster:
+        leader = cluster.leader
+        follower = next(node for id, node in cluster.nodes.items() if id != leader)
+        cluster.run(follower.write_once(["set", "k", 0]))
+        removal = cluster.client().remove(leader)
+        while not removal.called:
+            cluster.run(follower.write_once(["set", "k", 1], 10.0))
+        cluster.run(removal)
