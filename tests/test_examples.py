@@ -55,8 +55,11 @@ async def test_the_upgraded_counter_switches(tmp_path: Path) -> None:
 
 
 def test_the_guide_shows_the_upgraded_counter_as_it_is() -> None:
-    (_, code, *_) = (ROOT / "docs" / "howto" / "upgrade.md").read_text().split("```")
-    assert code.removeprefix("python\n") in (EXAMPLES / "upgraded_counter.py").read_text()
+    guide = (ROOT / "docs" / "howto" / "upgrade.md").read_text()
+    assert (
+        guide.split("```python\n")[1].partition("```")[0]
+        in (EXAMPLES / "upgraded_counter.py").read_text()
+    )
 
 
 @pytest_twisted.ensureDeferred

@@ -235,7 +235,7 @@ class Replica:
         )
         self.encoded: IEncodedStateMachine | None = IEncodedStateMachine(machine, None)
         self._work = Work(clock)
-        self.is_restoring = False
+        self.is_restoring = self.is_diverged = False
         self.versions = Versions.of(self.machine)
         self.codec = codec
         self._decode = codec.decode_trusted
@@ -247,9 +247,7 @@ class Replica:
         self.copied_index = self.revived_index = self.marked_index = 0
         self._backup_time_us: int | None = None
         """The cluster time of a backup, from its restore until `_revive`."""
-        self.is_diverged = False
-        self._clock = clock
-        self._slice_seconds = slice_seconds
+        self._clock, self._slice_seconds = clock, slice_seconds
         self._context = CommandContext(seed)
         self.stops_on_error = bool(getattr(machine, "stop_on_error", False))
         self._outcomes = Outcomes(codec, self.stops_on_error)

@@ -158,7 +158,7 @@ async def test_a_file_with_an_error_changes_nothing_and_the_error_is_named(sql: 
     for file, reason in files.items():
         Path("bad").write_bytes(file)
         code, _, said = await sql("load", "bad", "--replace", "--yes")
-        assert (code, said[:25]) == (1, "raft: nothing was loaded: ")
+        assert (code, said[:26]) == (1, "raft: nothing was loaded: ")
         assert reason in said
     assert (await sql("SELECT * FROM kept"))[1] == "a\n1\n"
     assert not Path("other.db").exists()

@@ -388,7 +388,7 @@ async def test_who_has_diverged_is_told_below_the_table(raft: Any, node: Node) -
     _, out, _ = await raft("status", "-e", node.address)
     told = " ".join(out.split())
     assert "The state of [c] has diverged at entry 40: keep a copy of its data directory" in told
-    assert "The states of the servers differ (a, b | c, [d]), and no side is a majority" in told
+    assert "The states of the nodes differ (a, b | c, [d]), and no side is a majority" in told
     known = members(node, n2="")
     node.said["members"] = [each | {"engine": f"SQLite 3.{n}"} for n, each in enumerate(known)]
     assert "remove no node" in " ".join((await raft("status", "-e", node.address))[1].split())

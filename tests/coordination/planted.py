@@ -38,7 +38,7 @@ FAULTS: dict[str, tuple[Any, str, str]] = {
     ),
     "line-kept": (Tables._index_place, "(row.asked, key)", "(0, key)"),
     "no-ghost": (WaitingRequest._granted, "client.write", "express.write"),
-    "cancel-leaves-nothing": (WaitingRequest.leave, "if not lease.is_lost:", "if False:"),
+    "cancel-leaves-nothing": (WaitingRequest.release_with, "if not lease.is_lost:", "if False:"),
     "elections-cost-nothing": (Ticks.append_due, "if is_new or (", "if is_new: pass\n    elif ("),
     "elections-do-not-feed": (ticking.is_wanted, " or time - state.head.time > silence", ""),
     "stall-forgiven": (Ticks.append_due, "self._has_stalled(leader, now)", "False"),

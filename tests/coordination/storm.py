@@ -56,7 +56,7 @@ class Program:
 
     def _begin(self) -> None:
         addresses = self.storm.world.client_addresses
-        client = RaftClient(addresses, reactor=self.process, rng=self.rng)
+        client = RaftClient(addresses, reactor=self.process, chance=self.rng)
         self.door = door = Coordination(client, lease_seconds=LEASE_SECONDS)
         self.changes = collected(door.watch("a/", after=0))
         self.leaders = collected(door.election("e").follow())
@@ -114,7 +114,7 @@ class RandomProgram(Program):
 
     def _begin(self) -> None:
         addresses = self.storm.world.client_addresses
-        self.client = RaftClient(addresses, reactor=self.process, rng=self.rng)
+        self.client = RaftClient(addresses, reactor=self.process, chance=self.rng)
         self.watcher = Watcher(self.audit)
         for _ in range(8):
             Deferred.fromCoroutine(self._repeat(self._command))

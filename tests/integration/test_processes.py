@@ -43,7 +43,7 @@ def test_the_files_are_those_of_init_with_the_settings_given(tmp_path: Path) -> 
 
 
 def test_an_unknown_setting_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(BadConfiguration, match="'no_such_key' stands 0 times"):
+    with pytest.raises(BadConfiguration, match="'no_such_key' must appear once"):
         ProcessCluster(tmp_path, settings={"no_such_key": 1})
 
 

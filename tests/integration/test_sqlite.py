@@ -158,7 +158,7 @@ async def test_an_installed_snapshot_is_not_in_the_database_before_its_mark_in_t
     assert again.replica.last_applied == applied
     await until(lambda: again.replica.last_applied >= index)
     assert rows(again) == rows(leader)
-    assert again.replica.digest == leader.replica.digest
+    await until(lambda: again.replica.digest == leader.replica.digest)
 
 
 @pytest.mark.parametrize("lost", ["directory", "entries"])
@@ -183,7 +183,7 @@ async def test_a_database_ahead_of_its_log_does_not_start(nodes: Nodes, lost: st
     shutil.rmtree(directory)
     if lost == "entries":
         shutil.copytree(copy, directory)
-    with pytest.raises(LogLost, match="let it join again with an empty data directory") as caught:
+    with pytest.raises(LogLost, match="let it join again with empty directories") as caught:
         nodes.start("a", database(nodes, "a"))
     assert caught.value.last_applied == applied > caught.value.last_index
     # The lock and the database were let go.

@@ -138,5 +138,5 @@ async def refuses_to_start_without_its_log(cluster: ProcessCluster) -> None:
     await cluster.until(ended, 15.0, "node1 does not end", [node])
     said = node.log[before:]
     assert node.exit_code == 1
-    assert "let it join again with an empty data directory" in said
+    assert "let it join again with empty directories" in said
     assert "Traceback" not in said

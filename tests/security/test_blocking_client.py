@@ -91,7 +91,7 @@ async def test_an_endpoint_string_checks_authority_and_host(nodes, form):
     assert await ask() == "a"
     with pytest.raises(PeerRefused, match="not valid for 'localhost'"):
         await ask("localhost")
-    with pytest.raises(BadConfiguration, match="not a valid address"):
+    with pytest.raises(BadConfiguration, match="usable address"):
         await ask(own=nodes.path / "missing.pem")
 
 

@@ -247,9 +247,8 @@ class Turn:
             outputs = server.step(events, now)
         if self.staleness.arrived:
             self.staleness.record_arrivals(server, context.replica, now)
-        self.staleness.turned_at, changes = now, outputs.changes
+        self.staleness.turned_at, changes, ticket = now, outputs.changes, 0
         has_work = not self.took_fast_path or outputs.send or outputs.save or outputs.confirmed
-        ticket = 0
         if (has_work or self._sending.held) and (ticket := self._carry_out(outputs, waits=True)):
             saved = ev.Saved(ticket)
             outputs = server.fast_step(saved, now)

@@ -329,7 +329,7 @@ async def test_no_session_is_opened_where_one_in_use_would_have_to_make_room(
     told = [leader.open_session() for _ in range(3)]
     first, second, third = [await outcome(each) for each in told]
     assert isinstance(third, Overloaded)
-    assert "all 2 sessions" in str(third)
+    assert "limit of 2 sessions" in str(third)
     assert leader.status()["session_refused_count"] == 1
     await until(lambda: follower.status()["session_count"] == 2)
     assert isinstance(await outcome(follower.open_session()), NotLeader)

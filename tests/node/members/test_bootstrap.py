@@ -114,7 +114,7 @@ async def test_nobody_founds_a_cluster_before_all_first_members_have_answered(
     nodes.all.clear()
     a, b = files.start("a", "a-empty"), files.start("b", "b-empty")
     await until(lambda: a.founding.awaited == b.founding.awaited == ["c"])
-    assert "waits for c" in str(a.status()["leaderless_reason"])
+    assert "waiting for c" in str(a.status()["leaderless_reason"])
     deadline = max(each.context.server.election_deadline for each in (a, b))
     await until(lambda: a.context.clock() > deadline)
     assert a.leader() is b.leader() is None

@@ -377,7 +377,7 @@ async def test_a_second_change_is_refused_and_the_first_is_taken_back(nodes: Nod
     error = await outcome(added)
     assert isinstance(error, ConfigurationAbandoned)
     assert error.server == "d"
-    assert "heard" in error.reason
+    assert "unreachable" in error.reason
     assert leader.context.server.configuration.ids == set("abc")
 
 
