@@ -132,7 +132,7 @@ BAD_SCRIPTS: dict[bytes, str] = {
     b"ATTACH 'other.db' AS other;": "line 1: too many attached databases",
     b"VACUUM INTO 'other.db';": "line 1: too many attached databases",
     b".mode csv\nCREATE TABLE t (a);": "a command of the sqlite3 shell",
-    b"CREATE VIRTUAL TABLE w USING fts5(a);": "virtual cannot be replicated",
+    b"CREATE VIRTUAL TABLE w USING fts5(a);": "virtual objects cannot be replicated",
     b"CREATE TABLE _raft_mine (a);": "table _raft_mine: ",
     b"CREATE TABLE t (a REFERENCES t DEFERRABLE INITIALLY DEFERRED);": "--immediate-foreign-keys",
     b"CREATE TABLE t (a); INSERT INTO t (rowid) VALUES (9223372036854775807)": "t holds the id",

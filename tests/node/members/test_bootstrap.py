@@ -115,7 +115,7 @@ async def test_nobody_founds_a_cluster_before_all_first_members_have_answered(
     a, b = files.start("a", "a-empty"), files.start("b", "b-empty")
     await until(lambda: a.founding.awaited == b.founding.awaited == ["c"])
     assert "waiting for c" in str(a.status()["leaderless_reason"])
-    deadline = max(each.context.server.election_deadline for each in (a, b))
+    deadline = a.context.clock() + 2 * a.context.server.options.election_timeout_seconds
     await until(lambda: a.context.clock() > deadline)
     assert a.leader() is b.leader() is None
     kept = files.start("c")
