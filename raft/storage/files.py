@@ -170,6 +170,13 @@ def keys_of(files: Files) -> Keyring:
     return getattr(files, "keyring", NO_KEYS)
 
 
+def drop_cached(files: Files, fd: int, offset: int, size_bytes: int) -> None:
+    """Advise the kernel to free the cached pages of a range that has been synced."""
+    if isinstance(files, RealFiles) and hasattr(os, "posix_fadvise"):
+        with contextlib.suppress(OSError):
+            os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_DONTNEED)
+
+
 def write_all(files: Files, fd: int, buffers: Sequence[bytes], offset: int) -> int:
     """Write all the buffers at `offset`, even if single writes are short; return their size."""
     if len(buffers) > MOST_BUFFERS:

@@ -20,6 +20,7 @@ from raft.storage.files import (
     NO_DESCRIPTOR,
     NO_SPACE,
     Files,
+    drop_cached,
     failure,
     keys_of,
     sync,
@@ -41,6 +42,8 @@ from raft.storage.wal.segments import HEADER_BLOCK_BYTES, Segment
 MOST_FRAME_BYTES = 1 << 20
 LARGE_FRAME_BYTES = 128 * 1024
 """From this average frame size on, filling a new segment with zeros costs more than it saves."""
+LARGE_ENTRY_BYTES = 8 * 1024
+"""Large frames of such entries are not kept in the page cache."""
 RECENT_FRAMES = 16
 
 Save = tuple[int, HardState | None, int | None, int, int, bytes]
@@ -161,7 +164,7 @@ class LogWriter:
         segment_index = self.segment_index
         if hard_state or truncate_from is not None or not segment_index.next_index == start < end:
             return False
-        offset = self._write_frame([records])
+        offset = self._write_frame([records], end - start)
         with self.lock:
             segment_index.append(start, end, segment_index.segments[-1], offset, self.offset)
         return True
@@ -308,7 +311,7 @@ class LogWriter:
         body += batch.records
         if not body:
             return
-        offset = self._write_frame(body)
+        offset = self._write_frame(body, batch.end - batch.start)
         with self.lock:
             if hard_state is not None:
                 self.segment_index.hard_state = hard_state
@@ -317,7 +320,7 @@ class LogWriter:
             if batch.records:
                 self.segment_index.append(batch.start, batch.end, self.segment, offset, self.offset)
 
-    def _write_frame(self, body: list[bytes]) -> int:
+    def _write_frame(self, body: list[bytes], entry_count: int = 0) -> int:
         """Write and sync one frame; return its offset in the newest segment."""
         size_bytes = frames.HEADER_BYTES + sum(map(len, body)) + (self.added_bytes if body else 0)
         if self.offset + size_bytes > self.segment_index.segments[-1].size_bytes:
@@ -331,6 +334,10 @@ class LogWriter:
         if len(body) != 1 or self.files.pwrite_synced(fd, chunks, offset) != size_bytes:
             write_all(self.files, fd, chunks, offset)
             sync(self.files, fd)
+        if size_bytes >= max(LARGE_FRAME_BYTES, entry_count * LARGE_ENTRY_BYTES):
+            # The next frame can then reuse these pages, which costs far less than new ones. The
+            # node has recent entries in its own cache.
+            drop_cached(self.files, fd, offset, size_bytes)
         self.sync_count += 1
         self.frame_bytes += (size_bytes - self.frame_bytes) / RECENT_FRAMES
         self.sequence += 1

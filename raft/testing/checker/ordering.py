@@ -183,7 +183,7 @@ class Search:
             _flip(self._unless, move.need, bit)
 
     def _move_to(self, index: int) -> None:
-        """Update the tables to hold exactly the moves that are open at return `index`."""
+        """Update the tables to hold exactly the operations in progress at the `index`-th return."""
         in_slot, bits = self._in_slot, self._bits
         while self._at < index:
             if self._at >= 0:
