@@ -159,7 +159,9 @@ class PerProcess(Remote[T]):
 
 
 class RemoteClient(PerProcess[RaftClient]):
-    """A `RaftClient` for each process. The application's codec stays in the caller's thread.
+    """Creates a `RaftClient` on first use, and again after a fork.
+
+    The application's codec runs only in the caller's thread.
 
     Attributes:
         codec: converts results to the application's type.

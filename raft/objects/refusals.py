@@ -126,7 +126,7 @@ def _sorted(plain: Any) -> Any:
 
 
 def refusals_of(kind: type) -> list[type[Refusal]]:
-    """Return the refusals that the modules of a class and of its bases define or import."""
+    """Return the `Refusal` subclasses visible in the modules of `kind` and of its bases."""
     modules = [sys.modules.get(each.__module__) for each in kind.__mro__]
     found = {
         each: None

@@ -155,7 +155,7 @@ class State:
 
     Attributes:
         undo: while a command runs, the table, key, former row and new row of each change.
-        last_row: the value, the converter's rules and the plain form of the row stored last.
+        last_row: caches the conversion of the last stored row, in case the command returns it.
         progress: counts the rows that migrations have read or written.
     """
 

@@ -433,7 +433,8 @@ def with_settings(text: str, settings: Mapping[str, object]) -> str:
     """Return the text of a `raft init` configuration file with `settings` filled in.
 
     Raises:
-        BadConfiguration: the file does not have exactly one line for a setting.
+        BadConfiguration: the file does not have exactly one line for a setting. A missing timing
+            is added instead.
     """
     for key, value in settings.items():
         shown = str(value).lower() if isinstance(value, bool) else str(value)

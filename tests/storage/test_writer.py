@@ -414,3 +414,12 @@ def test_only_entries_that_just_continue_the_log_are_appended_by_the_short_way(w
     assert not writer.append((0, None, None, 1, 1, b""))
     assert writer.append((0, None, None, 1, 2, first))
     assert found(writer).next_index == 2
+
+
+@pytest.mark.parametrize(("sizes", "dropped"), [([LARGE_FRAME_BYTES], 1), ([1024] * 200, 0)])
+def test_only_large_entries_leave_the_page_cache(monkeypatch, sizes, dropped):
+    writer, ranges = opened(ImaginedDisk(), 8 * MOST_FRAME_BYTES), []
+    monkeypatch.setattr("raft.storage.wal.writer.drop_cached", lambda *given: ranges.append(given))
+    writer.write([(0, HardState(1), None, 0, 0, b"")])
+    writer.write(entries(*sizes))
+    assert len(ranges) == dropped

@@ -39,7 +39,10 @@ class Outages:
     """How long this leader's most recent writes took."""
 
     def check(self, now: float, write_seconds: float | None) -> None:
-        """Record `write_seconds`, the median latency of the last second's writes, if any."""
+        """Record `write_seconds`, the median latency of the last second's writes, if any.
+
+        While writes are too slow, this also probes with an empty entry, to notice a recovery.
+        """
         timeout = self.context.settings.timeout_seconds
         if not isinstance(self.context.server.state, Leader):
             self._write_seconds = 0.0
