@@ -262,7 +262,10 @@ def _operation(kind: Any, name: str, method: Method[..., Any]) -> Operation:
     )
     for each in parameters:
         if each.kind not in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY):
-            raise BadConfiguration(f"{path}: {each} cannot be passed by name; use plain arguments, without *args, **kwargs or positional-only ones")
+            raise BadConfiguration(
+                f"{path}: {each} cannot be passed by name; use plain arguments, "
+                "without *args, **kwargs or positional-only ones"
+            )
         if each.name not in hints:
             raise BadConfiguration(f"{path}: annotate {each.name}, as in `{each.name}: str`")
     if "return" not in hints:
