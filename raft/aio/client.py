@@ -125,7 +125,11 @@ class AsyncClient:
     async def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
     ) -> Any:
-        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
+        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`.
+
+        The answer comes from one node's local state, and may show no change, so check it. See
+        `RaftClient.wait`.
+        """
         remote = self._remote
         plain = remote.plain(query)
         result = await remote.call(
@@ -159,7 +163,10 @@ class AsyncClient:
         return await call.wait_async()
 
     async def transfer_leadership(self, target: str = "", timeout: float | None = None) -> str:
-        """Transfer the leadership to `target`, or to the most up-to-date voter; return its id."""
+        """Transfer the leadership to `target`, and return the new leader's id.
+
+        If `target` is empty, the most up-to-date voter is chosen.
+        """
         call = self._remote.call(lambda client: client.transfer_leadership(target, timeout))
         return await call.wait_async()
 
@@ -247,7 +254,11 @@ class AsyncClient:
 
     @property
     def session(self) -> SavedSession | None:
-        """The session state to save for repeating a write after a restart, or None."""
+        """The session state to save for repeating a write after a restart, or None.
+
+        It is None while no session is open, or queued writes have no sequence number yet. Pass it
+        as `session` to the client of the restarted program.
+        """
         return self._remote.fetch(lambda client: client.session)
 
     @property

@@ -132,7 +132,10 @@ class AsyncCoordination:
     async def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
     ) -> tuple[bool, list[Any]]:
-        """Run `then` if all conditions hold, else `otherwise`; return (they held, results)."""
+        """Atomically run the operations `then` if all conditions hold, or else `otherwise`.
+
+        Returns whether the conditions held, and the results of the operations that ran.
+        """
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return await self._remote.call(lambda c: c.commit(*clauses)).wait_async()
 
@@ -399,7 +402,10 @@ class AsyncElection:
         self._remote, self._lease = coordination, lease
 
     def lead(self, value: object = None) -> AsyncLock:
-        """Return the lock whose holder is the leader, and publishes `value` to observers."""
+        """Return a lock to acquire in order to lead; observers then see `value`.
+
+        Calling this does not yet make the caller a candidate.
+        """
         return AsyncLock(self._remote.lead(self.name, value, self._lease))
 
     async def leader(self) -> Elected | None:
@@ -484,7 +490,11 @@ class AsyncQueue:
         return AsyncItem(self._remote.bound(item))
 
     async def counts(self) -> dict[str, int]:
-        """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
+        """Return the number of items in each state, and the number of waiting workers.
+
+        The keys are `ready`, `delayed`, `given` (reserved by a worker), `failed` (no attempts left)
+        and `waiting`.
+        """
         return await self._ask(WorkQueue.counts)
 
     async def failed(self, limit: int = 1000, after: int = 0) -> list[list[Any]]:
@@ -564,7 +574,11 @@ class AsyncItem:
         return await self._item.release(Item.done).wait_async()
 
     async def back(self, delay: float = 0) -> bool:
-        """Count a failed attempt, and make the item available again after `delay` seconds."""
+        """Count a failed attempt, and make the item available again after `delay` seconds.
+
+        An item without attempts left becomes a failed item instead. Returns False if this delivery
+        had already ended.
+        """
         return await self._item.release(lambda item: item.back(delay)).wait_async()
 
     async def leave(self) -> None:
@@ -572,7 +586,7 @@ class AsyncItem:
         await self._item.release(Item.leave).wait_async()
 
     async def extend(self, seconds: float) -> bool:
-        """Keep the item reserved for `seconds` from now."""
+        """Keep the item reserved for `seconds` from now; return False if the delivery has ended."""
         return await self._item.call(lambda item: item.extend(seconds)).wait_async()
 
 

@@ -101,7 +101,7 @@ class AsyncNode:
         return self
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
-        """Transfer the leadership, and close all files and ports."""
+        """Stop the node: transfer the leadership if it leads, and close all files and ports."""
         stopped = self.service.stopService().addCallback(lambda _: self._reactor.close())
         await asyncio.shield(stopped.asFuture(asyncio.get_running_loop()))
 

@@ -123,7 +123,11 @@ async def _read_at(
 async def wait(
     channels: Channels, payload: bytes, min_index: int, anywhere: bool, remaining: Remaining
 ) -> Any:
-    """Send a waiting query, which the node holds until it has an answer or no time remains."""
+    """Send a waiting query, which the node holds until it has an answer or no time remains.
+
+    If the node does not support waiting queries, this sleeps for up to a second and then does a
+    local read.
+    """
 
     async def step(channel: Channel, seconds: float) -> Any:
         if not anywhere and not channel.leads:
@@ -147,7 +151,7 @@ async def wait(
 
 
 async def require_serving(channels: Channels, channel: Channel, seconds: float) -> None:
-    """Raise unless the node knows a leader. This is checked once for each connection.
+    """Raise unless the node knows a leader. After one success, a connection is not asked again.
 
     The check also updates the client's list of members.
     """

@@ -95,7 +95,7 @@ class Channel:
 
     @property
     def silent_seconds(self) -> float:
-        """How long the node has been silent while a request was unanswered."""
+        """The time since bytes last arrived or, if later, since the connection became busy."""
         return elapsed_seconds() - self._heard_at
 
     def close(self, reason: str = "the client closed it") -> None:
@@ -192,7 +192,10 @@ class Channel:
                     self._transfer(reads)
 
     async def _check(self, pending: _Pending, watchdog: Watchdog, seconds: float) -> None:
-        """Probe a silent node. If the probe gets no response, one caller runs the watchdog."""
+        """Probe a silent node. If the probe gets no response, one caller runs the watchdog.
+
+        The connection is retired if the watchdog says to abandon it, and the node is still silent.
+        """
         with self._mutex:
             now, was_probed, self._is_probed = elapsed_seconds(), self._is_probed, True
             if was_probed and now < self._checked_at + PROBE_SECONDS:

@@ -235,7 +235,11 @@ class BlockingClient:
     def wait(
         self, query: object, timeout: float = 10.0, *, min_index: int = 0, anywhere: bool = False
     ) -> Any:
-        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`."""
+        """Answer `query` once an `IWaitingStateMachine` has an answer, or after `timeout`.
+
+        The answer comes from one node's local state, and may show no change, so check it. See
+        `RaftClient.wait`.
+        """
         payload = self._codec.encode(query)
         with self._time(checked_wait(timeout, min_index)) as remaining:
             found = run(batches.wait(self._state.channels, payload, min_index, anywhere, remaining))
@@ -275,7 +279,9 @@ class BlockingClient:
             return run(self._state.cluster.take_snapshot(remaining, server))
 
     def transfer_leadership(self, target: str = "", timeout: float | None = None) -> str:
-        """Transfer the leadership to `target`, or to the most up-to-date voter; return its id.
+        """Transfer the leadership to `target`, and return the new leader's id.
+
+        If `target` is empty, the most up-to-date voter is chosen.
 
         Raises:
             OutcomeUnknown, Timeout: the transfer may be in progress; check with `leader`.
@@ -371,7 +377,11 @@ class BlockingClient:
 
     @property
     def session(self) -> SavedSession | None:
-        """The session state to save for repeating a write after a restart, or None."""
+        """The session state to save for repeating a write after a restart, or None.
+
+        It is None while no session is open. Pass it as `session` to the client of the restarted
+        program.
+        """
         return self._state.writes.session
 
     @property

@@ -169,7 +169,10 @@ class BlockingCoordination:
     def commit(
         self, conditions: Clauses, then: Clauses, otherwise: Clauses = ()
     ) -> tuple[bool, list[Any]]:
-        """Run `then` if all conditions hold, else `otherwise`; return (they held, results)."""
+        """Atomically run the operations `then` if all conditions hold, or else `otherwise`.
+
+        Returns whether the conditions held, and the results of the operations that ran.
+        """
         clauses = self._remote.client.plain([conditions, then, otherwise])
         return self._remote.call(lambda c: c.commit(*clauses)).wait()
 
@@ -349,7 +352,11 @@ class BlockingLock:
             raise
 
     def run(self, function: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T:
-        """Call `function` under the lock, and return its result."""
+        """Call `function` under the lock, and return its result.
+
+        The function is not interrupted if the lease is lost. `LeaseLost` or `LeaseInDoubt` is
+        raised afterwards if it may have run unprotected.
+        """
         with self:
             return function(*args, **named)
 
@@ -447,7 +454,10 @@ class BlockingElection:
         self._remote, self._lease = coordination, lease
 
     def lead(self, value: object = None) -> BlockingLock:
-        """Return the lock whose holder is the leader, and publishes `value` to observers."""
+        """Return a lock to acquire in order to lead; observers then see `value`.
+
+        Calling this does not yet make the caller a candidate.
+        """
         return BlockingLock(self._remote.lead(self.name, value, self._lease))
 
     def leader(self) -> Elected | None:
@@ -531,7 +541,11 @@ class BlockingQueue:
         return BlockingItem(self._remote.bound(item))
 
     def counts(self) -> dict[str, int]:
-        """Count items that are `ready`, `delayed`, `given` and `failed`, and workers `waiting`."""
+        """Return the number of items in each state, and the number of waiting workers.
+
+        The keys are `ready`, `delayed`, `given` (reserved by a worker), `failed` (no attempts left)
+        and `waiting`.
+        """
         return self._ask(WorkQueue.counts)
 
     def failed(self, limit: int = 1000, after: int = 0) -> list[list[Any]]:
@@ -611,7 +625,11 @@ class BlockingItem:
         return self._item.release(Item.done).wait()
 
     def back(self, delay: float = 0) -> bool:
-        """Count a failed attempt, and make the item available again after `delay` seconds."""
+        """Count a failed attempt, and make the item available again after `delay` seconds.
+
+        An item without attempts left becomes a failed item instead. Returns False if this delivery
+        had already ended.
+        """
         return self._item.release(lambda item: item.back(delay)).wait()
 
     def leave(self) -> None:
@@ -619,7 +637,7 @@ class BlockingItem:
         self._item.release(Item.leave).wait()
 
     def extend(self, seconds: float) -> bool:
-        """Keep the item reserved for `seconds` from now."""
+        """Keep the item reserved for `seconds` from now; return False if the delivery has ended."""
         return self._item.call(lambda item: item.extend(seconds)).wait()
 
 

@@ -196,7 +196,11 @@ class SessionWrites:
                     self._queue[0].notify()
 
     def _dissolve(self, batch: _Batch) -> None:
-        """Requeue a batch's pending writes for new sequence numbers; fail those in doubt."""
+        """Requeue a batch's pending writes for new sequence numbers; fail those in doubt.
+
+        A write is in doubt if an earlier attempt may have reached the log. Under a new number it
+        could be applied twice.
+        """
         for write in reversed(batch.writes):
             if write.is_open and write.in_doubt:
                 write.end(
@@ -275,7 +279,12 @@ class SessionWrites:
     def _settle(
         self, batch: _Batch, doubts: list[bool], results: list[Any], index: int
     ) -> RaftError | None:
-        """Complete the writes that have a final outcome; return the error that needs a retry."""
+        """Complete the writes that have a final outcome; return the error that needs a retry.
+
+        `doubts` says for each write whether an attempt before this one may have reached the log. If
+        the session has expired, it is dropped and the batch is dissolved. None means that the
+        search need not try another node.
+        """
         again, has_ended, has_results = None, False, False
         for write, doubt, result in zip(batch.writes, doubts, results, strict=True):
             if not isinstance(result, RaftError):

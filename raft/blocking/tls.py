@@ -57,7 +57,12 @@ class SocketTls:
         self._context, self._marks = context, marks
 
     def wrap(self, dial: Callable[[], socket.socket], address: str) -> socket.socket:
-        """Do the TLS handshake, and check the node's name before anything is sent."""
+        """Connect by calling `dial`, do the TLS handshake, and return the secured socket.
+
+        Raises `PeerRefused` if the node's name is not acceptable. If the node hangs up on TLS and
+        fallback is allowed, a new plaintext socket is returned instead. Changed certificate files
+        are reloaded first.
+        """
         if change_marks(*self._files) != self._marks:
             # If the files are half renewed and do not load, keep using the old ones.
             with contextlib.suppress(BadConfiguration, OSError):

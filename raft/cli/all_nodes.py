@@ -104,7 +104,10 @@ def ask_all(cluster: Cluster, wanted: dict[str, str]) -> list[Row]:
 
 
 def of_one_cluster(rows: list[Row], found: FoundCluster) -> Iterator[Row]:
-    """Yield `rows`, with an error row for each node of another cluster than the first node's."""
+    """Yield `rows`, but replace the row of a node from another cluster with an error row.
+
+    `found` remembers the first cluster id that was seen, also across calls.
+    """
     for row in rows:
         said = row.status or {}
         # A node with a misspelled configuration file may have bootstrapped a cluster of its own.

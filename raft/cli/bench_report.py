@@ -44,7 +44,7 @@ class Report:
                 click.echo(json.dumps({**row, "machine": machine}))
 
     def end(self, machine: dict[str, object]) -> None:
-        """Show the tables."""
+        """Stop the progress display, and print the tables unless the output is JSON or empty."""
         self._status.stop()
         if self.as_json or not self.rows:
             return

@@ -49,7 +49,11 @@ def check_name(cluster: Cluster, yes: bool, name: str | None) -> str:
 
 
 def ask(cluster: Cluster, yes: bool, name: str | None, request: str) -> None:
-    """Check the cluster's name, and ask for confirmation if standard input is a terminal."""
+    """Check the cluster's name, and ask for confirmation if standard input is a terminal.
+
+    With `yes` nothing is asked. Without a terminal, the command continues unconfirmed, unless
+    `check_name` refuses. Declining raises `click.ClickException`.
+    """
     found = check_name(cluster, yes, name)
     if (
         not yes

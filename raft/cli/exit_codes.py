@@ -23,7 +23,7 @@ class VerdictCommand(click.Command):
     """A command whose exit code is a verdict, so that usage errors exit with `BAD_INPUT`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the options."""
+        """Parse the command line, and make a usage error exit with 3 instead of 2."""
         try:
             return super().parse_args(ctx, args)
         except click.UsageError as error:

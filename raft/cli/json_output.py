@@ -18,7 +18,11 @@ def print_result(as_json: bool, line: str, /, **facts: object) -> None:
 
 
 def to_json(value: Any, indent: int | None = None) -> str:
-    """Encode a plain value as JSON. Bytes become a string if they are UTF-8, otherwise base64."""
+    """Encode a plain value as JSON for display, which may lose type information.
+
+    Bytes become a string if they are UTF-8, and otherwise `{"base64": ...}`. Keys, non-finite
+    floats and other types become strings.
+    """
     return json.dumps(_shaped(value), ensure_ascii=False, indent=indent)
 
 

@@ -150,7 +150,12 @@ class Job:
     _signals: deque[int] = Factory(deque)
 
     def run(self, token: int, lease: Any) -> int:
-        """Run the command until none of its processes is left; return the exit code."""
+        """Run the command until none of its processes is left; return the exit code.
+
+        `token` is the fencing token to pass to it. The code is the command's own, 128 plus the
+        number of a signal that killed it, or `LOST` if it had to be terminated. With
+        `leaves_children`, only the command itself is waited for.
+        """
         for number in PASSED_ON:
             signal.signal(number, self._queue_signal)
         near, far = socket.socketpair()

@@ -289,7 +289,11 @@ class Supervisor:
                 _signal(pid, number)
 
     def _signal_survivors(self, status: int) -> None:
-        """Forward the signal that killed the command to its descendants in other process groups."""
+        """Forward the signal that killed the command to its descendants in other process groups.
+
+        This applies only to a stop signal that was forwarded to the command, and skips processes
+        that have received it already.
+        """
         signalled, self._signalled = self._signalled, {}
         for number, pids in signalled.items():
             if status in (-number, 128 + number):

@@ -57,7 +57,9 @@ def member() -> None:
 
 
 def changed(cluster: Cluster, change: Change, wait_seconds: float, newcomer: str = "") -> bool:
-    """Carry out one membership change, and explain a failure.
+    """Carry out one membership change; raise an error with advice if it fails.
+
+    Without `newcomer` the result is always False.
 
     If `newcomer` is the id of an added node, verify that the leader is connected to it, and return
     whether it is a learner.

@@ -135,7 +135,7 @@ def describe_plan(intended: RecoveryPlan, others: Sequence[Survey]) -> list[str]
 
 
 def show(directories: Sequence[str], as_json: bool, keys: Keyring = NO_KEYS) -> int:
-    """Print a survey of each directory; return `FAILED` if one is damaged or unreadable."""
+    """Print a survey of each directory; return 0, or `FAILED` if one is damaged or unreadable."""
     found = list(look(directories, keys))
     if as_json:
         click.echo(to_json({path: as_mapping(each) for path, each in found}, indent=2))

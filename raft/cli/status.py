@@ -51,7 +51,11 @@ def status(cluster: Cluster, as_json: bool) -> int:
 
 
 def _leader(rows: Sequence[Row]) -> dict[str, Any]:
-    """Return the status of the leader of the latest term; empty if no leader has answered."""
+    """Return the status of the leader of the latest term; empty if no leader has answered.
+
+    `writes_work` is added as False if the leader's status lacks it and one of its followers reports
+    that writes fail.
+    """
     leaders = (row.status for row in rows if row.status and row.leads)
     leader = max(leaders, key=lambda each: each.get("term", 0), default={})
     # The status of txraft 0.1 has no verdict, but an upgraded follower has one.
@@ -113,7 +117,12 @@ def _print_stale_endpoints(rows: Sequence[Row], context: str) -> None:
 
 
 def problems_in(rows: Sequence[Row]) -> list[dict[str, Any]]:
-    """Merge the problems that the leader, or else another member, reports with each node's own."""
+    """Return the cluster's problems, merged from the statuses in `rows` without duplicates.
+
+    All problems are taken from the leader, or from another member if no leader reported any list.
+    Every other node adds only those about itself. The list is then corrected for which nodes
+    answered this command.
+    """
     reporting = [row for row in rows if "problems" in (row.status or {})]
     reporting.sort(key=lambda row: (not row.leads, row.id not in members_of(row)))
     found: dict[tuple[str, str], dict[str, Any]] = {}

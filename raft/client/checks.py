@@ -45,7 +45,10 @@ def checked_addresses(endpoints: str | Iterable[str], allow_plaintext: bool) -> 
 
 
 def checked_wait(timeout: float, min_index: int) -> float:
-    """Validate the arguments of `wait`, raising `BadCommand`, and return the capped timeout."""
+    """Return `timeout`, capped at `LONGEST_WAIT_SECONDS`, for a waiting query.
+
+    Raises `BadCommand` if `timeout` or `min_index` is invalid.
+    """
     if min_index != 0:
         ReadTerms(min_index=min_index)
     return min(checked_timeout(timeout), LONGEST_WAIT_SECONDS)

@@ -272,7 +272,11 @@ class RaftClient:
         return BulkWrite(pipeline, partial(self._write_chunk, seconds=seconds))
 
     def _write_chunk(self, payloads: list[bytes], seconds: float) -> Wait:
-        """Queue a chunk of encoded commands for `write_many`. `AsyncClient` also calls this."""
+        """Queue a chunk of encoded commands for `write_many`. `AsyncClient` also calls this.
+
+        Returns a function to call for awaiting their outcomes: a list with the result or error of
+        each.
+        """
         slots = Slots(self._reactor, len(payloads))
         requests: list[Request] = list(slots.each)
         if self._recording is not None:
@@ -441,6 +445,8 @@ class RaftClient:
     def leader_status(self, timeout: float | None = None) -> Deferred[dict[str, object]]:
         """Return the leader's status: its view of itself and of its cluster.
 
+        This waits until a leader is known, or the timeout has passed.
+
         If the leader does not answer at its advertised address, the client looks for it among the
         addresses in `endpoints`.
         """
@@ -460,7 +466,9 @@ class RaftClient:
         return self._start(timeout, self._cluster.take_snapshot, server)
 
     def transfer_leadership(self, target: str = "", timeout: float | None = None) -> Deferred[str]:
-        """Transfer the leadership to `target`, or to the most up-to-date voter; fire with its id.
+        """Transfer the leadership to `target`, and fire with the new leader's id.
+
+        If `target` is empty, the most up-to-date voter is chosen.
 
         Raises:
             OutcomeUnknown, Timeout: the transfer may be in progress; check with `leader`.
@@ -658,6 +666,9 @@ class RaftClient:
     def twin(self, timeout_seconds: float) -> RaftClient:
         """Return a client of the same cluster, without sessions and with connections of its own.
 
+        `timeout_seconds` is its default timeout. It does not inherit this client's codec,
+        `monotonic`, `spread_reads` or `record`.
+
         The new client's requests do not queue behind those of this one, and it abandons an
         unresponsive node quickly. It is closed together with this client.
         """
@@ -809,7 +820,11 @@ class RaftClient:
             self._seen = index
 
     def _moved_to(self, cluster_id: str) -> None:
-        """Switch to a recovered cluster, whose indexes may be lower than those already seen."""
+        """Switch to a recovered cluster, whose indexes may be lower than those already seen.
+
+        The index that monotonic reads require is reset, and connections to nodes of the old cluster
+        are aborted, in this client's twins too.
+        """
         if self._seen is not None:
             self._seen = 0
         self._links.leave_others(cluster_id)
@@ -821,7 +836,11 @@ class RaftClient:
             self._turn = self._reactor.callLater(0, self._send)
 
     def _send(self) -> None:
-        """Send the requests of this turn, or look for the leader."""
+        """Send the queued requests, or start a search for the leader if there is no connection.
+
+        Nothing is sent to the leader during a retry backoff. This also starts the probes that watch
+        for a hung node.
+        """
         self._turn = None
         # Close the open batches, so that later requests are not added to an AMP box that is already
         # packed.
@@ -855,7 +874,10 @@ class RaftClient:
 
     @property
     def _owes(self) -> bool:
-        """Whether a request that can be retried is unanswered, so its connection needs probes."""
+        """Whether a read, or a write in a session, has been sent and is unanswered.
+
+        Such a request can be retried on another node, so it is worth probing its connection.
+        """
         if self._reads.sent or (self._session_keeper is not None and self._writes.sent):
             return True
         return self._spread is not None and bool(self._spread.queue.sent)

@@ -104,7 +104,11 @@ class ClusterRequests:
         await self._order(remaining, "SetConfiguration", members=packed_members(members), **options)
 
     async def edit_members(self, remaining: Remaining, edit: Edit) -> None:
-        """Apply `edit` to the leader's member list, as a compare-and-set on its index."""
+        """Apply `edit` to the leader's member list, as a compare-and-set on its index.
+
+        If the configuration has changed in between, the list is fetched and edited again.
+        `ConfigurationInProgress` is raised if another change is still unfinished.
+        """
         seen = -1
         while True:
             status = await self.leader_status(remaining)

@@ -78,7 +78,7 @@ class NodeLink:
         self.busy += 1
 
     def answered(self, now: float) -> None:
-        """Record that a batch was answered."""
+        """Record that a batch was answered, and call `released` if none is left unanswered."""
         self._count(now)
         if not self.busy:
             self.released(self)
@@ -97,7 +97,10 @@ class NodeLink:
         return self._waiting_since if failure.check(CancelledError, Timeout) else now
 
     def silent_seconds(self, now: float) -> float:
-        """Return how long the node has been silent while a request was unanswered."""
+        """Return the time since the last answer, or since the link became busy if that is later.
+
+        The result keeps growing while the link is idle.
+        """
         return now - self._waiting_since
 
     def expired(self, now: float) -> None:
@@ -211,7 +214,7 @@ class NodeLinks:
         return deferToThreadPool(self._reactor, self._reactor.getThreadPool(), function, *arguments)
 
     def prune(self) -> None:
-        """Close all idle connections, except for those in `kept` and `held`."""
+        """Close the connections with no unanswered request, except `kept` and those in `held`."""
         for link in [link for link in self._open if not link.busy]:
             self._idle(link)
 

@@ -44,7 +44,11 @@ class Probes:
         self.timer: Any = None
 
     def start(self, seconds: float = PROBE_SECONDS) -> None:
-        """Start monitoring, which continues until no request is unanswered."""
+        """Schedule a check for silent connections in `seconds`, unless one is scheduled.
+
+        Checks repeat while the leader's connection, or one held for reads, has an unanswered
+        request or a waiting query.
+        """
         if self.timer is None:
             self.timer = self._reactor.callLater(seconds, self._probe_silent)
 

@@ -46,7 +46,10 @@ class SpreadReadQueue(ReadQueue):
         return isinstance(error, Timeout) or super()._may_repeat(error)
 
     def send_over(self, pick: Callable[[], NodeLink | None]) -> list[NodeLink]:
-        """Send each waiting batch to the node that `pick` returns; return these nodes."""
+        """Send waiting batches, each over the link that `pick` returns; return the links used.
+
+        It stops when `pick` returns None. The caller must flush the links.
+        """
         used: list[NodeLink] = []
         self._settle()
         while not self.returned and self.has_waiting:
@@ -98,13 +101,21 @@ class ReadBalancer:
         return self._ring
 
     def options(self, terms: ReadTerms, indexed: bool) -> AnswerOptions:
-        """Return the options for a read with `terms`, such that a follower does not redirect it."""
+        """Return the answer options for a read with `terms` that any member may serve.
+
+        An empty consistency becomes `linearizable`, because a follower would otherwise redirect the
+        read.
+        """
         if not terms.consistency:
             terms = evolve(terms, consistency="linearizable") if terms.min_index else LINEARIZABLE
         return AnswerOptions(terms, indexed)
 
     def send(self) -> None:
-        """Send the reads of this turn, if there is a member to ask."""
+        """Distribute the queued reads over the connected members, in round-robin order.
+
+        This also refreshes the member list if that is due, and schedules a retry if reads are left
+        over.
+        """
         queue = self.queue
         if not queue.wanted:
             return
@@ -219,7 +230,10 @@ class ReadBalancer:
         return (int(status.get("configuration_index") or 0) if found else -1), found
 
     def _leave_all_but(self, members: set[str]) -> None:
-        """Stop using nodes that are not in `members`, because a removed node's state is frozen."""
+        """Stop using nodes that are not in `members`, because a removed node's state is frozen.
+
+        An empty set means that the members are unknown, and changes nothing.
+        """
         gone = [link for link in self._ring if members and link.server not in {"", *members}]
         for link in gone:
             self._ring.remove(link)

@@ -75,7 +75,10 @@ class Recording:
         self._queues = 0
 
     def command(self, command: object, answer: Deferred[Answer]) -> Deferred[Answer]:
-        """Record a command that is about to be sent, and its outcome; return `answer`."""
+        """Record a command that is about to be sent, and its outcome; return `answer`.
+
+        Only `set`, `append`, `cas` and `delete` with a string or bytes key are recorded.
+        """
         match command:
             case ["set", key, value]:
                 return self._begin("put", key, answer, value=value)
@@ -90,7 +93,10 @@ class Recording:
     def query(
         self, query: object, answer: Deferred[Answer], consistency: str = ""
     ) -> Deferred[Answer]:
-        """Record a query that is about to be sent, and its answer; return `answer`."""
+        """Arrange to record a query once it has ended; return `answer`.
+
+        Only a `get` with the default, `linearizable` or `lease` consistency is recorded.
+        """
         match query:
             case ["get", key] if consistency in CURRENT:
                 return self._begin("get", key, answer)

@@ -77,7 +77,11 @@ class Route:
         self._visited.add(self._canonical(address))
 
     def hint(self, address: str) -> None:
-        """Try `address` next, unless it is invalid or this round has already tried it."""
+        """Try `address` next, unless it is invalid or this round has already tried it.
+
+        The address is also remembered for later rounds. After `HOPS` hints in one round, further
+        ones are ignored.
+        """
         try:
             key = self._canonical(address)
         except BadConfiguration:
@@ -92,7 +96,10 @@ class Route:
             del self._learned[next(iter(self._learned))]
 
     def prefer(self, address: str) -> None:
-        """Move the endpoint `address`, which has worked, to the front for later rounds."""
+        """Move the endpoint `address`, which has worked, to the front for later rounds.
+
+        An address that is not one of the endpoints is ignored.
+        """
         if address in self._endpoints:
             self._endpoints.remove(address)
             self._endpoints.insert(0, address)
@@ -116,6 +123,8 @@ class FoundCluster:
 
     def meet(self, theirs: str, recovered_at: int) -> bool:
         """Check a node's cluster id; return whether the client switches to a recovered cluster.
+
+        The first id that is seen is remembered, and returns False. An empty id is always accepted.
 
         Raises:
             PeerRefused: the node belongs to another cluster, or missed a recovery of this one.

@@ -147,6 +147,8 @@ class NodeSearch(Generic[L]):
     async def leader_of(self, link: Link, seconds: float) -> tuple[str, str]:
         """Ask a node for the leader's id and address, and update the member list from its answer.
 
+        This also sets `link.leads`.
+
         Raises:
             ElectionInProgress, NotLeader: the node knows no leader. `NotLeader` means that it was
                 removed from the cluster.
@@ -176,7 +178,11 @@ class NodeSearch(Generic[L]):
         return any(self.links.seconds() - at >= PROBE_SECONDS for at in failed)
 
     async def leading(self, link: L, seconds: float) -> L:
-        """Return `link` if its node leads, or raise `NotLeader` with the leader's address."""
+        """Return `link` if its node leads, or raise `NotLeader` with the leader's address.
+
+        A node that forwards requests to an unreachable leader counts as leading too. If the node
+        knows no leader, this raises as `leader_of` does.
+        """
         leader, address = await self.leader_of(link, seconds)
         if not link.leads:
             raise NotLeader(leader, address)

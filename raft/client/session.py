@@ -67,7 +67,10 @@ class SessionKeeper:
 
     @property
     def saved(self) -> SavedSession | None:
-        """The session state to save now, or None if the next sequence number is not certain."""
+        """The state from which a restarted application can resume the session, or None.
+
+        It is None without a live session, and while queued writes have no sequence number yet.
+        """
         queue = self.queue
         if queue.client_session is None or queue.client_session.ended or queue.has_unnumbered:
             return None

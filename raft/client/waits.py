@@ -64,7 +64,11 @@ class QueryWaiter:
     _seekers: list[Deferred[NodeLink]] = Factory(list)
 
     def wait(self, request: WaitingQuery) -> Deferred[Any]:
-        """Fire with the answer. This avoids a coroutine per query, since thousands may wait."""
+        """Send a waiting query, first finding a node if necessary, and fire with its answer.
+
+        If the node fails, the query moves to another until its deadline. This is not a coroutine,
+        because thousands of queries may wait.
+        """
         link = self._link
         if (closed := self.closed()) is not None:
             return fail(closed)

@@ -89,7 +89,9 @@ class NodeConfig:
         return self.node.data_directory / MACHINE_DIRECTORY
 
     def limited(self, codec: Codec) -> Codec:
-        """Return a copy of `codec` with the smaller of its own and the file's command limit.
+        """Return a copy of `codec` whose command size limit takes the file's into account.
+
+        If both the codec and `limits.command_bytes` set a limit, the smaller one applies.
 
         A limit that is left at its default is ignored. The result never exceeds
         `limits.uncommitted_bytes`.

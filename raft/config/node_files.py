@@ -217,7 +217,10 @@ def _keys(table: type[attrs.AttrsInstance], values: Mapping[str, object]) -> str
 
 
 def write_file(path: Path, text: str) -> None:
-    """Create a file that everyone may read and only its owner may write."""
+    """Create a file that everyone may read and only its owner may write.
+
+    Raises FileExistsError instead of overwriting a file.
+    """
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
     with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         os.fchmod(descriptor, 0o644)

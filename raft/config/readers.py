@@ -56,7 +56,7 @@ def default_as_toml(key: attrs.Attribute[Any]) -> str:
 
 
 def as_text(value: object) -> str:
-    """Read a non-empty string."""
+    """Return `value` if it is a non-empty string without control characters; else ValueError."""
     if not isinstance(value, str) or not value:
         raise ValueError(f"expected a string, got {shown(value)}; put it in quotes")
     if any(ord(each) < 32 or ord(each) == 127 for each in value):
@@ -147,7 +147,11 @@ def _endpoint(check: Callable[[str], str], value: object) -> str:
 def read_section(
     kind: type[Table], toml: Mapping[str, object], name: str, default: object = None
 ) -> Table:
-    """Read the table `name` of the file into an instance of `kind`."""
+    """Read the table `name` of the file into an instance of `kind`.
+
+    If the table is absent, `default` is read in its place; without a default that raises
+    ValueError.
+    """
     value = toml.get(name, default)
     if value is None:
         raise ValueError(f"the table [{name}] is missing")

@@ -65,7 +65,10 @@ class Chronicle:
         return {"since": self.since, "samples": list(self._samples), "events": self._events}
 
     def take(self, status: Facts, now: float) -> list[Message]:
-        """Update the state from `status`, and return the events that have begun or ended."""
+        """Update the state from `status`, and return the events that have begun or ended.
+
+        This also adds a load sample, at most about once a second, and drops old events.
+        """
         role = _role(status)
         is_member = role not in ("removed", "set-aside", "stopped", "waiting")
         self._members = status.get("members", self._members)
@@ -99,7 +102,11 @@ class Chronicle:
         return changed
 
     def _lose_leader(self, lead: Condition, at: float) -> list[Message]:
-        """If the leader has changed, record a leaderless period from `at`, observed or not."""
+        """If the recorded leadership is not `lead`, end it and begin a leaderless period at `at`.
+
+        This is done even if no status without a leader was seen. Returns the two events, or an
+        empty list.
+        """
         old = next((each for each in self._lasting if each[0] == "leads" and each != lead), None)
         if old is None:
             return []

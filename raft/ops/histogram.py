@@ -26,7 +26,10 @@ class Histogram:
     total: float = 0.0
 
     def drain(self, queue: deque[float]) -> list[float]:
-        """Count the values in `queue`, to which another thread may append; return them sorted."""
+        """Move the values from `queue` into the histogram, and return them sorted.
+
+        Another thread may append to the queue meanwhile.
+        """
         values = sorted([queue.popleft() for _ in range(len(queue))])
         if values:
             for at, bound in enumerate(self.bounds):
@@ -37,5 +40,8 @@ class Histogram:
 
 
 def quantile(values: Sequence[float], share: float) -> float | None:
-    """Return the `share` quantile, from 0 to 1, of the sorted `values`; None if they are empty."""
+    """Return the `share` quantile of the sorted `values`, or None if they are empty.
+
+    `share` must be at least 0 and below 1. The result is rounded to six decimal places.
+    """
     return round(values[int(share * len(values))], 6) if values else None

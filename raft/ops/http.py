@@ -113,6 +113,8 @@ class HttpServer:
     def listen(self, endpoint: str, tls: NodeTls | None = None) -> Deferred[IListeningPort]:
         """Listen on an endpoint string; the Deferred fails if the port is in use.
 
+        This also starts recording metrics and the status page's events.
+
         With `tls` the server uses HTTPS, unless the endpoint is reachable only from this host. The
         JSON API needs HTTPS even then, as the client port does.
 
@@ -304,7 +306,7 @@ def _file(name: str, kind: str) -> tuple[int, str, bytes]:
 
 
 def own_names(node: ShownNode) -> set[str]:
-    """Return the hosts under which `node` listens for HTTP or is advertised."""
+    """Return the hosts of the node's HTTP endpoint, and of its peer and client addresses."""
     addresses = [node.settings.peer_address]
     members: Any = node.status().get("members", ())
     for member in members:

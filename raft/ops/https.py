@@ -107,7 +107,10 @@ class HttpsConnection(HttpConnection):
             raise
 
     def review(self) -> None:
-        """Abort the connection, such as an event stream, if its credentials are no longer valid."""
+        """Abort the connection, such as an event stream, if its credentials are no longer valid.
+
+        Only the credentials that `refusal` last accepted for a page are checked.
+        """
         if self._proved_by is not None:
             try:
                 self._tls.identify(self._session, self._proved_by)

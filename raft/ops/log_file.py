@@ -32,13 +32,20 @@ class LogFile:
 
     @property
     def can_rotate(self) -> bool:
-        """Whether the process's current user may rename and create files in the log's directory."""
+        """Whether the process's current user may rename and create files in the log's directory.
+
+        It is also True if the log is not a regular file, because that needs no rotation.
+        """
         return not self._is_plain or os.access(
             os.path.dirname(self.path), os.W_OK, effective_ids=True
         )
 
     def write(self, text: str | bytes) -> None:
-        """Append a line. It never waits: a signal handler or a finalizer may log during a call."""
+        """Append `text`, first reopening the file if it was moved, or rotating it if it is large.
+
+        It never waits for a lock, because a signal handler or a finalizer may log during a call. If
+        the write fails, the text is lost silently.
+        """
         if self._lock.acquire(blocking=False):
             try:
                 self._reopen_or_rotate(ROTATE_BYTES)
@@ -50,7 +57,10 @@ class LogFile:
         """Do nothing: every line is written at once."""
 
     def rotate(self) -> None:
-        """Rotate the file now, whatever its size."""
+        """Rotate the file now, whatever its size, or just reopen it if it was moved away.
+
+        A symbolic link, or anything other than a regular file, is not rotated.
+        """
         with self._lock:
             self._reopen_or_rotate(0)
 

@@ -83,7 +83,11 @@ KINDS: Final = {
 
 
 def problems(status: Facts) -> list[Problem]:
-    """Return the problems in a node's status, the worst first."""
+    """Return the problems in a node's status, the worst first.
+
+    Each is a dict with `kind`, `node`, `level`, `title`, `effect` and `remedy`. A node that is not
+    taking part in a cluster reports only the reason for that.
+    """
     if outside := _outside(status):
         return [outside]
     found = [*_of_cluster(status), *_of_certificates(status["id"], status.get("tls") or {})]

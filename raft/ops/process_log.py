@@ -61,7 +61,10 @@ class ProcessLog:
         self._write = textFileLogObserver(target)
 
     def __call__(self, event: LogEvent) -> None:
-        """Write an event, but reduce Twisted's lines about EMFILE to an occasional warning."""
+        """Write an event, but reduce Twisted's lines about EMFILE to an occasional warning.
+
+        Twisted's "starting on" lines for the node's own TCP ports are dropped.
+        """
         if OWN_PORT.match(str(event.get("log_text"))):
             return
         is_twisted = str(event.get("log_namespace")).startswith("twisted.")

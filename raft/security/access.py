@@ -52,7 +52,11 @@ class AccessRules:
         return found[0] if found else None
 
     def holder(self, certificate: CertificateFacts) -> Principal | None:
-        """Return the principal of a verified certificate, or None if it maps to none or several."""
+        """Return the principal of a verified certificate, or None if it maps to none or several.
+
+        The certificate's own `raft://` name is used if it has one. Otherwise its other names are
+        looked up in `names`. `denied` is not checked here.
+        """
         if certificate.principal is not None:
             return certificate.principal
         found = {self.names[name] for name in certificate.names if name in self.names}

@@ -86,7 +86,11 @@ class Authority:
         days: float = CERTIFICATE_DAYS,
         from_days: float = -EARLY_DAYS,
     ) -> bytes:
-        """Return a new key and certificate as PEM, valid from `from_days` to `days` from now."""
+        """Return a new key and certificate as PEM, valid from `from_days` to `days` from now.
+
+        A node's certificate also names its id and `localhost` as hosts, and may be used by a TLS
+        server. A client's may not.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if principal.role == "peer":

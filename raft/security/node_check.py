@@ -27,7 +27,11 @@ class NodeCheck:
     def rejection_reason(
         self, found: Principal | None, host: str, der: Callable[[], bytes]
     ) -> str | None:
-        """Return why the node at `host` is refused, or None; `der` returns its certificate."""
+        """Return why the node at `host` is refused, or None; `der` returns its certificate.
+
+        `found` is the certificate's `raft://` name, or None. Accepting such a name sets `cluster`,
+        so that later nodes must belong to the same cluster.
+        """
         if found is None:
             return _host_rejection_reason(der(), host)
         rejection_reason = node_rejection_reason(found, self.cluster)

@@ -37,7 +37,10 @@ def certificates_in(path: str | os.PathLike[str]) -> list[bytes]:
 
 
 def key_in(path: str | os.PathLike[str]) -> bytes:
-    """Return the first private key of a file as standard PEM, or raise BadConfiguration."""
+    """Return the first private key of a file as standard PEM, or raise BadConfiguration.
+
+    The file must be private to its owner, and the key must have no passphrase.
+    """
     found = _blocks(read_guarded(path, secret=False), _KEY)
     if not found:
         raise BadConfiguration(f"{path}: no private key; specify the file that contains the key")

@@ -161,7 +161,11 @@ class MemoryStorage:
         return len(self._waiting)
 
     def recover(self) -> Recovered:
-        """Return the stored state, as a node reads it at startup."""
+        """Return the stored state, as a node reads it at startup.
+
+        Snapshots that are newer than the log's last snapshot mark are deleted. It may be called
+        only once.
+        """
         if self._recovered:
             raise InvariantViolated(
                 "storage was recovered before, and can be recovered only once; this is a bug"
@@ -210,7 +214,10 @@ class MemoryStorage:
         records: bytes,
         waits: bool = False,
     ) -> bool:
-        """Queue one save."""
+        """Queue one save and return False; with `waits` and `quick`, store it and return True.
+
+        A save that returns True is not reported through the `saved` callback.
+        """
         save = (ticket, hard_state, truncate_from, start, end, records)
         if waits and self.quick and not self._ended:
             self._durable.save(save)
@@ -222,7 +229,11 @@ class MemoryStorage:
     def mark_snapshot(
         self, ticket: int, index: int, term: int, keep_log: bool, keep_from: int
     ) -> None:
-        """Queue the mark of a snapshot; raise InvariantViolated if the snapshot is missing."""
+        """Queue the record that puts the committed snapshot up to `index` into effect.
+
+        Raises InvariantViolated if there is no such snapshot. See `IStorage.mark_snapshot` for the
+        arguments.
+        """
         if not self._ended and index not in self._durable.snapshots:
             raise InvariantViolated(
                 f"the log cannot refer to a snapshot up to entry {index}, because no such "
@@ -231,7 +242,11 @@ class MemoryStorage:
         self._put(MarkSave(ticket, index, term, keep_log, keep_from))
 
     def complete(self, count: int | None = None) -> None:
-        """Complete the `count` oldest saves (all of them by default), as one sync does."""
+        """Complete the `count` oldest saves (all of them by default), as one sync does.
+
+        The `saved` callback gets the ticket of the last one. Nothing happens before `start`, or
+        after the storage has stopped or failed.
+        """
         if self._call_from_thread is None or self._ended:
             return
         done = self._waiting[:count]
@@ -267,7 +282,11 @@ class MemoryStorage:
         )
 
     def read(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
-        """Return (end, records) of saved entries from `start`; raise KeyError if it is missing."""
+        """Return the index after the last entry read, and the records from `start` up to it.
+
+        Reading stops before `end`, before a queued truncation, or at `limit_bytes`, but returns at
+        least one entry. Raises KeyError if entry `start` is not available.
+        """
         durable = self._durable
         end = min(end, durable.end)
         for save in self._waiting:

@@ -224,7 +224,7 @@ class SnapshotFiles:
             return sorted(self._names, reverse=True)
 
     def add(self, index: int, filename: str) -> None:
-        """Add a committed file."""
+        """Register the committed file `filename` as the snapshot up to `index`."""
         with self._lock:
             self._names[index] = filename
 

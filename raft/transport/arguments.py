@@ -131,7 +131,10 @@ def _error(code: str, facts: object) -> errors.RaftError:
 
 
 def describe_error(error: errors.RaftError) -> bytes:
-    """Return the description of an AMP error: a JSON object with the error's facts."""
+    """Return the description of an AMP error: a JSON object with the error's facts.
+
+    If the object would exceed 4,096 bytes, each text in it is cut to 200 characters.
+    """
     facts = error.to_wire()
     described = json.dumps(facts).encode("ascii")
     # Stock AMP closes the connection if a description exceeds 64 KiB, so stay well below that.

@@ -144,7 +144,7 @@ class BoxParser:
         self.is_between_boxes = not (self._pending or fields or self._stopped)
 
     def _check(self, size_bytes: int, keys: int, key_length: int = 0) -> None:
-        """Raise `BadBox` if a box of at least this size exceeds the limits."""
+        """Stop the parser and raise `BadBox` if a partly or fully read box exceeds the limits."""
         if key_length > KEY_BYTES:
             reason = f"a key of {key_length} bytes, the limit is {KEY_BYTES}"
         elif size_bytes > self.limit_bytes or keys > self.limit_keys:
@@ -201,7 +201,10 @@ def spread(key: bytes, value: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def close_box(head: bytes, key: bytes, value: Buffer) -> bytes:
-    """Return a box of the encoded pairs in `head`, followed by `value` under `key`."""
+    """Return a complete box: the encoded pairs in `head`, then `value` under `key`.
+
+    A large value is split over numbered keys, as by `spread`.
+    """
     return b"".join(cut_box(head, key, value))
 
 

@@ -485,8 +485,9 @@ class Write(Question):
     `commands` is a MessagePack array of byte strings, each an encoded command. `results` is an
     array with a pair for each: `["", result]`, or `[code, facts]` with a code of `raft.errors`. A
     response has at most 64 MiB. A result that does not fit is replaced by `RESULT_DROPPED`, and its
-    command was applied. In a session it is `OUTCOME_UNKNOWN` if it would fit into another response;
-    retry that command. An error of the whole request applies to all its commands.
+    command was applied. In a session, a result that does not fit here but would fit into another
+    response is replaced by `OUTCOME_UNKNOWN` instead; retry that command to get its result. An
+    error of the whole request applies to all its commands.
 
     A command that is not appended within `timeout_ms` (3,000 if missing) is dropped. With
     `with_index` the response has the log index of the last command.

@@ -148,7 +148,12 @@ class BoxConnection(Protocol):
         self.dataReceived(octets)
 
     def handshakeCompleted(self) -> None:
-        """Write what was queued during the TLS handshake. An endpoint's own TLS also calls this."""
+        """Finish the TLS setup, and write what was queued during the TLS handshake.
+
+        This records whether the other side presented a verified certificate, switches to the TLS
+        fast path if possible, and calls `channel_known`. Twisted also calls it if the endpoint
+        itself provides TLS.
+        """
         if self.tls is not None:
             self.tls.completed()
             self.is_proven = self.tls.certificate is not None
@@ -202,7 +207,7 @@ class BoxConnection(Protocol):
             return
 
     def dataReceived(self, data: bytes) -> None:
-        """Parse `data`, and close the connection if that fails."""
+        """Pass each complete box to `box_received`; abort the connection if one is malformed."""
         if (len(data) >= FULL_BYTES) is not self._reads_much:
             self._change_reading()
         try:
@@ -225,7 +230,7 @@ class BoxConnection(Protocol):
             self.transport.bufferSize = READ_BYTES if self._reads_much else FULL_BYTES
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Fire `closed`."""
+        """Discard unsent bytes, report a TLS failure if there was one, and fire `closed`."""
         self.is_open = False
         self.parser.stop()
         self._queue.clear()
@@ -283,7 +288,7 @@ class BoxConnection(Protocol):
             self.drained()
 
     def stopProducing(self) -> None:
-        """Do nothing: the connection is gone, and `connectionLost` follows."""
+        """Stop writing, because the connection is gone. `connectionLost` follows."""
         self.is_paused = True
 
     # -- Ending ----------------------------------------------------------------------------
@@ -307,7 +312,11 @@ class BoxConnection(Protocol):
             self.transport.abortConnection()
 
     def finish(self, reason: str) -> None:
-        """Flush the queue and close the connection gracefully, without logging a warning."""
+        """Flush the queue and close the connection gracefully, without logging a warning.
+
+        No further box is delivered. Queued bytes that a paused transport does not take are not
+        sent.
+        """
         self._ending = self._ending or reason
         self.flush()
         self.parser.stop()
@@ -392,7 +401,7 @@ class Sweep:
 def finish_all(
     reactor: Any, connections: Iterable[BoxConnection], reason: str, seconds: float = 1.0
 ) -> Deferred[None]:
-    """Close connections once their queues are written; abort those that take too long.
+    """Close each connection with `finish`, and abort those still open after `seconds`.
 
     Fires when all of them are lost.
     """

@@ -177,7 +177,10 @@ def parse_listen(address: str) -> Address:
 
 
 def require_private(address: str, allow_plaintext: bool, listen: bool = False) -> None:
-    """Refuse plaintext on anything but loopback and Unix sockets, unless it is allowed.
+    """Raise unless `address` is loopback, a Unix socket, or a `tls:` or `ssl:` endpoint.
+
+    With `allow_plaintext`, any valid address passes. `listen` says that it is an address to listen
+    on, and not one to dial.
 
     Raises:
         BadConfiguration: other hosts could read and modify the traffic of `address`.

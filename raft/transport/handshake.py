@@ -289,7 +289,10 @@ def _text(box: Box, key: bytes, limit_bytes: int = NAME_BYTES) -> str:
 
 
 def _left_behind(ours: str, theirs: str) -> str:
-    """Return the rejection reason for two nodes that a cluster recovery has separated."""
+    """Return the rejection reason for two nodes that a disaster recovery has separated.
+
+    `ours` and `theirs` are their cluster ids, which differ only in the suffix that a recovery adds.
+    """
     remedy = (
         "on the node that was left behind, empty the data directory, remove [[members]] from its "
         "file, start it, and let it join again (raft join)"
@@ -302,7 +305,10 @@ def _left_behind(ours: str, theirs: str) -> str:
 
 
 def _differing_files(identity: Identity, handshake: Handshake) -> str:
-    """Explain which setting made two initial members bootstrap different clusters."""
+    """Explain which setting made two initial members bootstrap different clusters.
+
+    Returns "" if the other node is not an initial member in this node's configuration file.
+    """
     id, here = handshake.server_id, identity.founders.get(handshake.server_id, "")
     if not here:
         return ""

@@ -64,13 +64,20 @@ class Admission:
         self.bytes_per_second = math.inf
 
     def progressed(self, now: float) -> None:
-        """Record that a queued request was answered at `now`, in monotonic seconds."""
+        """Record that a queued request was answered at `now`, in monotonic seconds.
+
+        If the previous answer was more than `PAUSE_SECONDS` ago, the gap counts as a stall, and
+        `learn` ignores the requests that were queued before `now`.
+        """
         if now - self._progressed_at > PAUSE_SECONDS:
             self._resumed_at = now
         self._progressed_at = now
 
     def learn(self, size_bytes: int, begun: float, now: float) -> None:
         """Estimate the throughput from a request that waited for `size_bytes` to be processed.
+
+        A wait shorter than `LONG_SECONDS` discards the estimate instead, and a wait that spans a
+        stall changes nothing.
 
         The request was queued at `begun`, and answered at `now`.
         """
@@ -81,6 +88,8 @@ class Admission:
 
     def refusal(self, ahead_bytes: int, seconds: float) -> Overloaded | None:
         """Return `Overloaded` if a new request would wait too long in the queue, or else None.
+
+        A refusal is also counted in `refused_count`.
 
         `ahead_bytes` are queued before the request, and `seconds` is its timeout.
         """

@@ -164,7 +164,10 @@ def _inserts(database: sqlite3.Connection, table: str) -> Iterator[str]:
 
 
 def _own_row_ids(database: sqlite3.Connection, table: str) -> str:
-    """Return a name for the rowid if inserting only the columns would renumber the rows, or ""."""
+    """Return the name under which to dump the table's rowid, or "" if that is not needed.
+
+    It is needed if inserting only the columns would renumber the rows.
+    """
     name = row_id_of(database.execute, table)
     if name is None or key_column(database.execute, table) is not None:
         return ""

@@ -131,7 +131,11 @@ def _require_empty(client: BlockingClient) -> None:
 
 
 def _version(client: BlockingClient, timeout_seconds: float) -> int:
-    """Return the state machine's version, waiting while a new cluster switches to its newest."""
+    """Return the cluster's active state machine version, once it is at least `FIRST_VERSION`.
+
+    A new cluster switches to that version shortly after it starts, so this polls the leader for up
+    to `timeout_seconds`, and then raises `click.ClickException`.
+    """
     deadline = time.monotonic() + timeout_seconds
     while True:
         version = client.leader_status().get("machine_version")
@@ -146,7 +150,10 @@ def _version(client: BlockingClient, timeout_seconds: float) -> int:
 
 
 def _seekable(file: Path, directory: Path) -> Path:
-    """Return `file`, or a copy if it is a pipe."""
+    """Return `file` if it is a regular file; else copy the pipe or stdin into `directory`.
+
+    In that case the path of the copy is returned.
+    """
     if str(file) != "-" and file.is_file():
         return file
     with (directory / "input").open("wb") as copy:
@@ -194,7 +201,10 @@ def _check_schema(cluster: Cluster, schema: list[tuple[str, str, str]], shown: s
 
 
 def _wrap(copy: Path, backup: Path, version: int) -> int:
-    """Turn the database `copy` into the file `backup`; return the size of its content."""
+    """Write the database `copy` into the backup file `backup`, and delete `copy`.
+
+    Returns the size of the backup's content in bytes.
+    """
     from raft.formats.backup_file import BackupMeta, BackupWriter, encode_meta
     from raft.replica.backups import content_around
     from raft.replica.snapshot_format import CHUNK_BYTES

@@ -112,7 +112,10 @@ def _only_in_the_cluster() -> None:
 
 
 def stage(source: Path, name: str, copy: Path) -> list[str]:
-    """Build the database `copy` from a database or script called `name`; return any warnings."""
+    """Build the database `copy` from `source`, a database or SQL script; return any warnings.
+
+    `name` is what messages call the source.
+    """
     with source.open("rb") as file:
         head = file.read(len(_DATABASE))
     for magic, what in _OTHER_FORMATS.items():
@@ -202,7 +205,12 @@ def make_keys_immediate(database: sqlite3.Connection) -> None:
 
 
 def prepare(database: sqlite3.Connection, name: str) -> list[str]:
-    """Check the rows, and give the database the form that nodes expect; return warnings."""
+    """Check the staged database, and adapt it for the nodes; return foreign key warnings.
+
+    This drops SQLite's statistics tables and recreates the state machine's metadata table. It
+    raises `click.ClickException` if the database is damaged, or a table holds the maximum rowid.
+    `name` is what messages call the source.
+    """
     # Statistics would let query plans differ between a node that has read them and one that has
     # not.
     ours = "name GLOB 'sqlite_stat[0-9]' OR name = '_raft_notes'"

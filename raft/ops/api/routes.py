@@ -50,7 +50,11 @@ class WriteOptions(Options, kw_only=True):
     ) = UNSET
 
     def call(self) -> SessionCall | None:
-        """Return the session call, if any; raise `BadCommand` if it is inconsistent."""
+        """Return the write's session id and sequence numbers, or None if it uses no session.
+
+        `low_mark` defaults to `sequence`. Raises `BadCommand` if the parameters are incomplete or
+        inconsistent.
+        """
         if self.session is UNSET and self.sequence is UNSET and self.low_mark is UNSET:
             return None
         if self.session is UNSET or self.sequence is UNSET:
@@ -195,7 +199,11 @@ _REFUSED: Final = {
 
 
 def problem_of(error: errors.RaftError, is_write: bool, has_fields: bool) -> tuple[int, Problem]:
-    """Return the HTTP status and the response body for an error."""
+    """Return the HTTP status and the response body for an error.
+
+    A refusal gets a 4xx status, a write whose outcome is unknown 504, and anything else 503. With
+    `has_fields`, a `CommandError`'s detail is also parsed as a JSON object.
+    """
     if not isinstance(error, errors.Refused):
         is_unknown = is_write and meaning(error) is not Meaning.AGAIN
         if is_unknown:

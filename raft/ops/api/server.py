@@ -118,7 +118,10 @@ class Api:
             raise Rejected(415, "Send Content-Type: application/json, as `curl --json` does.")
 
     def receive(self, request: Request, chunk: bytes) -> None:
-        """Buffer a chunk of a request's body, or reject the request if a size limit is exceeded."""
+        """Buffer a chunk of a request's body, or reject the request if a size limit is exceeded.
+
+        The rejection is only recorded. It is sent by `answer`, once the whole request has arrived.
+        """
         body, limit = self._bodies.get(request), self._codec.limit_bytes
         if not isinstance(body, bytearray):
             return

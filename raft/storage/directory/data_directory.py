@@ -221,7 +221,10 @@ class DataDirectory:
         return self._files
 
     def set_cluster_id(self, cluster_id: str) -> None:
-        """Assign the directory to `cluster_id`, durably and permanently. Blocks."""
+        """Assign the directory to `cluster_id`, durably and permanently. Blocks.
+
+        Raises `BadConfiguration` if the directory already belongs to another cluster.
+        """
         if self.identity.cluster_id == cluster_id:
             return
         self._check(self.identity.server_id, cluster_id)
@@ -260,11 +263,11 @@ class DataDirectory:
         return begin_life(self._files, self.path)
 
     def peer_start_histories(self) -> dict[str, tuple[str, StartHistory]]:
-        """Return the last recorded start of each peer. Blocks."""
+        """Return each peer's incarnation and last recorded start, by node id. Blocks."""
         return read_peers(self._files, self.path)
 
     def note_peers(self, peers: PeerStartHistories) -> None:
-        """Durably record the last known start of each peer. Blocks.
+        """Durably replace the record of each peer's last known start with `peers`. Blocks.
 
         Raises:
             StorageFailed, StorageFull: an I/O error occurred, or the disk is full.
@@ -289,11 +292,17 @@ class DataDirectory:
         write_divergence(self._files, self.path, found)
 
     def checkpoint(self) -> Checkpoint | None:
-        """Return the checkpoint of the digest; None if it is missing or torn. Blocks."""
+        """Return the entry and digest that were saved for verifying the replay at startup.
+
+        Returns None if the file `checkpoint` is missing or torn. Blocks.
+        """
         return read_checkpoint(self._files, self.path, self.identity.incarnation)
 
     def write_checkpoint(self, checkpoint: Checkpoint, is_synced: bool) -> None:
-        """Overwrite the checkpoint of the digest. It blocks, and may raise OSError."""
+        """Overwrite the file `checkpoint`, and fsync it only if `is_synced`.
+
+        It blocks, and may raise OSError.
+        """
         write_checkpoint(self._files, self.path, self.identity.incarnation, checkpoint, is_synced)
 
     def is_copied(self) -> bool:
@@ -304,7 +313,11 @@ class DataDirectory:
         return COPIED_NAME in self._files.names(self.path)
 
     def set_copied(self, is_copied: bool) -> None:
-        """Store what `is_copied` returns. It blocks, and may raise OSError."""
+        """Record whether the state is an unconfirmed copy of a peer's snapshot. Blocks.
+
+        This creates or deletes the file `copied`, and may raise OSError. The deletion is not
+        fsynced.
+        """
         if is_copied:
             replace_file(self._files, self.path, COPIED_NAME, b"")
         elif self.is_copied():

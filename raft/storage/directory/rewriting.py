@@ -25,7 +25,9 @@ _SUFFIX: Final = ".tmp"
 
 
 def rewrite(files: Files, directory: str, incarnation: int) -> int:
-    """Rewrite a locked directory; return the number of files. Blocks.
+    """Rewrite all segments and snapshots with the current key of `files`, or unencrypted.
+
+    The caller must hold the directory's lock. Returns the number of files rewritten. Blocks.
 
     Raises:
         BadConfiguration, StorageDamaged, StorageFailed, StorageFull, OSError: as at startup.

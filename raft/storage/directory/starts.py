@@ -141,7 +141,7 @@ def decode_peers(content: bytes, path: str) -> dict[str, tuple[str, StartHistory
 
 
 def read_peers(files: Files, path: str) -> dict[str, tuple[str, StartHistory]]:
-    """Return the recorded starts of peers, or an empty dict if there is no file. Blocks.
+    """Return each peer's incarnation and last start by node id, or {} without a file. Blocks.
 
     The file may not be durable yet. The `begin_life` that follows fsyncs the directory.
 

@@ -99,7 +99,10 @@ def _damaged(path: str) -> StorageDamaged:
 
 
 def begin(files: Files, directory: str, pending: Pending) -> None:
-    """Irrevocably assign the directory to the new cluster. `finish` does the rest. Blocks."""
+    """Durably write `survivor.pending`, which commits the directory to the recovered cluster.
+
+    This cannot be undone. `finish` then changes the log and the identity. Blocks.
+    """
     replace_file(files, directory, PENDING_NAME, encode_pending(pending))
 
 

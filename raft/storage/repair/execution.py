@@ -174,7 +174,10 @@ def _damaged(path: str, reason: str) -> StorageDamaged:
 
 
 def begin(files: Files, directory: str, repair: Repair) -> None:
-    """Durably record the repair, which `finish` must then complete. Blocks."""
+    """Durably write `repair` to the directory's repair file, replacing its content. Blocks.
+
+    No segment is changed. `finish` carries out the steps that remain.
+    """
     replace_file(files, directory, REPAIR_NAME, encode_repair(repair))
 
 

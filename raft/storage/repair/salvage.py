@@ -181,7 +181,10 @@ class _Salvage:
             offset = frame.end
 
     def _follows(self, path: str, offset: int, frame: Frame) -> bool:
-        """Return whether a frame can be trusted, and record any gap before it."""
+        """Return False if `frame` repeats an earlier sequence number, and so must be ignored.
+
+        Both a repeated frame and a gap before the frame are recorded as damage.
+        """
         if not self._end[0] and not self._broken:
             # Earlier segments were deleted because they were no longer needed.
             return True

@@ -76,7 +76,10 @@ class BriefWait:
         return True
 
     def end(self) -> bool:
-        """Wait for the save; return True if it is durable, in which case the caller reports it."""
+        """Wait up to `most_seconds` for the save given to `begin`; return whether it is durable.
+
+        After True the caller reports the save. After False the writer thread reports it later.
+        """
         if not self.pause(self.most_seconds):
             with self._lock:
                 if self._state is Wait.WAITING:
@@ -92,7 +95,11 @@ class BriefWait:
         return self._done_signal.acquire(timeout=seconds)
 
     def is_taken(self, ticket: int, took_seconds: float) -> bool:
-        """Record that `ticket` is durable; return True if the waiting thread will report it."""
+        """Record that save `ticket` is durable, and wake the reactor thread if it waits for it.
+
+        Returns True in that case; otherwise the writer must report the save itself. `took_seconds`
+        is kept for metrics, and decides whether later saves are waited for.
+        """
         self.durations.append(took_seconds)
         self._slow_saves = self._slow_saves + 1 if took_seconds > self.most_seconds else 0
         with self._lock:

@@ -121,7 +121,10 @@ class SegmentIndex:
         return len(self.segments) > 1 and self.segments[1].start <= self.bound
 
     def drop_segment(self, prev_term: int) -> Segment:
-        """Forget the oldest segment; `prev_term` is the term of the last entry in it."""
+        """Remove the oldest segment and its entries from the index, and return the segment.
+
+        Its file is not deleted. `prev_term` is the term of the last entry in it.
+        """
         dropped = self.segments.pop(0)
         count = 0
         while count < len(self.spans) and self.spans[count].segment is dropped:
@@ -133,7 +136,10 @@ class SegmentIndex:
         return dropped
 
     def locate(self, index: int) -> tuple[Span, int] | None:
-        """Return the span that holds entry `index` and where the span ends, or None."""
+        """Return the span that holds entry `index`, and the index after the span's last entry.
+
+        Returns None if the entry is not in the log.
+        """
         if not self.first <= index < self.next_index:
             return None
         found = bisect_right(self._firsts, index) - 1

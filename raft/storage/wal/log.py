@@ -223,7 +223,11 @@ class WriteAheadLog:
     def mark_snapshot(
         self, ticket: int, index: int, term: int, keep_log: bool, keep_from: int
     ) -> None:
-        """Queue the mark of a snapshot; raise InvariantViolated if its file is missing."""
+        """Queue the record that puts the committed snapshot up to `index` into effect.
+
+        Raises InvariantViolated if its file is missing. See `IStorage.mark_snapshot` for the
+        arguments.
+        """
         if self._ended:
             return
         if index not in self._snapshots.indexes():
@@ -237,7 +241,11 @@ class WriteAheadLog:
         self._queue.put(MarkSave(ticket, index, term, keep_log, keep_from))
 
     def read(self, start: int, end: int, limit_bytes: int) -> tuple[int, bytes]:
-        """Return (end, records) of saved entries from `start`; raise KeyError if it is missing."""
+        """Return the index after the last entry read, and the records from `start` up to it.
+
+        Reading stops before `end`, before a queued truncation, or at `limit_bytes`, but returns at
+        least one entry. Raises KeyError if entry `start` is not available.
+        """
         writer = self._writer
         if writer is None or self._stopping:
             raise KeyError(start)
@@ -276,7 +284,12 @@ class WriteAheadLog:
         return stopped
 
     def _recover_snapshot(self, writer: LogWriter, recovery: Recovery) -> SnapshotMeta | None:
-        """Return the newest intact snapshot that matches the log and leaves no gap [RULES N7]."""
+        """Return the newest intact snapshot that matches the log and leaves no gap [RULES N7].
+
+        Returns None if there is none but the log is complete from entry 1, and otherwise raises
+        `StorageDamaged`. Snapshot files outside the range of the log's last snapshot mark are
+        deleted.
+        """
         self._snapshots.load()
         segment_index = writer.segment_index
         mark = segment_index.mark

@@ -69,7 +69,10 @@ class EntryReader:
     """The encrypted span that was read last, and its plain content."""
 
     def retire(self, segment: Segment) -> None:
-        """Add a segment to the cache of open files, and close the least recently used if full."""
+        """Register an older segment whose file is open, so that the file is closed eventually.
+
+        If more than `MOST_OPEN` are then open, the least recently used one is closed.
+        """
         self._open.append(segment)
         if len(self._open) > MOST_OPEN:
             close_fd(self.files, self._open.pop(0))

@@ -86,7 +86,10 @@ class WriterThread:
         return not self.ending.wait(RETRY_SECONDS)
 
     def _turn(self) -> bool:
-        """Write everything queued, or do one step of housekeeping; return False to stop."""
+        """Write one batch of queued saves, and do a step of housekeeping if one is due.
+
+        With nothing to do, it blocks on the queue. Returns False when the thread must stop.
+        """
         drained, writer = self._drain(), self.writer
         if len(drained) == 1 and type(save := drained[0]) is tuple and not self._untidy:
             began = self.seconds()

@@ -159,7 +159,10 @@ class LogWriter:
         self._flush(batch)
 
     def append(self, save: Save) -> bool:
-        """Write a save that only appends entries. Return False, without writing, for any other."""
+        """Write and fsync a save that only appends entries, and return True.
+
+        For any other save, return False without writing. The caller then uses `write`.
+        """
         _, hard_state, truncate_from, start, end, records = save
         segment_index = self.segment_index
         if hard_state or truncate_from is not None or not segment_index.next_index == start < end:
@@ -170,7 +173,11 @@ class LogWriter:
         return True
 
     def write_mark(self, save: MarkSave) -> None:
-        """Make a snapshot's mark durable, in a frame of its own."""
+        """Durably record that the snapshot in `save` is in effect, in a frame of its own.
+
+        Without `save.keep_log`, this also discards all entries. A snapshot older than the current
+        one is ignored.
+        """
         before = self.segment_index.mark
         if before is not None and save.index < before.index:
             return
@@ -192,7 +199,10 @@ class LogWriter:
             self.segment_index.set_mark(mark, save.keep_log)
 
     def seal(self) -> None:
-        """Write an empty frame, which proves to recovery that the previous frame was durable."""
+        """Write an empty frame, which proves to recovery that the previous frame was durable.
+
+        Nothing is written if the log already ends with one, or if the segment has no space for it.
+        """
         free_bytes = self.segment.size_bytes - self.offset
         if not self.sealed and free_bytes >= frames.HEADER_BYTES:
             self._write_frame([])
@@ -244,7 +254,11 @@ class LogWriter:
             return self.reader.term_at(index)
 
     def roll(self, size_bytes: int) -> None:
-        """Switch to the spare segment, and make sure that a body of `size_bytes` fits into it."""
+        """Switch to the spare segment, and make sure that a body of `size_bytes` fits into it.
+
+        If there is no spare, one is prepared first, which may block while the disk is full. The
+        segment's first frame is written too, with the hard state and the latest snapshot mark.
+        """
         while self.spare is None:
             try:
                 self._prepare()
@@ -321,7 +335,10 @@ class LogWriter:
                 self.segment_index.append(batch.start, batch.end, self.segment, offset, self.offset)
 
     def _write_frame(self, body: list[bytes], entry_count: int = 0) -> int:
-        """Write and sync one frame; return its offset in the newest segment."""
+        """Write and sync one frame; return its offset in the newest segment.
+
+        If the frame does not fit into the current segment, the next one is begun first.
+        """
         size_bytes = frames.HEADER_BYTES + sum(map(len, body)) + (self.added_bytes if body else 0)
         if self.offset + size_bytes > self.segment_index.segments[-1].size_bytes:
             self.roll(size_bytes)

@@ -107,7 +107,10 @@ def hello_box(cluster_id: str, pairs: Sequence[tuple[bytes, bytes]] = ()) -> byt
 
 
 def check_hello(version: int, their_cluster: str, cluster_id: str) -> None:
-    """Raise `PeerRefused` if a node's protocol version or cluster does not suit this client."""
+    """Raise `PeerRefused` if a node speaks a newer protocol, or belongs to another cluster.
+
+    The cluster ids are compared only if neither is empty.
+    """
     if version > PROTOCOL_VERSION:
         raise PeerRefused(
             f"the node speaks version {version} of the protocol, but this client supports only "
@@ -146,7 +149,10 @@ def session_pairs(session: SessionCall) -> bytes:
 
 
 def opened_session(answer: dict[str, Any]) -> OpenedSession:
-    """Return the session that an `OpenSession` response describes."""
+    """Return the session that an `OpenSession` response describes.
+
+    Raises `NotAppended` if the session's id, timeout or limit of stored results is invalid.
+    """
     session, results = answer["session"], answer["results"]
     if len(session) != SESSION_BYTES or results < 1:
         raise NotAppended(
@@ -159,7 +165,7 @@ def opened_session(answer: dict[str, Any]) -> OpenedSession:
 
 
 def results_in(box: Box, count: int) -> Results:
-    """Return the results of a batch of `count` items."""
+    """Decode the response to a batch; raise `BadValue` unless it has exactly `count` results."""
     results = Results(unpack_results(gather(box, b"results")))
     if len(results) != count:
         raise BadValue(f"the response has {len(results)} results for {count} items")
@@ -171,7 +177,7 @@ def results_in(box: Box, count: int) -> Results:
 
 
 def one_result(box: Box) -> Results:
-    """Return the result of a box with one item."""
+    """Decode the response to a single query, as a `Results` list of length one."""
     return results_in(box, 1)
 
 

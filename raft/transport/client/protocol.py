@@ -263,7 +263,10 @@ class ClientConnection(BoxConnection):
         return self._batch(_READ, b"queries", queries, timeout_ms, word)
 
     def wait(self, query: bytes, timeout_ms: int, min_index: int = 0) -> Deferred[Results]:
-        """Send a query that the node holds until it has a result; fails as `read_batch` does."""
+        """Send a query that the node holds until it has a result, or `timeout_ms` has passed.
+
+        Fires with a list of one result, and fails as `read_batch` does.
+        """
         if len(query) > REQUEST_BYTES:
             return defer.fail(CommandTooLarge(len(query), REQUEST_BYTES))
         head = _WAIT + pair(b"timeout_ms", b"%d" % timeout_ms)
@@ -385,7 +388,7 @@ class ClientConnection(BoxConnection):
     # -- Time ------------------------------------------------------------------------------
 
     def _arm(self, deadline: float, now: float) -> None:
-        """Schedule the connection's single timer for `deadline`."""
+        """Schedule the connection's single timer for `deadline`, replacing any earlier schedule."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = deadline

@@ -37,7 +37,7 @@ LARGEST_CHUNK_BYTES: Final = 1 << 20
 
 @define
 class Assembly:
-    """The fragments of one message that is still arriving."""
+    """A buffer that reassembles the records of a large AppendEntries from its fragments."""
 
     term: int = 0
     sequence: int = 0
@@ -50,7 +50,10 @@ class Assembly:
         return len(self._content)
 
     def add(self, fragment: wire.Fragment, limit_bytes: int) -> None:
-        """Append a fragment; raise `BadMessage` if it is out of order or exceeds the limit."""
+        """Append a fragment; raise `BadMessage` if it is out of order or exceeds the limit.
+
+        A fragment at offset 0 begins a new message, and discards what was collected before.
+        """
         if fragment.offset_bytes == 0:
             self.clear()
             self.term, self.sequence = fragment.term, fragment.sequence
@@ -67,7 +70,10 @@ class Assembly:
         self._content += fragment.chunk
 
     def take(self, box: Box) -> bytes:
-        """Return and clear the fragments that precede the final `box` of their message."""
+        """Return the joined fragments of the message that `box` completes, and empty the buffer.
+
+        Raises `BadMessage` if the fragments have another term or sequence number than `box`.
+        """
         if (box.get(b"term"), box.get(b"sequence")) != (
             b"%d" % self.term,
             b"%d" % self.sequence,
@@ -128,7 +134,11 @@ class Incoming(BoxConnection):
             super().dataReceived(data)
 
     def box_received(self, box: Box) -> None:
-        """Deliver a message with its sender's id. A fragment counts as contact with the sender."""
+        """Handle the handshake, or pass a later box to `IPeerEvents` with the sender's id.
+
+        Fragments are collected until their message is complete, and each is reported as contact
+        with the sender. A box that asks for a response raises `BadMessage`.
+        """
         if not self.has_handshake:
             self._handle_handshake(box)
             return

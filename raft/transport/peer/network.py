@@ -205,12 +205,19 @@ class PeerNetwork:
         return True
 
     def send_digest(self, peer: str, digest: StateDigest) -> bool:
-        """Queue `digest` for `peer`; return False if it is dropped or the formats differ."""
+        """Queue `digest` for `peer`, and return whether it was queued.
+
+        It is dropped if `peer` is not connected, its queue is full, or it uses another digest
+        format.
+        """
         own = self.identity.digests
         return self._post(peer, lambda to, said: said.digests == own and to.send_digest(digest))
 
     def send_report(self, peer: str, content: bytes) -> bool:
-        """Send a `Report` as `send` would; return False if `peer` does not support reports."""
+        """Queue a health report; return False if `peer` is not connected or supports none.
+
+        A report that does not fit into the queue is dropped, although the result is True.
+        """
         return self._post(peer, lambda to, said: said.reports and to.send_report(content))
 
     def _post(self, peer: str, post: Callable[[Outgoing, Handshake], bool]) -> bool:
@@ -226,7 +233,10 @@ class PeerNetwork:
             self._flush_call = self._reactor.callLater(0, self._flush_late)
 
     def flush(self) -> None:
-        """Write what was sent in this turn: one `transport.write` for each peer."""
+        """Write the messages queued for all peers, as far as their connections accept them.
+
+        This also resets `gathers`, and cancels the scheduled flush.
+        """
         self.gathers = False
         call, self._flush_call = self._flush_call, None
         if call is not None:
@@ -259,7 +269,10 @@ class PeerNetwork:
         return link.refusal if link is not None else ""
 
     def redial(self, peer: str) -> None:
-        """Reconnect to `peer`, to find out which node is now at its address."""
+        """Abort the connection to `peer`, if there is one, so that its address is dialled again.
+
+        The new handshake shows which node is now at that address.
+        """
         link = self._links.get(peer)
         if link is not None and link.ready is not None:
             link.ready.abandon("reconnecting, because another process claims to be this peer")
@@ -323,7 +336,11 @@ class PeerNetwork:
         return port
 
     def admit(self, host: str = "") -> Incoming | None:
-        """Return the protocol for one more connection from `host`, or None to close it."""
+        """Return the protocol for one more connection from `host`, or None to close it.
+
+        At a connection limit, an unauthenticated or non-member connection may be closed first to
+        admit the new one.
+        """
         self._evict_if_full()
         if self._stopped or len(self._incoming) >= self.limits.connections:
             self.counters.refused += 1

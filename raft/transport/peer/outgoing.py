@@ -219,6 +219,8 @@ class Outgoing(BoxConnection):
     def can_flush_while_stalled(self) -> bool:
         """Whether another thread can write to this connection while the reactor is blocked.
 
+        This says nothing about whether the socket would accept more bytes now.
+
         That needs an open TCP socket, either plain or with the node's own TLS.
         """
         transport = self.transport
@@ -274,7 +276,7 @@ class Outgoing(BoxConnection):
         return box
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forget all waiting messages."""
+        """Discard all unsent messages, and fire `closed`."""
         self._ordered.clear()
         self._chunks.clear()
         self._bulk_bytes = 0
@@ -357,7 +359,11 @@ class PeerLink:
         return None
 
     def start(self) -> None:
-        """Dial; names are resolved each time."""
+        """Dial the peer once, unless the link is stopped. A failure schedules the next dial.
+
+        The host name is resolved each time, except in the quick redials after a lost connection,
+        which use the IP address that was last reached.
+        """
         self._retry = None
         if self._stopped:
             return
@@ -389,12 +395,15 @@ class PeerLink:
         connection.tls = tls.session_to(address.host, self.peer)
 
     def handshake_received(self) -> None:
-        """Reset the backoff after a successful handshake."""
+        """Reset the backoff and clear `refusal`, because a handshake has succeeded."""
         self._backoff.failures = self._probes_left = 0
         self._logged_reason = self.refusal = ""
 
     def hurry(self) -> None:
-        """Skip the remaining backoff and dial now, because the peer is known to be up."""
+        """Skip the remaining backoff and dial now, because the peer is known to be up.
+
+        It does nothing while a dial is in progress or the peer is connected.
+        """
         if self._retry is not None:
             self._retry.cancel()
             self.start()

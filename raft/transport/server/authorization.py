@@ -74,7 +74,10 @@ class AuthorizingServer(ClientServer):
                 self.abandon(reason or "the access file now maps it to another name")
 
     def box_received(self, box: Box) -> None:
-        """Dispatch a request if its caller is authorized to send it."""
+        """Dispatch a request if its caller may send it, and otherwise respond with an error.
+
+        The first box also authenticates the client. If that fails, the connection is closed.
+        """
         command = box.get(b"_command", b"")
         if (command in self._unchecked and b"caller" not in box) or self._authorize(command, box):
             super().box_received(box)
@@ -106,7 +109,11 @@ class AuthorizingServer(ClientServer):
         return True
 
     def _authenticate(self, ask: bytes, box: Box) -> bool:
-        """Authenticate the client at its first box; return whether it is accepted."""
+        """Authenticate the client at its first box; return whether it is accepted.
+
+        An accepted client gets the full box limits. A rejected one is sent the reason, and is
+        disconnected.
+        """
         if b"token" in box:
             self._token_hash = hashed(box[b"token"])
         if (reason := self._rejection_reason()) is not None:
@@ -131,7 +138,11 @@ class AuthorizingServer(ClientServer):
         self._service = service.on_behalf_of(caller, self._node_tls) if is_client else service
 
     def _caller(self, box: Box) -> Principal | None:
-        """Return the caller of a request; raise a RaftError if that identity is not accepted."""
+        """Return the caller of a request; raise a RaftError if that identity is not accepted.
+
+        On a forwarding connection this is the original client that the box names. None means an
+        anonymous client.
+        """
         node_tls, named = self._node_tls, box.get(b"caller")
         if self._name is not None and (
             rejection_reason := node_tls.caller_rejection_reason(self._name)

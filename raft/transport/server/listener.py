@@ -94,7 +94,11 @@ class ClientListener:
             tls.reviews.append(self._review)
 
     def follow(self, turns: NodeTurns) -> None:
-        """Run the node's turn directly after requests are read. Each turn must call `flush`."""
+        """Link the listener to the node's scheduler, so that a turn directly follows each read.
+
+        A turn is one pass in which the node processes its pending work. The node must call `flush`
+        in each.
+        """
         self.reading.node = turns
 
     def listen(self, address: str) -> Deferred[IListeningPort]:
@@ -125,7 +129,11 @@ class ClientListener:
         return len(self._connections)
 
     def admit(self, host: str) -> ClientServer | None:
-        """Return the protocol for one more connection from `host`, or None to close it."""
+        """Return the protocol for one more connection from `host`, or None to close it.
+
+        At a connection limit, a connection that is unauthenticated or has sent no request may be
+        closed first to admit the new one.
+        """
         limits = self.limits
         if len(self._unauthenticated) >= limits.unauthenticated:
             self._limit_unauthenticated()
@@ -197,7 +205,7 @@ class ClientListener:
         self.unflushed[connection] = None
 
     def flush(self) -> None:
-        """Write the responses of this turn, with one write per connection."""
+        """Write the queued responses of all connections, and reset the time budget for reading."""
         self.reading.ended()
         call, self._flush_call = self._flush_call, None
         if call is not None:
@@ -229,7 +237,11 @@ class ClientListener:
         return DeferredList(waits).addCallback(lambda _: None)
 
     def stop(self) -> Deferred[None]:
-        """Close ports and connections, after all answers are written."""
+        """Close all ports and connections; fire when they are closed.
+
+        Queued responses are flushed first, as far as each connection accepts them, and get up to a
+        second to be sent. Unanswered requests are not waited for.
+        """
         self._stopped = True
         self.flush()
         self._sweep.stop()

@@ -356,7 +356,11 @@ class ClientServer(ThrottledConnection):
     # -- Backpressure ----------------------------------------------------------------------
 
     def _has_capacity(self) -> bool:
-        """Return whether the queue has capacity for the expected response to one more read."""
+        """Return whether another read may start without risking an overfull response queue.
+
+        It may if no read is running, or if the queued bytes and the estimated responses of the
+        running reads fill less than half of `queue_bytes`.
+        """
         expected_bytes = self.queued_bytes + self._open_reads * self._answer_bytes
         return not self._open_reads or expected_bytes < self._limits.queue_bytes // 2
 
@@ -366,7 +370,10 @@ class ClientServer(ThrottledConnection):
         self._began(size_bytes)
 
     def catch_up(self) -> None:
-        """Start reads that were deferred for capacity, then parse bytes deferred for time."""
+        """Resume deferred work: start waiting reads, then parse bytes left from an earlier turn.
+
+        Reads start only while the response queue has capacity for their results.
+        """
         while self._held_reads and self.is_open and not self.is_paused and self._has_capacity():
             box, size_bytes = self._held_reads.popleft()
             self._batch(box[b"_ask"], box, b"queries")
@@ -409,7 +416,7 @@ class ClientServer(ThrottledConnection):
         self.regulate()
 
     def resumeProducing(self) -> None:
-        """Resume reading requests, because the client is reading its responses again."""
+        """Write responses again, and resume reading requests unless another limit prevents it."""
         super().resumeProducing()
         if self._held_reads:
             self._turns.wait(self)

@@ -52,7 +52,10 @@ class ReadingTurns:
         self._call: Any = None
 
     def has_time(self) -> bool:
-        """Return whether this turn's budget allows more parsing."""
+        """Return whether this turn's budget allows more parsing.
+
+        The first call after a reset starts the budget's clock, and returns True.
+        """
         if self.end is None:
             self.end = self._reactor.seconds() + self._seconds
             return True
@@ -103,7 +106,11 @@ class ThrottledConnection(BoxConnection):
         raise NotImplementedError
 
     def dataReceived(self, data: bytes) -> None:
-        """Parse while this turn has time; keep the rest for a later one."""
+        """Parse `data` if this turn's budget allows; otherwise keep it and pause reading.
+
+        The node's turn is held back during parsing, so that it handles all requests in `data`
+        together.
+        """
         if not self._late and self._turns.has_time():
             node = self._turns.node
             if node is None or node.is_held or node.is_due:

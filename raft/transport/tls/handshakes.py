@@ -35,7 +35,11 @@ class HandshakeTurns:
         self._call: Any = None
 
     def take(self, owner: object, step: Callable[[], object], is_urgent: bool = False) -> None:
-        """Run `step` when the budget allows. Each owner has at most one pending step."""
+        """Queue `step`, the next part of the TLS handshake of the connection `owner`.
+
+        It runs in a later reactor turn, when the budget allows, and replaces any pending step of
+        `owner`. Urgent steps run before all others.
+        """
         self._waiting[owner] = step
         if is_urgent:
             self._urgent[owner] = None

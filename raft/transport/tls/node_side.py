@@ -130,7 +130,11 @@ class NodeTls:
     # -- Files -----------------------------------------------------------------------------
 
     def watch(self) -> None:
-        """Check for changed files and expiring certificates, now and periodically until `stop`."""
+        """Reload changed TLS files, authenticate open connections again, and warn of expiry.
+
+        This runs now, and then every `CHECK_INTERVAL_SECONDS` until `stop`. The warning is logged
+        at most once a day.
+        """
         self._call = self._reactor.callLater(CHECK_INTERVAL_SECONDS, self.watch)
         # Retry after an error, because a certificate can become valid while its file is unchanged.
         if self._error or self._current_marks() != self._marks:
@@ -153,7 +157,11 @@ class NodeTls:
             self._call = None
 
     def reload(self) -> None:
-        """Reload the files for new connections. If they are invalid, keep the previous contents."""
+        """Reload the files for new connections. If they are invalid, keep the previous contents.
+
+        In either case, open connections are then authenticated again, and closed if they are no
+        longer accepted.
+        """
         id, former, self._marks = self.principal.id, self._marks, self._current_marks()
         try:
             contexts = NodeContexts.read(self._files, id, self.principal.cluster)
@@ -212,11 +220,19 @@ class NodeTls:
         )
 
     def peer_session(self) -> TlsSession:
-        """Return a session for the peer port. Names are checked in `Hello`, to explain refusals."""
+        """Return a TLS session for a connection accepted on the peer port.
+
+        It verifies the certificate's chain but not its name. The name is checked at `Hello`, where
+        the peer can be told why it is refused.
+        """
         return TlsSession(self._contexts.peers)
 
     def client_session(self, for_anybody: bool = False) -> TlsSession:
-        """Return a session for the client port. With tokens, a certificate is optional."""
+        """Return a TLS session for a connection accepted from a client.
+
+        The client must present a certificate, unless `for_anybody` is set or the access file has
+        tokens.
+        """
         is_optional = for_anybody or bool(self._contexts.access.tokens)
         return TlsSession(self._contexts.clients, needs_certificate=not is_optional)
 

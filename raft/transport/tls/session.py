@@ -120,7 +120,11 @@ class TlsSession:
         vars(self._layer).pop("dataReceived", None)
 
     def lost(self, reason: Failure, by_this_side: bool = False) -> str:
-        """Release the connection; return the TLS error that ended it, or an empty string."""
+        """Clean up after the connection is lost; return why TLS failed, or "" if it did not.
+
+        If the dialled side closed the connection during the handshake without an alert, this sets
+        `was_hung_up`. `by_this_side` says that this side closed it.
+        """
         layer, self._layer = self._layer, None
         if layer is not None:
             # These would keep OpenSSL's buffers until the garbage collector comes.
